@@ -44,11 +44,12 @@ x-daemon: &daemon
     start_period: 20s
     retries: 3
 
-# Routers can start without controllers, but would warn of that.
+# A router must start from its saved list even if a controller is drained or removed, or the majority is lost. So it
+# never waits for a healthy controller. It starts after their containers only so that their names resolve.
 x-controllers: &controllers
-  controller-1: {condition: service_healthy}
-  controller-2: {condition: service_healthy}
-  controller-3: {condition: service_healthy}
+  controller-1: {condition: service_started}
+  controller-2: {condition: service_started}
+  controller-3: {condition: service_started}
 
 x-operator-environment: &operator
   PILOTHOUSE_ENDPOINT: https://controller-1.cluster:7003,https://controller-2.cluster:7003,https://controller-3.cluster:7003
@@ -140,9 +141,7 @@ services:
   router-1:
     <<: *daemon
     command: [router, run]
-    # It starts last, because its service enters the list a moment after the controllers are ready.
-    depends_on:
-      router-2: {condition: service_healthy}
+    depends_on: *controllers
     environment:
       <<: *router
       PILOTHOUSE_ID: router-1
@@ -208,7 +207,9 @@ services:
     <<: *service
     profiles: [fleet]
     command: [token, create, --prefix=edge-, --uses=300, --out=/data/token, --tls-dir=/tls/admin]
-    depends_on: *controllers
+    # A new cluster has formed once a router has its list. A drained or removed controller is never healthy.
+    depends_on:
+      router-2: {condition: service_healthy}
     environment: *operator
     restart: "no"
     healthcheck: {disable: true}

@@ -180,3 +180,26 @@ tests:
         exp_alerts:
           - exp_labels: {job: pilothouse-bad, severity: warning, service: db, address: "a:2"}
             exp_annotations: {summary: An address of a service does not work, hint: pilothouse cluster services}
+  # Controller 3 is cut off. After ten minutes, the others lose their leader too.
+  - interval: 1m
+    input_series:
+      - {series: 'pilothouse_raft_has_leader{job="pilothouse",instance="1"}', values: 1+0x10 0+0x10}
+      - {series: 'pilothouse_raft_has_leader{job="pilothouse",instance="3"}', values: 0+0x20}
+      - {series: 'pilothouse_service_down{job="pilothouse",instance="1",service="db"}', values: 0+0x20}
+      - {series: 'pilothouse_service_down{job="pilothouse",instance="3",service="db"}', values: 1+0x20}
+      - {series: 'pilothouse_service_address_failing{job="pilothouse",instance="3",service="api",address="a:1"}', values: 1+0x20}
+      - {series: 'pilothouse_service_routers_cut_off{job="pilothouse",instance="1",service="api"}', values: 0+0x10 1+0x10}
+    alert_rule_test:
+      - {alertname: PilothouseServiceDown, eval_time: 9m}
+      - {alertname: PilothouseAddressFailing, eval_time: 9m}
+      - {alertname: PilothouseRoutersWithoutServer, eval_time: 9m}
+      - alertname: PilothouseServiceDown
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: pilothouse, severity: error, service: db}
+            exp_annotations: {summary: New clients of a service fail, hint: pilothouse cluster services}
+      - alertname: PilothouseRoutersWithoutServer
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {job: pilothouse, severity: warning, service: api}
+            exp_annotations: {summary: Some routers can use no healthy server of a service, hint: pilothouse check}

@@ -2,16 +2,27 @@
 groups:
   - name: pilothouse
     rules:
+      # A controller without a leader may be cut off from the servers too. It counts only while no other has a leader.
       - alert: PilothouseServiceDown
-        expr: max by (job, service) (pilothouse_service_down) == 1
+        expr: >-
+          max by (job, service) (pilothouse_service_down unless on (job, instance)
+          (pilothouse_raft_has_leader == 0 and on (job) pilothouse_raft_has_leader == 1)) == 1
         for: 30s
         labels: {severity: error}
         annotations: {summary: New clients of a service fail, hint: pilothouse cluster services}
       - alert: PilothouseAddressFailing
-        expr: max by (job, service, address) (pilothouse_service_address_failing) == 1 unless on (job, service) pilothouse_service_down == 1
+        expr: >-
+          max by (job, service, address) (pilothouse_service_address_failing unless on (job, instance)
+          (pilothouse_raft_has_leader == 0 and on (job) pilothouse_raft_has_leader == 1)
+          unless on (job, instance, service) pilothouse_service_down == 1) == 1
         for: 2m
         labels: {severity: warning}
         annotations: {summary: An address of a service does not work, hint: pilothouse cluster services}
+      - alert: PilothouseRoutersWithoutServer
+        expr: max by (job, service) (pilothouse_service_routers_cut_off) > 0
+        for: 30s
+        labels: {severity: warning}
+        annotations: {summary: Some routers can use no healthy server of a service, hint: pilothouse check}
       - alert: PilothouseControllerDown
         expr: up{job=~"pilothouse.*"} == 0
         for: 2m
@@ -66,7 +77,7 @@ groups:
         labels: {severity: warning}
         annotations: {summary: Certificates have less than a week and a sixth of their life left, hint: pilothouse pki rotate}
       - alert: PilothouseCondition
-        expr: sum by (job, kind) (pilothouse_events_lasting{kind!~"address_silent|address_failing|service_down"}) > 0
+        expr: sum by (job, kind) (pilothouse_events_lasting{kind!~"address_silent|address_failing|service_down|routers_cut_off"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations: {summary: A process reports a lasting problem, hint: pilothouse events --severity warning}

@@ -55,7 +55,7 @@ pub struct Arguments {
 /// All commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Show what this host's daemon is doing; with endpoints, the same as `cluster status`
+    /// Show what this host's controller and router are doing; with endpoints, the same as `cluster status`
     Status(Status),
     /// The same as `cluster members`
     Members(Reach),

@@ -1,8 +1,10 @@
 //! Calls the command that the arguments name.
 
+use std::path::PathBuf;
+
 use clap::CommandFactory;
 
-use super::arguments::{Arguments, Command};
+use super::arguments::{Arguments, ClusterCommand, Command, PkiCommand};
 use crate::cluster::{self, admins, status};
 use crate::daemon::{config, controller, health, router};
 use crate::diagnose::{self, check, dashboard, debug};
@@ -12,6 +14,7 @@ use crate::lab::demo;
 #[cfg(feature = "lab")]
 use crate::lab::{bench, conformance};
 use crate::routers::{self, token};
+use crate::shell::authority_dir::in_use::authority_for;
 use crate::shell::homes;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -19,7 +22,31 @@ use crate::shell::output::failure::Failure;
 use crate::shell::process::runtime::wait_for;
 use crate::{events, pki, snapshot};
 
-pub fn dispatch(command: Command, console: Console) -> Result<ExitStatus, Failure> {
+/// Runs a command. If its `--dir` has the default value, the configuration file in use decides which CA it gets.
+pub fn dispatch(mut command: Command, console: Console) -> Result<ExitStatus, Failure> {
+    choose_authority(&mut command)?;
+    execute(command, console)
+}
+
+fn choose_authority(command: &mut Command) -> Result<(), Failure> {
+    // `pki issue` and `pki renew` contact no cluster, so they lack the flag that reads this variable.
+    let variable = std::env::var_os("PILOTHOUSE_CONFIG").filter(|value| !value.is_empty());
+    let (dir, config) = match command {
+        Command::Pki(PkiCommand::Issue(asked)) => (&mut asked.dir, variable.map(PathBuf::from)),
+        Command::Pki(PkiCommand::Renew(asked)) => (&mut asked.dir, variable.map(PathBuf::from)),
+        Command::Pki(PkiCommand::Operator(asked)) => (&mut asked.dir, asked.reach.config.clone()),
+        Command::Pki(PkiCommand::Rotate(asked)) => (&mut asked.dir, asked.reach.config.clone()),
+        Command::Cluster(ClusterCommand::Invite(asked)) => (&mut asked.dir, asked.reach.config.clone()),
+        _ => return Ok(()),
+    };
+    if *dir == homes::authority() {
+        *dir = authority_for(config.as_deref())?;
+    }
+    Ok(())
+}
+
+/// Runs a command with its arguments as they are.
+pub(crate) fn execute(command: Command, console: Console) -> Result<ExitStatus, Failure> {
     match command {
         Command::Status(asked) => wait_for(diagnose::status::of_host(asked, console)),
         Command::Members(reach) => wait_for(status::show_members(&reach, console)),
@@ -35,12 +62,7 @@ pub fn dispatch(command: Command, console: Console) -> Result<ExitStatus, Failur
         Command::Snapshot(command) => wait_for(snapshot::dispatch(command, console)),
         Command::Config(command) => config::dispatch(command, console),
         Command::Pki(command) => pki::dispatch(command, console),
-        Command::Health(mut asked) => {
-            asked.config = asked
-                .config
-                .or_else(|| homes::any_config().filter(|_| asked.url.is_none()));
-            wait_for(health::ask(&asked, console))
-        }
+        Command::Health(asked) => wait_for(health::of_host(asked, console)),
         Command::Dashboard(asked) => wait_for(dashboard::serve(&asked, console)),
         #[cfg(feature = "lab")]
         Command::Conformance(command) => wait_for(conformance::dispatch(command, console)),

@@ -40,6 +40,7 @@ use std::ffi::OsString;
 
 use clap::FromArgMatches as _;
 use clap::error::{ContextKind, ContextValue};
+use clap::parser::ValueSource;
 
 use self::shell::output::console::{Console, Tone};
 use self::shell::output::exit::ExitStatus;
@@ -48,7 +49,13 @@ use arguments::Arguments;
 /// Parses the arguments, runs the command and prints its error. Returns the exit status of the process.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
     let console = Console::detect();
-    let matches = without_empty_variables(help::groups::program(console.style())).try_get_matches_from(arguments);
+    let words = Vec::from_iter(arguments);
+    let program = match words.get(1) {
+        Some(first) if first != "-h" => help::groups::program(console.style()),
+        _ => help::groups::program_with_summary(console.style()),
+    };
+    let matches = without_empty_variables(program).try_get_matches_from(words);
+    let has_dir_flag = matches.as_ref().is_ok_and(has_dir_flag);
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(mut error) => {
@@ -68,7 +75,12 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
             };
         }
     };
-    match commands::dispatch(arguments.command, console) {
+    let outcome = if has_dir_flag {
+        commands::execute(arguments.command, console)
+    } else {
+        commands::dispatch(arguments.command, console)
+    };
+    match outcome {
         Ok(status) => status,
         Err(failure) => {
             let tone = |label: &str| if label == "error:" { Tone::Bad } else { Tone::Strong };
@@ -80,6 +92,14 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
             failure.status()
         }
     }
+}
+
+/// Whether the user typed `--dir`. The parsed arguments cannot tell the default CA from the same path given on purpose.
+fn has_dir_flag(matches: &clap::ArgMatches) -> bool {
+    if let Some((_, below)) = matches.subcommand() {
+        return has_dir_flag(below);
+    }
+    matches.ids().any(|id| id == "dir") && matches.value_source("dir") == Some(ValueSource::CommandLine)
 }
 
 /// An empty variable counts as unset. clap would parse it as the value of its flag.

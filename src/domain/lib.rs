@@ -87,6 +87,8 @@ pub use self::limits::{
     clocks, debounce, disk_space, rate_limit, renewal, retry, session_pacing, timing, transfer, window,
 };
 pub use self::list::{acceptance, controller_list, endorsement, membership, services};
+#[doc(hidden)]
+pub use self::replicated::absence;
 pub use self::replicated::{access, certificates, command, feature, invitation, starts, state, token};
 
 #[cfg(test)]

@@ -12,51 +12,98 @@ pub struct Page {
 }
 
 macro_rules! pages {
-    ($($module:ident: $topic:literal, $file:literal, $about:literal;)+) => {
-        $(
+    ($($group:literal { $($module:ident: $topic:literal, $file:literal, $about:literal;)+ })+) => {
+        $($(
             #[doc = $about]
             #[doc = ""]
             #[doc = include_str!($file)]
-            pub mod $module {}
-        )+
+            pub mod $module {
+                pub(crate) const PAGE: crate::Page = crate::Page { topic: $topic, about: $about, text: include_str!($file) };
+            }
+        )+)+
 
-        /// All pages, in the order in which `pilothouse help` lists them.
-        pub const PAGES: &[Page] = &[$(Page { topic: $topic, about: $about, text: include_str!($file) }),+];
+        /// All pages, in the order in which `pilothouse help` lists them. The last two repeat a page under its former
+        /// topics.
+        pub const PAGES: &[Page] = &[$($($module::PAGE,)+)+ setup::PAGE, operations::PAGE];
+
+        /// Each page once, below the heading of its group. The README groups the pages in the same way.
+        #[doc(hidden)]
+        pub const GROUPS: &[(&str, &[Page])] = &[$(($group, &[$($module::PAGE),+])),+];
+
+        /// The file and the topic of each page.
+        const FILES: &[(&str, &str)] = &[$($(($file, $topic),)+)+];
     };
 }
 
 pages! {
-    tutorial: "tutorial", "tutorial.md", "An etcd behind a router, on one machine in ten minutes";
-    concepts: "concepts", "concepts.md", "Terms, list versions, signatures and feature levels";
-    setup: "setup", "setup.md", "What `cluster init`, invitations and tokens create";
-    by_hand: "by-hand", "by-hand.md", "A cluster from certificates and files of your own";
-    agent: "agent", "agent.md", "A router's outputs, JSON and readiness";
-    proxy: "proxy", "proxy.md", "The TCP proxy: load balancing, timeouts and connection limits";
-    templates: "templates", "templates.md", "Render files for nginx, HAProxy, Prometheus and DNS";
-    services: "services", "services.md", "Add a service, and drain a server or a host";
-    health_checks: "checks", "health-checks.md", "Health checks, graceful shutdown, and failover of a primary";
-    recipes: "recipes", "recipes.md", "A Kubernetes API, PostgreSQL, Redis, Galera, Vault, nginx and HAProxy";
-    troubleshooting: "troubleshooting", "troubleshooting.md", "Symptoms, causes and fixes";
-    changes: "changes", "changes.md", "Reload a daemon, and upgrade a router with zero downtime";
-    operations: "operations", "operations.md", "Add, move and remove controllers, and back up a cluster";
-    fleet: "fleet", "fleet.md", "Filters, maintenance, zones and tokens for many routers";
-    monitoring: "monitoring", "monitoring.md", "Checks, dashboard, metrics, logs and traces";
-    events: "alerts", "events.md", "How to see events, and get alerts";
-    configuration: "configuration", "configuration.md", "Sources of settings, networks, clocks and names";
-    upgrades: "upgrades", "upgrades.md", "Rolling upgrades, rollback, and the steps for each version";
-    release: "release", "release.md", "What is new in this version";
-    recovery: "recovery", "recovery.md", "Disaster recovery after the loss of controllers";
-    certificates: "certificates", "certificates.md", "Renewal, new issuers, and your own CA";
-    security: "security", "security.md", "Roles, bans, and stolen keys";
-    lab: "lab", "lab.md", "Demos, and how to benchmark a cluster";
-    commands: "commands", "commands.md", "All commands";
-    settings: "settings", "settings.md", "Ports, and all keys of the configurations";
-    metrics: "metrics", "metrics.md", "All metrics";
-    event_kinds: "event-kinds", "event-kinds.md", "What each event means";
-    limits: "limits", "limits.md", "Size limits, timeouts and rate limits";
-    capacity: "capacity", "capacity.md", "Sizing, and benchmarks against etcd and HAProxy";
-    promises: "promises", "promises.md", "What is guaranteed";
-    embedding: "embedding", "embedding.md", "The Rust API, and a router inside your program";
-    robustness: "robustness", "robustness.md", "How the promises are tested with faults";
-    architecture: "architecture", "architecture.md", "Where things are in the code, and how to contribute";
+    "Learn" {
+        tutorial: "tutorial", "tutorial.md", "An etcd behind a router, on one machine in ten minutes";
+        concepts: "concepts", "concepts.md", "How it works, and the words that the other pages use";
+        promises: "promises", "promises.md", "What is guaranteed";
+        lab: "lab", "lab.md", "Demos, and how to benchmark a cluster";
+        release: "release", "release.md", "What is new in this version";
+    }
+    "Do" {
+        controllers: "controllers", "controllers.md", "Set up a cluster, replace or drain a host, and take backups";
+        services: "services", "services.md", "Add or change a service, and drain a server";
+        fleet: "fleet", "routers.md", "Enroll routers, find them, and retire them";
+        health_checks: "checks", "health-checks.md", "Health checks, graceful shutdown, and failover of a primary";
+        recipes: "recipes", "recipes.md", "Kubernetes, PostgreSQL, Redis, Galera, Vault, nginx, HAProxy";
+        monitoring: "monitoring", "monitoring.md", "Status commands, dashboard, metrics, logs and traces";
+        troubleshooting: "troubleshooting", "troubleshooting.md", "Symptoms, causes and fixes";
+        changes: "changes", "changes.md", "Reload a daemon, and upgrade a router with zero downtime";
+        upgrades: "upgrades", "upgrades.md", "Rolling upgrades, and rollback";
+        recovery: "recovery", "recovery.md", "Disaster recovery after the loss of controllers";
+    }
+    "Look up" {
+        proxy: "proxy", "proxy.md", "The TCP proxy: load balancing, timeouts and limits";
+        haproxy: "haproxy", "haproxy.md", "Coming from HAProxy: its directives, translated";
+        templates: "templates", "templates.md", "Render files for nginx, HAProxy, Prometheus and DNS";
+        agent: "agent", "agent.md", "The list as JSON, and a command after each change";
+        events: "alerts", "events.md", "Events, alerts and the audit log";
+        security: "security", "security.md", "Roles, bans, and stolen keys";
+        certificates: "certificates", "certificates.md", "Renewal, new issuers, and your own CA";
+        configuration: "configuration", "configuration.md", "Where daemons and commands get their settings";
+        network: "network", "network.md", "Slow links and disks, wrong clocks, and DNS";
+        by_hand: "by-hand", "by-hand.md", "A cluster from certificates and files of your own";
+        versions: "versions", "versions.md", "The upgrade steps for each older version, and feature levels";
+        capacity: "capacity", "capacity.md", "Sizing, and benchmarks against etcd and HAProxy";
+        embedding: "embedding", "embedding.md", "The Rust API, and a router inside your program";
+        commands: "commands", "commands.md", "All commands";
+        settings: "settings", "settings.md", "Ports, and all keys of the configurations";
+        metrics: "metrics", "metrics.md", "All metrics";
+        event_kinds: "event-kinds", "event-kinds.md", "What each event means";
+        limits: "limits", "limits.md", "Size limits, timeouts and rate limits";
+    }
+    "Contribute" {
+        architecture: "architecture", "architecture.md", "Where things are in the code, and why";
+        robustness: "robustness", "robustness.md", "How the promises are tested with faults";
+    }
+}
+
+/// This page is now part of [`controllers`] and [`fleet`].
+pub mod setup {
+    pub(crate) const PAGE: crate::Page = crate::Page {
+        topic: "setup",
+        ..crate::controllers::PAGE
+    };
+}
+
+/// This page is now part of [`controllers`] and [`fleet`].
+pub mod operations {
+    pub(crate) const PAGE: crate::Page = crate::Page {
+        topic: "operations",
+        ..crate::controllers::PAGE
+    };
+}
+
+/// The page with this topic or file name. A file name may lack its `.md`, or begin with its folder.
+#[doc(hidden)]
+#[must_use]
+pub fn find(name: &str) -> Option<&'static Page> {
+    let file = name.rsplit('/').next().unwrap_or(name);
+    let stem = file.strip_suffix(".md").unwrap_or(file);
+    let by_file = FILES.iter().find(|(file, _)| file.strip_suffix(".md") == Some(stem));
+    let topic = by_file.map_or(stem, |(_, topic)| topic);
+    PAGES.iter().find(|page| page.topic == topic)
 }

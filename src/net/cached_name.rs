@@ -94,7 +94,7 @@ impl CachedName {
     /// The addresses of a successful look-up. The first call remembers them.
     fn found_by(&self, look_up: &LookUp) -> Vec<IpAddr> {
         let found = look_up.found.get_or_init(|| {
-            self.server.remember(&look_up.progress.borrow().addresses);
+            self.server.remember(&look_up.progress.borrow());
             self.server.known()
         });
         found.clone()

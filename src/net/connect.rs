@@ -115,7 +115,12 @@ async fn try_address<T>(at: SocketAddr, within: Duration, handshake: &Handshake<
     };
     match timeout(within.saturating_sub(began.elapsed()), handshake(stream)).await {
         Ok(outcome) => outcome.map_err(|(stage, reason)| failed(stage, reason)),
-        Err(_) => Err(silent(Stage::Tls)),
+        Err(_) => {
+            // The certificates are the first packets of full size.
+            let mut failure = silent(Stage::Tls);
+            failure.reason += ", although TCP connects: unless that process hangs, check the MTU of the path";
+            Err(failure)
+        }
     }
 }
 

@@ -16,6 +16,7 @@
 //! | [`stagger`] | runs attempts in parallel, started one after the other |
 //! | [`error`] | connection errors with the stage that failed |
 //! | `host_files` | parses the hosts file and `resolv.conf` |
+//! | `shortcuts` | spares a repeated look-up a large hosts file and the search domains |
 //! | `nameservers` | looks names up in the hosts file and DNS; the only module that uses hickory |
 //!
 //! The product never calls `getaddrinfo`: in a static binary it would load the modules of `/etc/nsswitch.conf`, and
@@ -29,6 +30,7 @@ mod nameservers;
 mod probe;
 pub mod resolver;
 mod server_name;
+mod shortcuts;
 pub mod stagger;
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,6 @@
 //! answers. It does not use hickory's resolver, which caches, waits for both address families and stops at the first
 //! nameserver that refuses.
 
-use std::io::Read as _;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
@@ -22,8 +21,9 @@ use hickory_resolver::proto::rr::{Name, Record, RecordType};
 use hickory_resolver::{NameServerPool, PoolContext, TlsConfig};
 use tokio::time::timeout;
 
-use super::host_files::{ResolvConf, in_hosts_file};
-use super::resolver::{AddressSink, Lookup, RESOLVE_MS_MAX, Resolver};
+use super::host_files::ResolvConf;
+use super::resolver::{AddressSink, Family, Lookup, RESOLVE_MS_MAX, Resolver};
+use super::shortcuts::{Shortcuts, read};
 use super::stagger::{self, Schedule};
 
 /// Delay before the next nameserver is queried too. The first one normally answers sooner.
@@ -35,15 +35,14 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const OTHER_FAMILY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Least time for each name that a short one may stand for.
 const NAME_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-/// Most bytes read of a file. Hosts files that block advertisements have a few MiB.
-const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Looks names up with the files of this host. Reads them each time, so that changes take effect immediately.
+/// Looks names up with the files of this host. Changes to them take effect immediately.
 #[derive(Debug, Clone)]
 pub(super) struct HostLookup {
     pub(super) hosts: PathBuf,
     pub(super) resolv_conf: PathBuf,
     pub(super) port: u16,
+    shortcuts: Arc<Shortcuts>,
 }
 
 impl Default for HostLookup {
@@ -52,6 +51,7 @@ impl Default for HostLookup {
             hosts: "/etc/hosts".into(),
             resolv_conf: "/etc/resolv.conf".into(),
             port: 53,
+            shortcuts: Arc::default(),
         }
     }
 }
@@ -61,9 +61,12 @@ impl Lookup for HostLookup {
         let host = self.clone();
         Box::pin(async move {
             // One blocking task for all files: each such task may start another thread.
-            let files = tokio::task::spawn_blocking(|| [host.hosts, host.resolv_conf].map(read)).await;
-            let [hosts, resolv_conf] = files.map_err(|why| why.to_string())?;
-            let listed = in_hosts_file(&hosts, &name);
+            let files = tokio::task::spawn_blocking({
+                let shortcuts = host.shortcuts.clone();
+                let name = name.clone();
+                move || (shortcuts.listed(&host.hosts, &name), read(&host.resolv_conf))
+            });
+            let (listed, resolv_conf) = files.await.map_err(|why| why.to_string())?;
             if !listed.is_empty() {
                 found.add(&listed);
                 return Ok(());
@@ -76,7 +79,9 @@ impl Lookup for HostLookup {
                 .iter()
                 .map(|ip| server(*ip, host.port, conf.only_tcp))
                 .collect();
-            let (names, mut refused) = (conf.absolute(&name), None);
+            let mut names = conf.absolute(&name);
+            host.shortcuts.reorder(&name, &mut names);
+            let mut refused = None;
             // A domain without answers must leave time for the names after it.
             let share = Duration::from_millis(RESOLVE_MS_MAX / names.len() as u64).max(NAME_TIMEOUT_MIN);
             for (at, absolute) in names.iter().enumerate() {
@@ -86,10 +91,19 @@ impl Lookup for HostLookup {
                     .await
                     .unwrap_or_else(late)
                 {
-                    Ok(true) => return Ok(()),
+                    Ok(true) => {
+                        // After a failed query, an earlier domain may be the right one.
+                        if at > 0 && refused.is_none() {
+                            host.shortcuts.answered(&name, absolute);
+                        }
+                        return Ok(());
+                    }
                     Ok(false) => {}
                     Err(why) => refused = Some(why),
                 }
+            }
+            if refused.is_none() {
+                found.deny();
             }
             Err(refused.unwrap_or_else(|| "the nameservers know no address of this name".to_owned()))
         })
@@ -104,15 +118,6 @@ impl Resolver {
             LazyLock::new(|| Resolver::new(Arc::new(HostLookup::default()), Duration::from_millis(RESOLVE_MS_MAX)));
         &HOST
     }
-}
-
-/// The content of a file, cut at [`FILE_BYTES_MAX`]; empty if the file is missing.
-fn read(path: PathBuf) -> String {
-    let mut bytes = Vec::new();
-    if let Ok(file) = std::fs::File::open(path) {
-        let _ = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 fn server(ip: IpAddr, port: u16, only_tcp: bool) -> NameServerConfig {
@@ -151,6 +156,17 @@ async fn ask_both(servers: &[NameServerConfig], name: &str, found: &AddressSink)
         _ => timeout(OTHER_FAMILY_TIMEOUT, answers.next()).await.ok().flatten(),
     };
     let second = second.map(|(_, answer)| answer);
+    let families = if kind == RecordType::A {
+        [Family::Ipv4, Family::Ipv6]
+    } else {
+        [Family::Ipv6, Family::Ipv4]
+    };
+    if first.is_err() {
+        found.miss(families[0]);
+    }
+    if !matches!(second, Some(Ok(_))) {
+        found.miss(families[1]);
+    }
     match (first, second) {
         (Ok(one), Some(Ok(other))) => Ok(one || other),
         (Ok(one), None) => Ok(one),

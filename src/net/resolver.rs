@@ -49,6 +49,16 @@ impl AddressSink {
         });
     }
 
+    /// Notes that the query for this family got no answer, so its earlier addresses may still be right.
+    pub(super) fn miss(&self, family: Family) {
+        self.0.send_modify(|progress| progress.unanswered.push(family));
+    }
+
+    /// Notes that the nameservers have answered, and know no address.
+    pub(super) fn deny(&self) {
+        self.0.send_modify(|progress| progress.is_denied = true);
+    }
+
     /// Notes for how long an answer may be used. The shortest time counts.
     pub(super) fn limit(&self, ttl: Duration) {
         self.0
@@ -63,6 +73,32 @@ pub(super) struct Progress {
     pub(super) outcome: Option<Result<(), String>>,
     /// `None` if no nameserver gave the addresses.
     pub(super) ttl: Option<Duration>,
+    unanswered: Vec<Family>,
+    pub(super) is_denied: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Family {
+    Ipv4,
+    Ipv6,
+}
+
+impl Progress {
+    /// Whether the look-up says nothing about an address that an earlier one has found.
+    pub(super) fn leaves_open(&self, earlier: &IpAddr) -> bool {
+        let family = if earlier.is_ipv4() { Family::Ipv4 } else { Family::Ipv6 };
+        self.unanswered.contains(&family) && self.addresses.iter().all(|found| found.is_ipv4() != earlier.is_ipv4())
+    }
+}
+
+/// The look-ups of a name that have failed in a row.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Unresolved {
+    pub since: Instant,
+    /// Since when the nameservers have said that the name has no address; `None` if they merely fail.
+    pub denied_since: Option<Instant>,
+    pub reason: String,
 }
 
 /// What the users of a server's name share with the task that refreshes it.
@@ -71,6 +107,7 @@ pub(super) struct NameInUse {
     pub(super) began: Instant,
     pub(super) used: Mutex<Instant>,
     pub(super) doubts: Notify,
+    pub(super) unresolved: Mutex<Option<Unresolved>>,
     /// That of the last look-up; `None` during the first.
     pub(super) outcome: watch::Sender<Option<Result<(), String>>>,
 }
@@ -81,6 +118,7 @@ impl NameInUse {
             began: Instant::now(),
             used: Instant::now().into(),
             doubts: Notify::new(),
+            unresolved: Mutex::default(),
             outcome: watch::Sender::default(),
         }
     }
@@ -133,7 +171,7 @@ impl Resolver {
             return watch::channel(Progress {
                 addresses,
                 outcome: Some(Ok(())),
-                ttl: None,
+                ..Progress::default()
             })
             .1;
         }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::connect::{LATE_AFTER, choose};
 use super::host_files::is_localhost;
-use super::resolver::{ADDRESSES_MAX, NameInUse, Resolver};
+use super::resolver::{ADDRESSES_MAX, NameInUse, Progress, Resolver, Unresolved};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::retry::spread;
 
@@ -86,6 +86,12 @@ impl ServerName {
         self.in_use();
     }
 
+    /// `None` if the last look-up found an address. It counts as a use.
+    #[must_use]
+    pub fn unresolved(&self) -> Option<Unresolved> {
+        self.in_use().unresolved.lock().clone()
+    }
+
     /// Brings the next look-up forward, because the server may have moved. A name that is not in use has none.
     pub fn doubt(&self) {
         let names = self.resolver.names_in_use();
@@ -114,7 +120,8 @@ impl ServerName {
             let mut look_up = self.resolver.resolve(&self.name);
             let _ = look_up.wait_for(|progress| progress.outcome.is_some()).await;
             let progress = look_up.borrow().clone();
-            self.remember(&progress.addresses);
+            self.remember(&progress);
+            self.note_failure(&in_use, &progress, began);
             in_use.outcome.send_replace(progress.outcome);
             sleep_until(began + REFRESH_PAUSE).await;
             if !progress.addresses.is_empty() {
@@ -127,10 +134,27 @@ impl ServerName {
         }
     }
 
+    fn note_failure(&self, in_use: &NameInUse, progress: &Progress, began: Instant) {
+        let is_denied = progress.is_denied && !self.known().iter().any(|known| progress.leaves_open(known));
+        let mut unresolved = in_use.unresolved.lock();
+        let before = unresolved.take();
+        if let Some(Err(reason)) = progress.outcome.clone() {
+            *unresolved = Some(Unresolved {
+                since: before.as_ref().map_or(began, |before| before.since),
+                denied_since: is_denied.then(|| before.and_then(|before| before.denied_since).unwrap_or(began)),
+                reason,
+            });
+        }
+    }
+
     /// Keeps the addresses of a look-up, if it found any. The preferred one stays first.
-    pub(super) fn remember(&self, found: &[IpAddr]) {
+    pub(super) fn remember(&self, progress: &Progress) {
+        if progress.addresses.is_empty() {
+            return;
+        }
+        let mut found = progress.addresses.clone();
+        found.extend(self.known().into_iter().filter(|known| progress.leaves_open(known)));
         // Nameservers rotate their answers.
-        let mut found = found.to_vec();
         found.sort_unstable();
         let mut ordered = Vec::new();
         ordered.extend(self.known().first().filter(|first| found.contains(first)));

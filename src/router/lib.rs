@@ -50,6 +50,9 @@ mod side_tasks;
 mod verdicts;
 
 #[cfg(feature = "http")]
+#[doc(hidden)]
+pub use self::http::connect_to_socket;
+#[cfg(feature = "http")]
 pub use self::http::{listen, run};
 pub use agent::{Agent, AgentError, AgentParts};
 pub use config::NO_CONTROLLER_AFTER;

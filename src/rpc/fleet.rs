@@ -192,6 +192,7 @@ mod tests {
             controller: 2,
             silent_ms: 50,
             state: "behind".into(),
+            drain: None,
         };
         assert!(matches(&all, &router(1), 50) && matches(&RouterFilter::default(), &router(1), 0));
         let changes: [fn(&mut RouterFilter); 8] = [

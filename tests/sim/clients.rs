@@ -15,6 +15,7 @@ use tonic::transport::Channel;
 
 use crate::clock::{pause, until, within};
 use crate::daemon::Daemon;
+use crate::network::NARROW_BYTES;
 use crate::plan::pick;
 use crate::record::{Call, Client, Reply, Step};
 use crate::world::{ADMIN, CALL_MS_MAX, PEER, ROUTER, World};
@@ -179,6 +180,23 @@ async fn recorded(
         world.acknowledged.send_replace(router.to_owned());
     }
     Some(())
+}
+
+/// Asks for a registration that does not fit into a narrow packet. No client reads it, and its outcome does not matter.
+pub(crate) async fn write_large(world: &World, through: &Daemon) {
+    let router = new_router(world);
+    let Some(channel) = world.connect(&format!("router/{router}"), through, ROUTER).await else {
+        return;
+    };
+    let request = RegisterRequest {
+        router_id: router,
+        software_version: "1".to_owned(),
+        boot_id: vec![1; 16],
+        sequence: 1,
+        labels: [("padding".to_owned(), "x".repeat(2 * NARROW_BYTES))].into(),
+        ..RegisterRequest::default()
+    };
+    within(CALL_MS_MAX, RouterControlClient::new(channel).register(request)).await;
 }
 
 async fn register(channel: Channel, router: &str, sequence: u64) -> Option<Reply> {

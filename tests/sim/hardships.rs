@@ -21,6 +21,8 @@ use crate::{clients, operator};
 const IDLE_MS: u64 = 1_000;
 /// Longer than the leader takes to hear of the members' free space.
 const DEMANDED_FOR: Duration = Duration::from_secs(8);
+/// A leader that commits nothing hands over after 10 s, and a client's last attempt before that takes time too.
+const WITHOUT_COMMITS_S: u64 = 25;
 
 pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut StdRng) {
     let status = operator::grow(world, voters_min(hardship, rng), rng).await;
@@ -33,6 +35,7 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
         .filter(|one| one.number != leader.number)
         .collect();
     let (all, head, rest) = (hosts(&voters), [leader.host.get()], hosts(&others));
+    let links = between(&all, &all);
     eprintln!("HARDSHIP {hardship}");
     world.record().count(format!("hardship: {hardship}"), 1);
     world
@@ -46,9 +49,7 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
             writes(5).await;
         }
         Hardship::SlowLinks => {
-            world
-                .network
-                .slow_down(&between(&all, &all), || rng.random_range(30..=150));
+            world.network.slow_down(&links, || rng.random_range(30..=150));
             writes(5).await;
         }
         Hardship::SlowDisksAndKill => {
@@ -65,9 +66,7 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
             without(world, leader, writes(30)).await;
         }
         Hardship::UnevenLinksAndKill => {
-            world
-                .network
-                .slow_down(&between(&all, &all), || rng.random_range(40..=150));
+            world.network.slow_down(&links, || rng.random_range(40..=150));
             without(world, leader, writes(8)).await;
         }
         Hardship::LeaderIsWalledIn => {
@@ -87,6 +86,8 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
             pick(rng, &all).set(Setting::UsedBytes, DISK_BYTES - (100 << 20));
             writes(5).await;
         }
+        Hardship::LeaderDiskStallsAfterCut => stall_disk_after_cut(world, leader, &others).await,
+        Hardship::LeaderDropsLargePackets => drop_large_packets(world, leader, &others).await,
         Hardship::StalledElection => stalls::in_election(world, leader, &others, rng).await,
         Hardship::StalledHandover => stalls::in_handover(world, leader, &voters, rng).await,
         Hardship::SuccessorDies => stalls::kill_successor(world, &status, &voters, rng).await,
@@ -111,6 +112,7 @@ fn repair(world: &World, voters: &[&Daemon], rng: &mut StdRng) {
     for voter in voters {
         voter.host.get().set(Setting::SyncUs, pick(rng, &SYNC_US));
         voter.host.get().set(Setting::UsedBytes, 0);
+        voter.host.get().set(Setting::StallAtSync, 0);
         voter.signal(Signal::SIGCONT);
     }
 }
@@ -140,6 +142,22 @@ async fn leave_with_laggard(world: &World, leader: &Daemon, others: &[&Daemon], 
     let apart = rng.random_range(0..2);
     world.network.cut(&between(&[rest[apart]], &rest));
     demand_writes(world, &others[2..], 8).await;
+}
+
+/// Cuts the leader off from so many followers that each of its majorities needs its own disk, and stalls that disk.
+async fn stall_disk_after_cut(world: &World, leader: &Daemon, others: &[&Daemon]) {
+    let head = leader.host.get();
+    let cut_off = hosts(&others[..others.len() / 2]);
+    world.network.cut(&between(&[head], &cut_off));
+    head.set(Setting::StallAtSync, 1);
+    demand_writes(world, others, WITHOUT_COMMITS_S).await;
+}
+
+/// The leader's heartbeats pass, but one entry does not, and all later ones wait behind it.
+async fn drop_large_packets(world: &World, leader: &Daemon, others: &[&Daemon]) {
+    world.network.narrow.set(Some(leader.host.get()));
+    clients::write_large(world, others[0]).await;
+    demand_writes(world, others, WITHOUT_COMMITS_S).await;
 }
 
 /// Demands that another controller takes over from a leader whose firewall drops new connections.

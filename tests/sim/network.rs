@@ -20,6 +20,8 @@ const SYN_BYTES: usize = 2048;
 const SYN_RETRY_MS: u64 = 1_000;
 const SYN_RETRIES_MAX: usize = 10;
 const RETRANSMISSION_MS: u64 = 200;
+/// The largest packet that passes a narrow link.
+pub(crate) const NARROW_BYTES: usize = 1_400;
 
 /// From one host to another.
 pub(crate) type Link = (Host, Host);
@@ -35,6 +37,8 @@ pub(crate) struct Network {
     slow: RefCell<Vec<(Link, u64)>>,
     /// A host that accepts no new connection, while its own work.
     pub(crate) walled_in: Cell<Option<Host>>,
+    /// A host whose large packets get lost, as in a tunnel.
+    pub(crate) narrow: Cell<Option<Host>>,
     /// Resets half of the connections.
     pub(crate) resets: Notify,
 }
@@ -69,6 +73,7 @@ impl Network {
         self.cuts.send_modify(Vec::clear);
         self.slow.take();
         self.walled_in.take();
+        self.narrow.take();
     }
 
     pub(crate) async fn cut_for(&self, links: &[Link], ms: u64) {
@@ -118,6 +123,9 @@ impl Network {
             if self.cuts.borrow().contains(&link) {
                 drop(self.cuts.subscribe().wait_for(|cuts| !cuts.contains(&link)).await);
                 pause(rand::random_range(0..4 * RETRANSMISSION_MS)).await;
+            }
+            while length > NARROW_BYTES && self.narrow.get() == Some(link.0) {
+                pause(RETRANSMISSION_MS).await;
             }
             if length == 0 {
                 return to.shutdown().await;

@@ -91,6 +91,20 @@ pub(crate) enum Hardship {
     StalledElection,
     StalledHandover,
     SuccessorDies,
+    LeaderDiskStallsAfterCut,
+    LeaderDropsLargePackets,
+}
+
+impl Hardship {
+    /// Those that a seed can draw. The last two have seeds of their own, so that the regressions keep their plans.
+    fn of_seed(seed: u64, choices: &Choices) -> &'static [Self] {
+        let (usual, without_commits) = Self::VARIANTS.split_at(Self::LeaderDiskStallsAfterCut as usize);
+        match seed % 8 {
+            _ if !choices.only.is_empty() => Self::VARIANTS,
+            5 => without_commits,
+            _ => usual,
+        }
+    }
 }
 
 fn names() -> Vec<&'static str> {
@@ -174,7 +188,7 @@ impl Plan {
             // The least that version 0.4 accepts.
             setup.snapshot_every_entries = 100;
         }
-        let hardship = choices.among(rng, Hardship::VARIANTS, 1).pop();
+        let hardship = choices.among(rng, Hardship::of_seed(seed, choices), 1).pop();
         Self {
             hardship: hardship.filter(|_| episode.is_none() && !choices.real),
             seed,

@@ -22,6 +22,7 @@ pub mod probe;
 pub mod process;
 pub mod raft;
 pub mod storage;
+pub mod terminal;
 pub mod turns;
 
 /// First pause between two checks of a condition. It doubles, because a check may start the binary.

@@ -10,6 +10,7 @@ mod exceptions;
 mod guards;
 mod limits;
 mod manifests;
+mod pages;
 mod rules;
 mod samples;
 mod source;
@@ -22,9 +23,8 @@ use rules::RULES;
 fn all_files_follow_the_rules_and_every_exception_is_needed() {
     let (mut broken, mut needed) = (Vec::new(), Vec::new());
     for source in source::all() {
-        let code = source.code();
         for (name, rule) in RULES {
-            let found = rule(&source, &code);
+            let found = rule(&source);
             let excuse = EXCEPTIONS
                 .iter()
                 .find(|(rule, path, _)| rule == name && source.path == *path);

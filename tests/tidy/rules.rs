@@ -1,6 +1,6 @@
 //! The rules for single source files. Each returns its findings, including those in [`super::exceptions`].
 
-use super::source::{Code, Source};
+use super::source::Source;
 
 /// Longest file, in lines.
 pub(crate) const FILE_LINES_MAX: usize = 500;
@@ -8,8 +8,8 @@ pub(crate) const FILE_LINES_MAX: usize = 500;
 /// A violation: the line number, and the problem with its remedy.
 pub(crate) type Finding = (usize, String);
 
-/// Checks one file.
-pub(crate) type Rule = fn(&Source, &Code) -> Vec<Finding>;
+/// Checks one file. Parsing is slow without optimization, so a rule parses only files that might break it.
+pub(crate) type Rule = fn(&Source) -> Vec<Finding>;
 
 /// All rules, by name.
 pub(crate) const RULES: &[(&str, Rule)] = &[
@@ -37,7 +37,7 @@ const IMPURE: &[&str] = &[
     "env",
 ];
 
-fn opening(source: &Source, _: &Code) -> Vec<Finding> {
+fn opening(source: &Source) -> Vec<Finding> {
     if source.text.starts_with("//! ") {
         return Vec::new();
     }
@@ -47,7 +47,7 @@ fn opening(source: &Source, _: &Code) -> Vec<Finding> {
     )]
 }
 
-fn file_length(source: &Source, _: &Code) -> Vec<Finding> {
+fn file_length(source: &Source) -> Vec<Finding> {
     let lines = source.text.lines().count();
     if lines <= FILE_LINES_MAX {
         return Vec::new();
@@ -58,10 +58,11 @@ fn file_length(source: &Source, _: &Code) -> Vec<Finding> {
     )]
 }
 
-fn domain_purity(source: &Source, code: &Code) -> Vec<Finding> {
-    if !source.path.starts_with("src/domain/") {
+fn domain_purity(source: &Source) -> Vec<Finding> {
+    if !source.path.starts_with("src/domain/") || !IMPURE.iter().any(|word| source.text.contains(word)) {
         return Vec::new();
     }
+    let code = source.code();
     let impure = |(word, line): &&(String, usize)| IMPURE.contains(&word.as_str()) && !code.is_test(*line);
     let found = code.words.iter().filter(impure);
     found
@@ -74,15 +75,18 @@ fn domain_purity(source: &Source, code: &Code) -> Vec<Finding> {
         .collect()
 }
 
-fn unfinished(source: &Source, code: &Code) -> Vec<Finding> {
+fn unfinished(source: &Source) -> Vec<Finding> {
     let marks = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X:")];
-    let mut findings: Vec<Finding> = code
-        .ignored
-        .iter()
-        .map(|line| (*line, "run or delete this ignored test".to_owned()))
-        .collect();
-    for (number, line) in (1..).zip(source.text.lines()) {
-        for mark in marks.iter().filter(|mark| line.contains(**mark)) {
+    let mut findings = Vec::new();
+    // rustfmt leaves no space after the bracket.
+    if source.text.contains("[ignore") {
+        for line in source.code().ignored {
+            findings.push((line, "run or delete this ignored test".to_owned()));
+        }
+    }
+    for mark in marks {
+        for (at, _) in source.text.match_indices(mark) {
+            let number = source.text[..=at].lines().count();
             findings.push((number, format!("{mark}: finish it, or explain why not")));
         }
     }
@@ -90,7 +94,7 @@ fn unfinished(source: &Source, code: &Code) -> Vec<Finding> {
 }
 
 /// Tests outside of `cargo test` may measure. `SOON` is the deadline of a wait, and a `while` only lets time pass.
-fn timed_test(source: &Source, code: &Code) -> Vec<Finding> {
+fn timed_test(source: &Source) -> Vec<Finding> {
     let measuring = ["bench", "chaos", "compat", "sim", "timing"];
     if measuring
         .iter()
@@ -107,6 +111,6 @@ fn timed_test(source: &Source, code: &Code) -> Vec<Finding> {
     let message = "a busy machine breaks this limit: assert the order, pause the clock, or measure in tests/timing";
     let found = (1..)
         .zip(source.text.lines())
-        .filter(|(number, line)| code.is_test(*number) && limits(line));
+        .filter(|(number, line)| limits(line) && source.code().is_test(*number));
     found.map(|(number, _)| (number, message.to_owned())).collect()
 }

@@ -53,10 +53,7 @@ const LITERAL_SAMPLES: &[Sample<'_>] = &[
 fn found(rule: &str, path: &str, text: &str) -> Vec<usize> {
     let (_, rule) = RULES.iter().find(|(name, _)| *name == rule).unwrap();
     let source = Source::new(path, text);
-    rule(&source, &source.code())
-        .into_iter()
-        .map(|(line, _)| line)
-        .collect()
+    rule(&source).into_iter().map(|(line, _)| line).collect()
 }
 
 #[test]

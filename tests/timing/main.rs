@@ -7,6 +7,7 @@ mod alerts;
 mod deadlines;
 mod endorsed;
 mod floods;
+mod gone_routers;
 mod lean_router;
 mod saves;
 mod storms;

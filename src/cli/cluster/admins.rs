@@ -2,8 +2,8 @@
 
 use super::arguments::AdminsCommand;
 use crate::shell::authority_dir::AuthorityDir;
+use crate::shell::authority_dir::in_use::authority_for;
 use crate::shell::flags::{Output, Reach};
-use crate::shell::homes;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -44,8 +44,9 @@ async fn decide(id: &AdminId, reach: &Reach, lift: bool) -> Result<bool, Failure
 
 /// The cluster does not know its operators, so it cannot notice a mistyped name. The authority on this host can.
 fn warn_of_unknown(id: &AdminId, reach: &Reach, console: Console) {
-    let mut dir = homes::authority();
-    homes::follow_settings(&mut dir, reach.config.as_deref());
+    let Ok(dir) = authority_for(reach.config.as_deref()) else {
+        return;
+    };
     let authority = AuthorityDir(&dir);
     let known = authority.operators_of(&authority.anchors(RoleKind::Admin).unwrap_or_default());
     if !known.is_empty() && !known.iter().any(|name| name.ends_with(&format!("/{id}"))) {

@@ -80,7 +80,7 @@ pub enum ClusterCommand {
         /// How to carry out the change.
         change: Change,
     },
-    /// Move leadership, sessions and new connections to its services away from a controller, and count it as absent
+    /// Prepare a controller's host for maintenance: move the leadership, routers and new connections to other hosts
     Drain {
         /// Id of the controller
         id: ControllerId,
@@ -232,7 +232,8 @@ pub enum ServicesCommand {
     Show(Reach),
     /// Take one server out of all its services, and wait until no router sends it new connections
     ///
-    /// Open connections get the routers' `grace_s`. With `-o json`: `changed`, `connections`, `unreporting`, `warnings`.
+    /// Open connections get the routers' `grace_s`. With `-o json`: `changed`, `connections`, `unreporting`, `away`,
+    /// `warnings`.
     Drain {
         /// HOST:PORT
         address: Address,
@@ -261,7 +262,7 @@ pub struct SetService {
     /// All of its servers
     #[arg(value_name = "HOST:PORT")]
     pub(crate) addresses: Vec<AddressList>,
-    /// Its health check: a URL as in `http://{address}/readyz`, or a table as in `{url="https://{address}", ca="ca.crt"}`
+    /// Its health check: `tcp`, a URL as in `http://{address}/readyz`, or a table as in `{url="https://{address}", ca="ca.crt"}`
     #[arg(long, value_name = "URL", conflicts_with = "no_check")]
     pub(crate) check: Option<String>,
     /// Delete the stored health check; one in the controllers' files then applies
@@ -273,6 +274,12 @@ pub struct SetService {
     /// Balance the connections over all addresses again
     #[arg(long)]
     pub(crate) no_primary: bool,
+    /// A server that is the primary only while no other passes the check; repeat the flag for several
+    #[arg(long, value_name = "HOST:PORT", conflicts_with_all = ["no_backup", "no_primary"])]
+    pub(crate) backup: Vec<AddressList>,
+    /// Make the backups regular servers
+    #[arg(long)]
+    pub(crate) no_backup: bool,
     #[command(flatten)]
     pub(crate) flags: DefinitionFlags,
 }

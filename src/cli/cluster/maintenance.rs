@@ -1,16 +1,14 @@
 //! `cluster drain`, `undrain` and `rebalance`.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::arguments::Change;
+use super::draining::{Connections, Drained, Draining, Open};
 use super::membership::consent;
 use super::services::hosts::unaffected;
 use super::status;
-use crate::routers::selection::count;
+use super::waiting::in_turn;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
@@ -19,55 +17,55 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::text::json;
 use crate::shell::output::view::View;
-use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, connect, request, within};
+use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, connect, within};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::placement::{Move, next_move};
-use pilothouse_domain::text::{counted, is_unprintable};
-use pilothouse_proto::admin::{
-    AddressStatus, DrainRequest, MoveSessionsRequest, RouterFilter, RouterGroup, StatusResponse,
-};
+use pilothouse_domain::text::counted;
+use pilothouse_proto::admin::{DrainRequest, MoveSessionsRequest, StatusResponse};
 
 /// Default time limit of a rebalance. A controller hands over 2,000 sessions a second.
 const BALANCED_WITHIN: Duration = Duration::from_secs(600);
 
 pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console) -> Result<ExitStatus, Failure> {
     let (reach, id) = (&change.reach, asked.controller);
-    let send = |dry_run| {
-        request(reach, async move |mut client| {
+    let send = async |dry_run| {
+        let sending = in_turn(reach, async |mut client| {
             client.drain(DrainRequest { dry_run, ..asked }).await
-        })
+        });
+        sending.await?.or_fail()
     };
     let plan = send(true).await?;
-    for note in unaffected(&status::ask(reach).await?, id, asked.lift) {
+    let before = status::ask(reach).await?;
+    for note in unaffected(&before, id, asked.lift) {
         console.note(&format!("note: {note}"));
     }
     if !consent(&plan, change, confirm, console)? {
         return Ok(ExitStatus::Done);
     }
     let tolerance = send(false).await?.failure_tolerance_after;
+    let mut open = Open::default();
     let done = if asked.lift {
         "serves again; `pilothouse cluster rebalance` moves routers to it"
     } else {
         within(reach.deadline_or(CHANGE_MAX), until_empty(id, reach, console)).await?;
-        if !asked.accept_stranded_routers {
-            until_applied(&format!("controller {id}"), reach, console).await?;
-        }
+        let draining = Draining {
+            drained: Drained::Host(asked),
+            connections: Connections::MayStay,
+            before: &before,
+            accepts_risk: asked.accept_stranded_routers,
+            reach,
+            console,
+        };
+        open = draining.finish().await?;
         "is drained, and may be stopped; `pilothouse cluster undrain` ends that"
     };
-    let open = match asked.lift {
-        true => Open::default(),
-        false => Open::to(id, &status::ask(reach).await?),
-    };
-    let unreporting = open.unreporting.as_ref().map_or(&[][..], |group| &group.examples);
     console.data(&match reach.output.output {
-        Output::Json => json(&serde_json::json!({
+        Output::Json => json(&open.added_to(serde_json::json!({
             "member": id,
             "drained": !asked.lift,
             "failure_tolerance": tolerance,
-            "connections": open.connections,
-            "unreporting": unreporting,
-        })),
-        Output::Table if open.connections == 0 && unreporting.is_empty() => {
+        }))),
+        Output::Table if open.connections == 0 && open.unreporting.is_none() => {
             format!("controller {id} {done}\nfailure tolerance: {tolerance}\n")
         }
         Output::Table => format!(
@@ -78,85 +76,26 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
     Ok(ExitStatus::Done)
 }
 
-/// The connections to drained servers.
-#[derive(Default)]
-pub(super) struct Open {
-    pub(super) connections: u64,
-    pub(super) unreporting: Option<RouterGroup>,
-    /// Whether one of the servers is known to work.
-    pub(super) any_passes: bool,
-}
-
-impl Open {
-    pub(super) fn to(id: u64, status: &StatusResponse) -> Self {
-        Self::at(status, |server| server.drained && server.controllers.contains(&id))
-    }
-
-    pub(super) fn at(status: &StatusResponse, is_counted: impl Fn(&AddressStatus) -> bool) -> Self {
-        let all = status.services.iter().flat_map(|service| &service.addresses);
-        let own: Vec<_> = all.filter(|server| is_counted(server)).collect();
-        Self {
-            connections: own.iter().map(|one| one.connections).sum(),
-            unreporting: status.unreporting.clone().filter(|_| !own.is_empty()),
-            any_passes: own.iter().any(|one| one.verdict == "passing"),
-        }
-    }
-}
-
-impl fmt::Display for Open {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} still open", counted(self.connections, "connection"))?;
-        self.unreporting.iter().try_for_each(|group| {
-            let examples = group.examples.join(", ").replace(is_unprintable, " ");
-            write!(
-                f,
-                ", and perhaps more at routers that cannot report theirs ({examples})"
-            )
-        })
-    }
-}
-
 async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Failure> {
     let progress = Progress::begin(console, "draining …");
     loop {
         let status = status::ask(reach).await?;
         let member = status.members.iter().find(|member| member.id == id);
+        // The wait that follows reports it if another command has ended the drain.
+        if View::of(&status).current && member.is_some_and(|member| !member.drained) {
+            return Ok(());
+        }
         let sessions = member.map_or(0, |member| member.sessions);
         // All numbers of a member are 0 if it was too busy to report.
         let is_known = member.is_none_or(|member| member.applied_index > 0 || member.state == "down");
         if is_known && sessions == 0 && ![0, id].contains(&status.leader) {
             return Ok(());
         }
-        progress.so_far(format!(
+        progress.waiting(format!(
             "controller {id} has {}; controller {} leads",
             counted(sessions, "session"),
             status.leader
         ));
-        tokio::time::sleep(REPEAT_EVERY).await;
-    }
-}
-
-/// Waits until the outputs of all connected routers send new connections elsewhere.
-pub(super) async fn until_applied(drained: &str, reach: &Reach, console: Console) -> Result<(), Failure> {
-    let (progress, deadline) = (
-        Progress::begin(console, "draining …"),
-        Instant::now() + reach.deadline_or(CHANGE_MAX),
-    );
-    loop {
-        let summary = count(&RouterFilter::default(), reach).await?;
-        let lagging = summary.using_older.unwrap_or(summary.unapplied);
-        if lagging == 0 && View::of(&summary).current {
-            return Ok(());
-        }
-        let waiting = match lagging {
-            0 => format!("no leader confirms that routers have stopped using {drained}"),
-            _ => format!("the outputs of {} may still use {drained}", counted(lagging, "router")),
-        };
-        if Instant::now() >= deadline {
-            return Err(Failure::new(waiting)
-                .hint("it stays drained: repeat the command; `pilothouse check --routers` shows why"));
-        }
-        progress.so_far(waiting);
         tokio::time::sleep(REPEAT_EVERY).await;
     }
 }

@@ -44,12 +44,14 @@ pub(super) fn removal(id: ControllerId, leaving: &RemovalFlags) -> ChangeRequest
     ChangeRequest {
         change: Some(Wire::Remove(id.get())),
         wait: false,
+        voters_min: 0,
         accept_stranded_routers: leaving.accept_risk.is_some(),
     }
 }
 
 pub(crate) async fn remove(
     id: ControllerId,
+    voters_min: u32,
     leaving: &RemovalFlags,
     change: &Change,
     console: Console,
@@ -64,7 +66,16 @@ pub(crate) async fn remove(
         return Ok(ExitStatus::Done);
     }
     print(
-        &run("remove", removal(id, leaving), change, console).await?,
+        &run(
+            "remove",
+            ChangeRequest {
+                voters_min,
+                ..removal(id, leaving)
+            },
+            change,
+            console,
+        )
+        .await?,
         change,
         console,
     )?;

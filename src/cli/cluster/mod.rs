@@ -2,6 +2,7 @@
 
 pub(crate) mod admins;
 pub(crate) mod arguments;
+mod draining;
 pub(crate) mod maintenance;
 pub(crate) mod membership;
 pub mod render;
@@ -29,6 +30,8 @@ use pilothouse_proto::admin::{AddMember, DrainRequest, Learners, Readdress, Rese
 
 const INTERRUPTED: &str = "error: interrupted: the controllers continue a change that has started\n\
     hint: `pilothouse cluster status` shows its progress";
+const DRAIN_INTERRUPTED: &str = "error: interrupted: a drain that has begun stays in effect, but clients may still use the host\n\
+    hint: repeat the command before you stop the host, or run `pilothouse cluster undrain ID`";
 
 pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Result<ExitStatus, Failure> {
     use ClusterCommand::{Add, Demote, Promote, Remove, Replace, Replacement, SetAddress};
@@ -37,14 +40,12 @@ pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
             signals::explain_interruption(INTERRUPTED, console)?
         }
         Replace { .. } | Replacement(_) => signals::explain_interruption(replace::INTERRUPTED, console)?,
+        ClusterCommand::Drain { .. } => signals::explain_interruption(DRAIN_INTERRUPTED, console)?,
         _ => {}
     }
     match command {
         ClusterCommand::Init(asked) => setup::init(&asked, console),
-        ClusterCommand::Invite(mut asked) => {
-            crate::shell::homes::follow_settings(&mut asked.dir, asked.reach.config.as_deref());
-            setup::invite(&asked, console).await
-        }
+        ClusterCommand::Invite(asked) => setup::invite(&asked, console).await,
         ClusterCommand::Status(asked) => status::of_cluster(asked, console).await,
         ClusterCommand::Members(reach) => status::show_members(&reach, console).await,
         ClusterCommand::Add { peer, change } => {
@@ -60,7 +61,7 @@ pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
             make("promote", wire, change, console).await
         }
         ClusterCommand::Demote { id, change } => make("demote", Wire::Demote(id.get()), change, console).await,
-        ClusterCommand::Remove { id, leaving, change } => membership::remove(id, &leaving, &change, console).await,
+        ClusterCommand::Remove { id, leaving, change } => membership::remove(id, 0, &leaving, &change, console).await,
         ClusterCommand::Replace {
             id,
             peer,

@@ -122,6 +122,10 @@ fn output(own: &Value, primaries: &[&Value]) -> Vec<(&'static str, String)> {
     )];
     let servers = servers(own);
     let has_primary = servers.iter().any(|server| server["primary"] == true);
+    let passing = servers
+        .iter()
+        .filter(|server| server["standing"] == "serving" && verdict(server) == Some(Verdict::Passing))
+        .count();
     for (server, state) in servers.iter().zip(judgement(servers, primaries).servers) {
         let zone = server["zone"]
             .as_str()
@@ -131,7 +135,9 @@ fn output(own: &Value, primaries: &[&Value]) -> Vec<(&'static str, String)> {
             // Routers do not learn whether the others are healthy.
             _ if has_primary && server["primary"] != true => "not the primary".to_owned(),
             _ if server["standing"] != "serving" => text(&server["standing"]),
-            ServerState::Working if server["health"] == "mute" => "mute".to_owned(),
+            ServerState::Working if !has_primary && passing == 1 && primaries.contains(&&server["address"]) => {
+                "fallback".to_owned()
+            }
             ServerState::Working => "serving".to_owned(),
             ServerState::Standby => "fallback".to_owned(),
             _ => <&str>::from(state).to_owned(),
@@ -179,15 +185,19 @@ fn evidence(server: &Value, primaries: &[&Value]) -> Evidence {
         },
         is_primary: server["primary"] == true,
         is_primary_elsewhere,
-        up: matches!(health, Some(Health::Up | Health::Mute)).into(),
+        up: (health == Some(Health::Up)).into(),
+        mute: (health == Some(Health::Mute)).into(),
         down: (health == Some(Health::Down)).into(),
+        ..Evidence::default()
     }
 }
 
 /// The problem of a forwarder whose service is down. It is no condition, or each router would raise an alert.
 fn without_address(output: &Value, primaries: &[&Value]) -> Option<String> {
     let target = output["target"].as_str()?;
-    let is_down = judgement(servers(output), primaries).state == ServiceState::Down;
+    let judgement = judgement(servers(output), primaries);
+    let is_mute = judgement.serving == 0 && judgement.servers.contains(&ServerState::Mute);
+    let is_down = is_mute || judgement.state == ServiceState::Down;
     is_down.then(|| format!("{target} has no working address (hint: see `pilothouse cluster services`)"))
 }
 

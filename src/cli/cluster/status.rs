@@ -13,6 +13,7 @@ use crate::shell::flags::{Output, Reach};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
+use crate::shell::output::progress::announced;
 use crate::shell::output::staleness;
 use crate::shell::output::text::json;
 use crate::shell::output::view::View;
@@ -104,6 +105,10 @@ pub(crate) async fn ask(reach: &Reach) -> Result<StatusResponse, Failure> {
 
 /// For a command that acts on the response. A controller that has just joined responds first, and knows least.
 pub(crate) async fn of_leader(reach: &Reach) -> Result<StatusResponse, Failure> {
+    announced("waiting for a leader", until_leader(reach)).await
+}
+
+async fn until_leader(reach: &Reach) -> Result<StatusResponse, Failure> {
     let deadline = tokio::time::Instant::now() + reach.deadline_or(crate::shell::reach::ANSWER_MAX);
     loop {
         let status = ask(reach).await?;

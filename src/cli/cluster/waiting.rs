@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 use crate::shell::flags::Reach;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
+use crate::shell::output::progress::announced;
 use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, request};
 use pilothouse_domain::retry::spread;
 use pilothouse_domain::text::is_unprintable;
@@ -33,6 +34,17 @@ impl<T> Reply<T> {
 
 /// Makes a call, and repeats it while the leader is busy with another change.
 pub(super) async fn in_turn<T>(
+    reach: &Reach,
+    call: impl AsyncFn(AdminClient) -> Result<T, ClientError>,
+) -> Result<Reply<T>, Failure> {
+    announced(
+        "waiting for the leader, which tries the servers or finishes another change",
+        repeat_while_busy(reach, call),
+    )
+    .await
+}
+
+async fn repeat_while_busy<T>(
     reach: &Reach,
     call: impl AsyncFn(AdminClient) -> Result<T, ClientError>,
 ) -> Result<Reply<T>, Failure> {
@@ -75,6 +87,11 @@ impl Wait {
             context: Some(context),
             ..self
         }
+    }
+
+    /// The context, unless it has been printed.
+    pub(super) fn into_context(self) -> Option<String> {
+        self.context
     }
 
     /// Pauses before the next attempt. After the deadline it fails with the obstacle.

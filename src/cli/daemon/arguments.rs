@@ -312,6 +312,11 @@ impl RouterFlags {
         self.home.clone().unwrap_or_else(|| homes::of(homes::ROUTER))
     }
 
+    /// Whether the router lives in a directory that an enrollment writes, and not in files of the operator's choice.
+    pub(crate) fn is_enrolled(&self) -> bool {
+        self.file() == Some(homes::config_in(&self.home(), homes::ROUTER))
+    }
+
     pub(crate) fn file(&self) -> Option<PathBuf> {
         let home = self.home.as_ref().or(self.token_file.as_ref()).map(|_| self.home());
         config(self.config.as_ref(), home, homes::ROUTER, &self.common)

@@ -20,7 +20,7 @@ pub(crate) fn without_settings(failure: Failure, file: Option<std::path::PathBuf
     match file {
         Some(_) => failure,
         None => failure.hint(format!(
-            "start it with {flag} (`pilothouse help setup`), or with --config FILE"
+            "start it with {flag} (`pilothouse help controllers`, `pilothouse help fleet`), or with --config FILE"
         )),
     }
 }

@@ -4,7 +4,7 @@
 //! because browsers send those to every port of a host.
 
 use std::io::{IsTerminal as _, Write as _};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -37,15 +37,45 @@ const CONTROLLERS: Schedule = Schedule {
 const ANSWER_WITHIN: Duration = Duration::from_secs(40);
 
 struct Proxy {
-    /// The only Host header that is admitted.
-    host: String,
+    listen: SocketAddr,
     secret: String,
     endpoints: Vec<Endpoint>,
     socket: Option<PathBuf>,
     security: Security,
 }
 
+/// The dashboard's port on this host, which is bound but not served yet.
+pub(crate) struct Listening {
+    /// The address for a browser, with the secret.
+    pub(crate) url: String,
+    listener: TcpListener,
+    proxy: Proxy,
+}
+
+impl Listening {
+    /// Serves until the future is dropped.
+    pub(crate) async fn serve(self) -> std::io::Result<()> {
+        let routes = axum::Router::new().fallback(answer).with_state(Arc::new(self.proxy));
+        axum::serve(self.listener, routes).await
+    }
+}
+
 pub(crate) async fn serve(asked: &Dashboard, console: Console) -> Result<ExitStatus, Failure> {
+    let listening = listen(asked).await?;
+    let stop = signals::stop_requested()?;
+    let url = &listening.url;
+    if let Some(greeting) = &asked.greeting {
+        console.data(&format!("{greeting} {url}\n"))?;
+    } else {
+        console.data(&format!("{url}\n"))?;
+        console.note("this address gives your rights to anyone who knows it, until you press Ctrl-C");
+    }
+    let _page = (!asked.no_open && std::io::stdout().is_terminal()).then(|| open_browser(url));
+    stop.run_until_cancelled(listening.serve()).await.transpose()?;
+    Ok(ExitStatus::Done)
+}
+
+pub(crate) async fn listen(asked: &Dashboard) -> Result<Listening, Failure> {
     let members = request(&asked.reach, async |mut client| client.status().await)
         .await?
         .members;
@@ -60,28 +90,14 @@ pub(crate) async fn serve(asked: &Dashboard, console: Console) -> Result<ExitSta
         host.set_ip(Ipv4Addr::LOCALHOST.into());
     }
     let proxy = Proxy {
-        host: host.to_string(),
+        listen: listener.local_addr()?,
         secret: format!("{:032x}", rand::random::<u128>()),
         endpoints,
         socket,
         security,
     };
-    let (stop, url) = (
-        signals::stop_requested()?,
-        format!("http://{}/{}/", proxy.host, proxy.secret),
-    );
-    if let Some(greeting) = &asked.greeting {
-        console.data(&format!("{greeting} {url}\n"))?;
-    } else {
-        console.data(&format!("{url}\n"))?;
-        console.note("this address gives your rights to anyone who knows it, until you press Ctrl-C");
-    }
-    let _page = (!asked.no_open && std::io::stdout().is_terminal()).then(|| open_browser(&url));
-    let routes = axum::Router::new().fallback(answer).with_state(Arc::new(proxy));
-    stop.run_until_cancelled(axum::serve(listener, routes).into_future())
-        .await
-        .transpose()?;
-    Ok(ExitStatus::Done)
+    let url = format!("http://{host}/{}/", proxy.secret);
+    Ok(Listening { url, listener, proxy })
 }
 
 /// Through a private file, because all users see the arguments of a process.
@@ -123,11 +139,18 @@ async fn answer(State(proxy): State<Arc<Proxy>>, mut request: Request) -> Respon
     response
 }
 
+/// No name is admitted, because its owner could point it at this host. Browsers leave out port 80.
+fn is_own_host(host: &str, listen: SocketAddr) -> bool {
+    let asked = host.parse::<SocketAddr>().or_else(|_| format!("{host}:80").parse());
+    asked
+        .is_ok_and(|asked| asked.port() == listen.port() && (asked.ip() == listen.ip() || listen.ip().is_unspecified()))
+}
+
 impl Proxy {
     /// The path behind the secret, if the request is for this address. The controller compares its origin with that.
     fn admit(&self, request: &Request) -> Option<Uri> {
         let (secret, path) = request.uri().path_and_query()?.as_str().get(1..)?.split_once('/')?;
-        let is_own = request.headers().get(header::HOST)? == &self.host;
+        let is_own = is_own_host(request.headers().get(header::HOST)?.to_str().ok()?, self.listen);
         // Hashes are compared, so that the time reveals nothing about the secret.
         (is_own && Sha256::digest(secret) == Sha256::digest(&self.secret)).then(|| format!("/{path}").parse().ok())?
     }
@@ -155,6 +178,29 @@ impl Proxy {
                 "{}; it needs version 0.6",
                 crate::shell::output::text::listed(&tried)
             )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn admits_the_addresses_that_it_listens_on_and_no_name() {
+        for (host, listen, expected) in [
+            ("127.0.0.1", "127.0.0.1:80", true),
+            ("[::1]", "[::1]:80", true),
+            ("10.0.0.1:81", "0.0.0.0:81", true),
+            ("10.0.0.1:81", "127.0.0.1:81", false),
+            ("127.0.0.1", "127.0.0.1:81", false),
+            ("other.example:81", "0.0.0.0:81", false),
+        ] {
+            assert_eq!(
+                is_own_host(host, listen.parse().unwrap()),
+                expected,
+                "{host} at {listen}"
+            );
         }
     }
 }

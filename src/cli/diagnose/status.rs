@@ -1,4 +1,4 @@
-//! `status`: shows the router or controller of this host.
+//! `status`: shows the controller and the router of this host.
 
 use std::path::Path;
 
@@ -10,16 +10,17 @@ use crate::daemon::config::arguments::Role;
 use crate::daemon::config::detect_role;
 use crate::daemon::health::{has_router_variables, router_api};
 use crate::shell::flags::{ADMIN_SOCKET, Output, Reach};
-use crate::shell::homes;
+use crate::shell::homes::{self, OtherDaemon};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
+use crate::shell::output::table::facts;
 use crate::shell::output::text::json;
 use crate::shell::reach::{ANSWER_MAX, repeat, request, within};
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::InspectRequest;
 
-/// Runs `status`: shows the router or controller on this host, or the cluster if the arguments ask for it.
+/// Runs `status`: shows the daemons on this host, or the cluster if the arguments ask for it.
 pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatus, Failure> {
     // A packaged controller is reached by its socket, without the right to read its configuration.
     let own = match Path::new(ADMIN_SOCKET).exists() {
@@ -29,22 +30,65 @@ pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatu
     let reach = &asked.reach;
     let file = reach.config.as_deref().or(own.as_deref());
     let of_many = asked.all || !reach.endpoints.is_empty();
-    match (file, detect_role(file)) {
+    let role = match (file, detect_role(file)) {
         // A named file of a router goes before PILOTHOUSE_ENDPOINT: it cannot say how to reach a controller.
-        (Some(_), Ok(Role::Router)) if !of_many || reach.config.is_some() && !asked.all => {
-            repeat(asked.watch, console, async || show_router(file, reach, console).await).await
+        (Some(_), Ok(Role::Router)) if !of_many || reach.config.is_some() && !asked.all => homes::ROUTER,
+        _ if of_many => return of_cluster(asked, console).await,
+        (None, _) if has_router_variables() => homes::ROUTER,
+        (Some(_), Err(_)) => return of_cluster(asked, console).await,
+        _ => homes::CONTROLLER,
+    };
+    let other = match reach.config {
+        Some(_) => None,
+        None => OtherDaemon::besides(file),
+    };
+    repeat(asked.watch, console, async || {
+        let outcome = show(role, file, reach, console).await;
+        if let Some(other) = &other {
+            if outcome.is_err() && reach.output.output == Output::Table {
+                console.data(&facts(
+                    console.style(),
+                    &[(role, "unknown state; the error is below".to_owned())],
+                ))?;
+            }
+            show_other(other, reach, console).await?;
         }
-        _ if of_many => of_cluster(asked, console).await,
-        (None, _) if has_router_variables() => {
-            repeat(asked.watch, console, async || show_router(None, reach, console).await).await
-        }
-        (Some(_), Err(_)) => of_cluster(asked, console).await,
-        _ => {
-            let mut reach = reach.clone();
-            reach.config = file.map(Path::to_owned);
-            repeat(asked.watch, console, async || show_controller(&reach, console).await).await
-        }
+        outcome
+    })
+    .await
+}
+
+async fn show(role: &str, file: Option<&Path>, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    if role == homes::ROUTER {
+        return show_router(file, reach, console).await;
     }
+    let mut reach = reach.clone();
+    reach.config = file.map(Path::to_owned);
+    show_controller(&reach, console).await
+}
+
+/// Adds the second daemon to the table. Scripts rely on the JSON and the exit code being those of the first.
+async fn show_other(other: &OtherDaemon, reach: &Reach, console: Console) -> Result<(), Failure> {
+    if reach.output.output == Output::Json {
+        console.note(&other.note("status -o json"));
+        return Ok(());
+    }
+    console.data("\n")?;
+    if let Err(failure) = show(other.role, Some(&other.config), reach, console).await {
+        let (reason, hint) = failure.into_texts();
+        let lines = [
+            (
+                other.role,
+                format!("unknown state, configured in {}", other.config.display()),
+            ),
+            ("problem", reason.replace('\n', " ")),
+            ("hint", hint),
+        ];
+        let filled = Vec::from_iter(lines.into_iter().filter(|(_, text)| !text.is_empty()));
+        console.data(&facts(console.style(), &filled))?;
+    }
+    console.note(&other.note("status"));
+    Ok(())
 }
 
 async fn show_router(file: Option<&Path>, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {

@@ -27,6 +27,18 @@ A first cluster (on one machine, use 127.0.0.1 to 127.0.0.3):
   pilothouse router run --token-file token --forward api=127.0.0.1:9000
 `set --check URL` adds a health check. `pilothouse demo` runs all this for you.";
 
+/// The commands that `-h` shows. Each summary fits one line of 80 columns.
+const EVERYDAY: [(&str, &str); 8] = [
+    ("demo", "Run a cluster with routers on this machine"),
+    ("cluster", "Create, show and change the cluster and its services"),
+    ("controller", "Run a controller"),
+    ("router", "Run the router of this host"),
+    ("routers", "Show, forget and ban the routers of the cluster"),
+    ("token", "Create the tokens with which routers enroll"),
+    ("status", "Show what the daemons on this host are doing"),
+    ("check", "Find what needs repair in the cluster"),
+];
+
 /// The command that a user probably wants with an unknown one. clap only knows similar spellings.
 pub(crate) fn meant_by(guess: &str) -> Option<&'static str> {
     match guess {
@@ -36,6 +48,26 @@ pub(crate) fn meant_by(guess: &str) -> Option<&'static str> {
         "version" => Some("pilothouse --version"),
         _ => None,
     }
+}
+
+/// The command line, with a help text that fits a terminal of 80 by 24.
+pub(crate) fn program_with_summary(style: Style) -> Command {
+    let program = Arguments::command();
+    let mut listing = String::new();
+    for (name, summary) in EVERYDAY {
+        // A build may lack the laboratory.
+        if program.find_subcommand(name).is_some() {
+            listing += &(fold(style, &format!("  {name:<12} "), summary) + "\n");
+        }
+    }
+    let more = fold(
+        style,
+        "",
+        "`pilothouse --help` lists all commands, and `pilothouse help` the manual.",
+    );
+    program.help_template(format!(
+        "{{about-with-newline}}\n{FIRST_CLUSTER}\n\nUsage: pilothouse <COMMAND>\n{listing}\n{more}"
+    ))
 }
 
 /// The command line, with its commands in groups.

@@ -1,8 +1,12 @@
 //! Turns a page of the guide into text for a terminal. Names stay in backticks, as in all messages.
 
 use crate::shell::output::console::{Style, Tone, paint};
-use crate::shell::output::table::Table;
-use pilothouse_guide::PAGES;
+use crate::shell::output::table::{Table, fold};
+
+/// Prose is hard to read in longer lines, however wide the terminal is.
+const PROSE_COLUMNS_MAX: usize = 100;
+/// A pipe has no width, but often ends in a pager.
+const PIPE_COLUMNS: usize = 80;
 
 pub(super) fn readable(markdown: &'static str, style: Style) -> String {
     let cells = |line: &'static str| line.trim_matches('|').split('|').map(str::trim);
@@ -23,11 +27,41 @@ pub(super) fn readable(markdown: &'static str, style: Style) -> String {
                 table.row(Tone::Plain, cells(row).map(plain).collect());
             }
             text += &table.render(style);
+        } else if line.is_empty() {
+            text.push('\n');
         } else {
-            text += &(plain(line) + "\n");
+            let mut joined = line.to_owned();
+            while let Some(next) = lines.next_if(|next| continues_paragraph(next)) {
+                joined.push(' ');
+                joined.push_str(next.trim_start());
+            }
+            text += &paragraph(&joined, style);
         }
     }
     text
+}
+
+fn continues_paragraph(line: &str) -> bool {
+    !line.is_empty() && !line.starts_with(['#', '|']) && !line.starts_with("```") && list_marker(line).is_empty()
+}
+
+/// The start of an item in a list, such as `- ` or `2. `. It is empty for any other line.
+fn list_marker(line: &str) -> &str {
+    let item = line.trim_start();
+    let after_number = item.trim_start_matches(|character: char| character.is_ascii_digit());
+    let rest = item.strip_prefix("- ").or(after_number.strip_prefix(". "));
+    rest.map_or("", |rest| &line[..line.len() - rest.len()])
+}
+
+/// Wraps a paragraph, or an item of a list below its marker.
+fn paragraph(joined: &str, mut style: Style) -> String {
+    style.columns = if style.columns == Style::PLAIN.columns {
+        PIPE_COLUMNS
+    } else {
+        style.columns.min(PROSE_COLUMNS_MAX)
+    };
+    let marker = list_marker(joined);
+    fold(style, marker, &plain(&joined[marker.len()..])) + "\n"
 }
 
 fn heading(line: &str, style: Style) -> String {
@@ -41,11 +75,9 @@ fn heading(line: &str, style: Style) -> String {
 fn plain(line: &str) -> String {
     let mut line = line.replace("**", "");
     while let Some((before, words, target, after)) = link(&line) {
-        let page = target
-            .split_once(".md")
-            .map(|(name, _)| name.replace("events", "alerts").replace("health-checks", "checks"));
-        line = match page.filter(|name| PAGES.iter().any(|page| page.topic == name)) {
-            Some(topic) => format!("{before}{words} (`pilothouse help {topic}`){after}"),
+        let file = target.split('#').next().unwrap_or(target);
+        line = match pilothouse_guide::find(file) {
+            Some(page) => format!("{before}{words} (`pilothouse help {}`){after}", page.topic),
             None if target.starts_with('#') => format!("{before}{words}{after}"),
             None => format!("{before}{words} ({}){after}", target.trim_start_matches("../")),
         };
@@ -64,6 +96,7 @@ fn link(line: &str) -> Option<(&str, &str, &str, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use pilothouse_guide::PAGES;
 
     #[test]
     fn renders_headings_links_code_and_tables() {
@@ -73,7 +106,18 @@ mod tests {
     }
 
     #[test]
-    fn no_page_keeps_markup_and_tables_fit_a_narrow_terminal() {
+    fn joins_and_wraps_paragraphs_and_items_of_lists() {
+        let style = Style {
+            columns: 16,
+            ..Style::PLAIN
+        };
+        let page = "one [two\nthree](#a) four five\n\n- six seven eight\n  nine\n10. ten eleven twelve";
+        let text = "one two three\nfour five\n\n- six seven\n  eight nine\n10. ten eleven\n    twelve\n";
+        assert_eq!(readable(page, style), text);
+    }
+
+    #[test]
+    fn no_page_keeps_markup_and_all_but_code_fits_a_narrow_terminal() {
         let style = Style {
             columns: 60,
             ..Style::PLAIN
@@ -83,14 +127,9 @@ mod tests {
             for markup in ["](", "```", "**", "\n#", "\n|", "<!--"] {
                 assert!(!text.contains(markup), "{}: {markup}", page.topic);
             }
-            let prose: Vec<_> = page
-                .text
-                .lines()
-                .filter(|line| !line.starts_with('|'))
-                .map(plain)
-                .collect();
-            let is_prose = |line: &str| prose.iter().any(|own| own.ends_with(line.trim_start()));
-            let wide = text.lines().find(|line| line.chars().count() > 60 && !is_prose(line));
+            let code = String::from_iter(page.text.split("```").skip(1).step_by(2));
+            let is_code = |line: &str| line.strip_prefix("    ").is_some_and(|line| code.contains(line));
+            let wide = text.lines().find(|line| line.chars().count() > 60 && !is_code(line));
             assert_eq!(wide, None, "{}", page.topic);
         }
     }

@@ -13,14 +13,14 @@ use crate::shell::output::console::{Console, Style};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::table::fold;
-use pilothouse_guide::{PAGES, Page};
+use pilothouse_guide::{GROUPS, Page};
 
 pub(crate) fn print(topic: &[String], console: Console) -> Result<ExitStatus, Failure> {
     let text = match topic {
         [] => groups::program(console.style()).render_help().to_string() + &pages(console.style()),
         [name] => match page(name) {
             Some(page) => markdown::readable(page.text, console.style()),
-            None => help_of(topic)?,
+            None => help_of(topic)? + &namesake(name),
         },
         path => help_of(path)?,
     };
@@ -29,13 +29,29 @@ pub(crate) fn print(topic: &[String], console: Console) -> Result<ExitStatus, Fa
 }
 
 fn page(name: &str) -> Option<&'static Page> {
-    PAGES.iter().find(|page| page.topic == name)
+    // `events.md` is a page, but `events` is a command.
+    let is_command = Arguments::command().find_subcommand(name).is_some();
+    if is_command { None } else { pilothouse_guide::find(name) }
+}
+
+/// Points from the help of a command to the page whose file has the same name.
+fn namesake(command: &str) -> String {
+    match pilothouse_guide::find(command) {
+        Some(page) => format!("\nThe guide has a page on this: pilothouse help {}\n", page.topic),
+        None => String::new(),
+    }
 }
 
 fn pages(style: Style) -> String {
-    let line = |page: &Page| fold(style, &format!("  {:<14} ", page.topic), page.about) + "\n";
-    let lines: String = PAGES.iter().map(line).collect();
-    format!("\nPages of the guide, for `pilothouse help TOPIC`:\n{lines}")
+    let mut text = "\nPages of the guide, for `pilothouse help TOPIC`:\n".to_owned();
+    for (heading, pages) in GROUPS {
+        text += &format!("\n{heading}:\n");
+        for page in *pages {
+            text += &fold(style, &format!("  {:<16} ", page.topic), page.about);
+            text.push('\n');
+        }
+    }
+    text
 }
 
 fn help_of(path: &[String]) -> Result<String, Failure> {
@@ -65,6 +81,29 @@ fn unknown(topic: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn finds_a_page_by_its_topic_or_its_file() {
+        for name in [
+            "checks",
+            "health-checks",
+            "health-checks.md",
+            "src/guide/health-checks.md",
+        ] {
+            assert_eq!(page(name).unwrap().topic, "checks", "{name}");
+        }
+        assert_eq!(page("events.md").unwrap().topic, "alerts");
+        assert!(page("events").is_none(), "the help of the command comes first");
+        assert!(page("proto/README.md").is_none());
+    }
+
+    #[test]
+    fn former_topics_lead_to_their_new_page() {
+        for topic in ["setup", "operations"] {
+            assert!(page(topic).unwrap().text.starts_with("# Run the controllers"));
+        }
+        assert!(page("fleet").unwrap().text.starts_with("# Run the routers"));
+    }
 
     #[test]
     fn prints_the_help_of_commands() {

@@ -2,17 +2,21 @@
 
 use std::cmp::Reverse;
 
-use pilothouse_guide::{PAGES, Page};
+use pilothouse_guide::{GROUPS, Page};
 
 const RESULTS_MAX: usize = 8;
 
 /// The pages that have all words. Those that have them in a heading come first, then those with the most lines.
 pub(super) fn pages_about(query: &str) -> Vec<&'static Page> {
     let query = query.to_lowercase().replace('-', " ");
-    let mut found = Vec::from_iter(PAGES.iter().filter(|page| mentions(page.text, &query)));
+    let pages = GROUPS.iter().flat_map(|(_, pages)| *pages);
+    let mut found = Vec::from_iter(pages.filter(|page| mentions(page.text, &query)));
     found.sort_by_cached_key(|page| {
         let lines = Vec::from_iter(page.text.lines().filter(|line| mentions(line, &query)));
-        let is_subject = mentions(page.about, &query) || lines.iter().any(|line| line.starts_with('#'));
+        let is_subject = mentions(page.about, &query)
+            || lines
+                .iter()
+                .any(|line| line.starts_with("# ") || line.starts_with("##"));
         Reverse((is_subject, lines.len()))
     });
     found.truncate(RESULTS_MAX);

@@ -60,7 +60,7 @@ pub enum PkiCommand {
 pub struct PkiOperator {
     /// Name in the certificate and in the audit trail
     pub name: AdminId,
-    /// Directory of the issuers [default: that of `cluster init`]
+    /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
     #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Output directory [default: the one that contains DIR]
@@ -78,7 +78,7 @@ pub struct PkiOperator {
 #[derive(Debug, Args)]
 #[non_exhaustive]
 pub struct PkiRotate {
-    /// Directory of the issuers [default: that of `cluster init`]
+    /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
     #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Also replace the issuer of controllers, routers or admins, or complete its replacement
@@ -130,7 +130,7 @@ pub struct PkiInit {
 /// `pki issue`
 #[derive(Debug, Args)]
 pub struct PkiIssue {
-    /// Directory of the issuers [default: that of `cluster init`]
+    /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
     #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Role in the certificate: a viewer reads what an admin reads, and changes nothing
@@ -181,7 +181,7 @@ pub struct PkiCluster {
 /// `pki renew`
 #[derive(Debug, Args)]
 pub struct PkiRenew {
-    /// Directory of the issuers [default: that of `cluster init`]
+    /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
     #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Output directory of `pki issue`: it gets a new key and certificate for the same identity, and current ca-*.pem

@@ -18,6 +18,7 @@ use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::instant;
+use crate::shell::process::runtime::wait_for;
 use pilothouse_tls::authority::ValidityPeriod;
 
 pub(crate) fn dispatch(command: PkiCommand, console: Console) -> Result<ExitStatus, Failure> {
@@ -33,14 +34,8 @@ pub(crate) fn dispatch(command: PkiCommand, console: Console) -> Result<ExitStat
             (None, None) => Err(Failure::usage("nothing to renew is given").hint("give --in OUT or --issuer ROLES")),
         },
         PkiCommand::Show(asked) => show::show(&asked, console),
-        PkiCommand::Operator(mut asked) => {
-            crate::shell::homes::follow_settings(&mut asked.dir, asked.reach.config.as_deref());
-            crate::shell::process::runtime::wait_for(operator::write(&asked, console))
-        }
-        PkiCommand::Rotate(mut asked) => {
-            crate::shell::homes::follow_settings(&mut asked.dir, asked.reach.config.as_deref());
-            crate::shell::process::runtime::wait_for(rotate::rotate(&asked, console))
-        }
+        PkiCommand::Operator(asked) => wait_for(operator::write(&asked, console)),
+        PkiCommand::Rotate(asked) => wait_for(rotate::rotate(&asked, console)),
     }
 }
 

@@ -1,16 +1,13 @@
 //! Arguments of `routers …`.
 
 use std::num::NonZeroU32;
-use std::time::Duration;
 
-use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 
+pub use super::filter::Filter;
 use crate::shell::flags::Reach;
-use crate::shell::flags::duration;
 use crate::shell::input::selector::Selector;
-use pilothouse_domain::ids::{ControllerId, RouterId};
-use pilothouse_rpc::fleet::RouterState;
+use pilothouse_domain::ids::RouterId;
 
 /// `routers …`
 #[derive(Debug, Subcommand)]
@@ -103,33 +100,6 @@ pub enum RoutersCommand {
     },
 }
 
-/// Conditions that a router must all meet.
-#[derive(Debug, Args)]
-#[group(id = "filter")]
-pub struct Filter {
-    /// Only routers whose labels match, as in site=north,rack!=a7 (repeatable)
-    #[arg(long, short = 'l', alias = "label", value_name = "LABEL=VALUE", value_parser = label)]
-    pub selector: Vec<(String, String)>,
-    /// Only routers in this state
-    #[arg(long, value_parser = RouterState::NAMES.to_vec())]
-    pub state: Option<String>,
-    /// Only routers that hold the list of this version
-    #[arg(long, value_name = "EPOCH.INDEX", value_parser = NonEmptyStringValueParser::new())]
-    pub held: Option<String>,
-    /// Only routers whose list has this origin
-    #[arg(long, value_parser = ["newest", "previous", "reserve", "seeds"])]
-    pub source: Option<String>,
-    /// Only routers that run this version
-    #[arg(long, value_name = "VERSION", value_parser = NonEmptyStringValueParser::new())]
-    pub software: Option<String>,
-    /// Only routers with a session on this controller
-    #[arg(long, value_name = "ID")]
-    pub controller: Option<ControllerId>,
-    /// Only routers that have been silent for this long, as in 12h, during which all controllers were up
-    #[arg(long, value_name = "TIME", value_parser = duration)]
-    pub silent_for: Option<Duration>,
-}
-
 /// One router, or all that match a filter.
 #[derive(Debug, Args)]
 pub struct Targets {
@@ -147,7 +117,7 @@ pub struct Targets {
 }
 
 /// A label with its value, or else no key and the whole selector.
-fn label(text: &str) -> Result<(String, String), &'static str> {
+pub(super) fn label(text: &str) -> Result<(String, String), &'static str> {
     let selector = Selector::parse(text).ok_or("write it as in site=north,rack!=a7 or 'tier in (1,2),!spare'")?;
     Ok(selector.plain().unwrap_or_else(|| (String::new(), text.to_owned())))
 }

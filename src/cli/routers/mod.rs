@@ -1,6 +1,7 @@
 //! `routers …`: shows, deletes and bans routers.
 
 pub(crate) mod arguments;
+mod filter;
 pub mod render;
 pub mod render_fleet;
 pub(crate) mod selection;
@@ -48,7 +49,7 @@ pub(crate) async fn dispatch(command: RoutersCommand, console: Console) -> Resul
                     &reach,
                     console,
                 ),
-                false => selection::print(
+                false => filter.print(
                     &filter.find(&reach, &after, limit.map(u32::from)).await?,
                     &reach,
                     console,

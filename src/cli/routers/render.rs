@@ -10,7 +10,6 @@ use crate::shell::output::text::object;
 use crate::shell::output::text::{ago, known, listed, or_hyphen};
 use crate::shell::output::view::View;
 use pilothouse_domain::certificates::grace::Standing;
-use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::{ListRoutersResponse, RouterCertificate, RouterStatus};
 use pilothouse_proto::router::Diagnosis;
 
@@ -52,6 +51,8 @@ pub fn router_json(router: &RouterStatus) -> impl Serialize {
         controllers: &router.controllers,
         reached_controllers: &router.reached_controllers,
         last_heard_ms: router.last_heard_ms,
+        silent_ms: router.silent_ms,
+        silence_is_capped: router.silence_is_capped,
         source: known(&router.source),
         last_refusal: known(&router.last_refusal),
         labels: &router.labels,
@@ -91,6 +92,14 @@ const fn registered(router: &RouterStatus) -> &'static str {
         (true, _) => "no (banned: `pilothouse routers unban` lifts it)",
         (false, true) => "yes",
         (false, false) => "no (connected, but not registered)",
+    }
+}
+
+fn last_heard(router: &RouterStatus) -> String {
+    match router.silent_ms {
+        Some(0) if router.silence_is_capped => "unknown".into(),
+        Some(_) if router.silence_is_capped => format!("over {}", ago(router.silent_ms)),
+        silent_ms => ago(router.last_heard_ms.or(silent_ms)),
     }
 }
 
@@ -162,7 +171,7 @@ fn table(routers: &[RouterStatus]) -> Table {
             held(router),
             listed(&router.controllers),
             or_hyphen(known(&router.source)),
-            ago(router.last_heard_ms),
+            last_heard(router),
             if router.banned {
                 "banned".into()
             } else {
@@ -208,7 +217,7 @@ pub fn show(router: &RouterStatus, style: Style) -> String {
         ("source of the list", or_hyphen(known(&router.source))),
         ("sessions on", listed(&router.controllers)),
         ("has reached", listed(&router.reached_controllers)),
-        ("last heard", ago(router.last_heard_ms)),
+        ("last heard", last_heard(router)),
         ("last refusal", or_hyphen(known(&router.last_refusal))),
         ("labels", labels(router)),
     ];
@@ -238,9 +247,6 @@ pub fn show(router: &RouterStatus, style: Style) -> String {
         .map(|one| format!("{} (hint: {})", one.message, one.hint));
     lines.extend(problems.map(|problem| ("problem", problem)));
     facts(style, &lines)
-        .lines()
-        .map(|line| line.replace(is_unprintable, " ") + "\n")
-        .collect()
 }
 
 #[cfg(test)]
@@ -303,6 +309,7 @@ mod tests {
             leader_heard_ms: Some(9_000),
         };
         let answer = ListRoutersResponse {
+            silence_known_ms: None,
             routers: answers(),
             more: false,
             unreachable: vec![2],

@@ -4,6 +4,7 @@ use crate::events::render::rfc3339;
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::Table;
 use crate::shell::output::text::{known, listed, or_hyphen};
+use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_proto::admin::{RouterGroup, RouterSummary, TokenStatus};
 use pilothouse_proto::router::Diagnosis;
 
@@ -21,6 +22,17 @@ pub fn spread(summary: &RouterSummary) -> String {
         0 => held,
         others => format!("{held} and have applied it; the outputs of {others} have not"),
     }
+}
+
+/// As in `5 routers (a, b, c, …)`.
+pub(crate) fn some_routers(group: &RouterGroup) -> String {
+    let more = if group.count > group.examples.len() as u64 {
+        ", …"
+    } else {
+        ""
+    };
+    let ids = group.examples.join(", ").replace(is_unprintable, " ");
+    format!("{} ({ids}{more})", counted(group.count, "router"))
 }
 
 #[must_use]

@@ -3,12 +3,13 @@
 use tokio::time::Instant;
 
 use super::arguments::{Filter, Targets};
+use super::filter::ID_PREFIX;
 use super::render::{list, list_json, wide_list};
 use super::render_fleet::spread;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::input::selector::Selector;
 use crate::shell::output::confirm::confirm;
-use crate::shell::output::console::{Console, Style};
+use crate::shell::output::console::{Console, Style, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
@@ -18,7 +19,7 @@ use crate::shell::output::text::listed;
 use crate::shell::output::view::View;
 use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, request};
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::text::counted;
+use pilothouse_domain::text::{counted, time_span};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{
     FindRoutersRequest, ForgetRoutersRequest, ListRoutersRequest, ListRoutersResponse, RouterFilter, RouterStatus,
@@ -27,7 +28,7 @@ use pilothouse_proto::admin::{
 use pilothouse_rpc::fleet::{EXAMPLES, matches, summarize};
 
 pub(crate) const ENDS_GRACE: &str =
-    "note: a forgotten router cannot renew a certificate that has expired, and a shared token can take its id";
+    "note: a forgotten router cannot renew a certificate that has expired, and another host can enroll under its id";
 /// Routers in one request of a bulk change.
 const CHANGED_AT_ONCE: usize = 250;
 
@@ -35,18 +36,30 @@ const CHANGED_AT_ONCE: usize = 250;
 pub(crate) struct Selection {
     filter: RouterFilter,
     selectors: Vec<Selector>,
+    /// Controllers can only check that an id contains it.
+    prefix: String,
 }
 
 impl Selection {
     pub(crate) fn of_labels(flags: &[(String, String)], filter: RouterFilter) -> Self {
-        let selectors: Vec<_> = flags.iter().map(Selector::of).collect();
+        let prefix = flags.iter().find(|(key, _)| key == ID_PREFIX);
+        let prefix = prefix.map(|(_, prefix)| prefix.clone()).unwrap_or_default();
+        let of_labels = flags.iter().filter(|(key, _)| key != ID_PREFIX);
+        let selectors: Vec<_> = of_labels.map(Selector::of).collect();
         let labels = selectors.iter().filter_map(Selector::plain).collect();
-        let filter = RouterFilter { labels, ..filter };
-        Self { filter, selectors }
+        let mut filter = RouterFilter { labels, ..filter };
+        if !prefix.is_empty() {
+            filter.id_contains.clone_from(&prefix);
+        }
+        Self {
+            filter,
+            selectors,
+            prefix,
+        }
     }
 
     fn is_left_to_controllers(&self) -> bool {
-        self.filter.labels.len() == self.selectors.len()
+        self.filter.labels.len() == self.selectors.len() && self.prefix.is_empty()
     }
 
     pub(crate) async fn find(
@@ -66,10 +79,37 @@ impl Selection {
         found.routers.retain(|router| {
             matches(&self.filter, router, u64::MAX) && self.selectors.iter().all(|one| one.matches(&router.labels))
         });
+        found.routers.retain(|router| router.id.starts_with(&self.prefix));
         let limit = limit.map_or(usize::MAX, |limit| limit as usize);
         found.more |= found.routers.len() > limit;
         found.routers.truncate(limit);
         Ok(found)
+    }
+
+    pub(crate) fn print(
+        &self,
+        found: &ListRoutersResponse,
+        reach: &Reach,
+        console: Console,
+    ) -> Result<ExitStatus, Failure> {
+        staleness::warn(&View::of(found), console);
+        console.data(&match reach.output.output {
+            Output::Json => json(&list_json(found)),
+            Output::Table if reach.output.wide => wide_list(&found.routers, console.style()),
+            Output::Table => list(&found.routers, console.style()),
+        })?;
+        let none = match self.filter.silent_ms {
+            0 => "no such router is registered",
+            _ => "no matching router is known to have been silent for that long",
+        };
+        match found.routers.last() {
+            None if reach.output.output == Output::Table => console.note(none),
+            Some(last) if found.more => console.note(&format!("there are more: continue with --after {}", last.id)),
+            _ => {}
+        }
+        warn_of_unknown_silence(found, console);
+        staleness::warn_of_gaps(&found.unreachable, console);
+        Ok(ExitStatus::Done)
     }
 
     pub(crate) async fn count(&self, reach: &Reach) -> Result<RouterSummary, Failure> {
@@ -150,6 +190,7 @@ pub(crate) async fn find(
             if found.unreachable.is_empty() {
                 found.unreachable = page.unreachable;
             }
+            found.silence_known_ms = found.silence_known_ms.or(page.silence_known_ms);
             left = left.saturating_sub(page.routers.len() as u32);
             found.more = page.more && !page.routers.is_empty();
             found.routers.append(&mut page.routers);
@@ -161,20 +202,21 @@ pub(crate) async fn find(
     .await
 }
 
-pub(crate) fn print(found: &ListRoutersResponse, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
-    staleness::warn(&View::of(found), console);
-    console.data(&match reach.output.output {
-        Output::Json => json(&list_json(found)),
-        Output::Table if reach.output.wide => wide_list(&found.routers, console.style()),
-        Output::Table => list(&found.routers, console.style()),
-    })?;
-    match found.routers.last() {
-        None if reach.output.output == Output::Table => console.note("no such router is registered"),
-        Some(last) if found.more => console.note(&format!("there are more: continue with --after {}", last.id)),
-        _ => {}
-    }
-    staleness::warn_of_gaps(&found.unreachable, console);
-    Ok(ExitStatus::Done)
+/// Says that a selection by silence may be incomplete.
+fn warn_of_unknown_silence(found: &ListRoutersResponse, console: Console) {
+    let Some(known_ms) = found.silence_known_ms else { return };
+    let reason = if found.unreachable.is_empty() {
+        format!(
+            "a controller started or was removed {} ago, and for those routers the time counts from then",
+            time_span(known_ms)
+        )
+    } else {
+        "a controller does not report, and they may be connected to it".to_owned()
+    };
+    let label = console.err_paint(Tone::Doubtful, "warning:");
+    console.note(&format!(
+        "{label} routers are left out because the cluster cannot know for how long they have been silent: {reason}"
+    ));
 }
 
 pub(crate) async fn count(filter: &RouterFilter, reach: &Reach) -> Result<RouterSummary, Failure> {
@@ -208,21 +250,37 @@ fn has_converged(summary: &RouterSummary, percent: f64) -> bool {
     View::of(summary).current && summary.current as f64 * 100.0 >= (summary.connected + missing) as f64 * percent
 }
 
+fn name_disconnected(summary: &RouterSummary, console: Console) {
+    for group in summary.by_state.iter().filter(|group| group.name == "disconnected") {
+        console.note(&format!(
+            "note: no session with {}",
+            super::render_fleet::some_routers(group)
+        ));
+    }
+}
+
 /// Waits until this share of the connected routers has applied the committed list.
 pub(crate) async fn converge(percent: f64, reach: &Reach, console: Console) -> Result<RouterSummary, Failure> {
     let deadline = Instant::now() + reach.deadline_or(CHANGE_MAX);
     let progress = Progress::begin(console, "counting routers …");
     loop {
         match count(&RouterFilter::default(), reach).await {
-            Ok(summary) if has_converged(&summary, percent) => return Ok(summary),
+            Ok(summary) if has_converged(&summary, percent) => {
+                drop(progress);
+                name_disconnected(&summary, console);
+                return Ok(summary);
+            }
             last if Instant::now() >= deadline => {
+                drop(progress);
+                let last = last?;
+                name_disconnected(&last, console);
                 let message = format!(
                     "{percent} % of the routers were not confirmed in time: {}",
-                    spread(&last?)
+                    spread(&last)
                 );
                 return Err(Failure::new(message).hint("`pilothouse check --routers` shows why"));
             }
-            last => progress.so_far(last.map_or_else(|why| why.into_texts().0, |summary| spread(&summary))),
+            last => progress.waiting(last.map_or_else(|why| why.into_texts().0, |summary| spread(&summary))),
         }
         tokio::time::sleep(REPEAT_EVERY).await;
     }
@@ -256,11 +314,11 @@ pub(crate) async fn forget(
     refuse_ambiguous(&selection.selectors, &found.routers)?;
     if ban && !targets.dry_run && found.routers.is_empty() {
         return Err(Failure::new("no router matches, so none was banned")
-            .hint("`pilothouse routers list -o wide` shows the labels"));
+            .hint("`pilothouse routers list -o wide` shows the ids and the labels"));
     }
     found.routers.retain(|router| !router.banned);
     if targets.dry_run || found.routers.is_empty() {
-        return print(&found, reach, console);
+        return selection.print(&found, reach, console);
     }
     if !View::of(&found).current || !found.unreachable.is_empty() && !filter.state.is_empty() {
         return Err(
@@ -268,6 +326,7 @@ pub(crate) async fn forget(
                 .hint("nothing was changed; run `pilothouse check`"),
         );
     }
+    warn_of_unknown_silence(&found, console);
     let ids: Vec<_> = found.routers.into_iter().map(|router| router.id).collect();
     let (all, done) = (counted(ids.len(), "router"), if ban { "banned" } else { "forgotten" });
     if !ban {

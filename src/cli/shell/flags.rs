@@ -105,6 +105,23 @@ pub struct Reach {
 }
 
 impl Reach {
+    /// The flags of a command that was given only `--config`.
+    #[cfg(feature = "lab")]
+    pub(crate) fn with_config(config: PathBuf) -> Self {
+        Self {
+            endpoints: Vec::new(),
+            config: Some(config),
+            tls_dir: None,
+            insecure: false,
+            timeout: None,
+            output: OutputFlag {
+                output: Output::Table,
+                wide: false,
+                junit: false,
+            },
+        }
+    }
+
     /// The `--timeout`, or `default` if it was not given.
     #[must_use]
     pub fn deadline_or(&self, default: Duration) -> Duration {

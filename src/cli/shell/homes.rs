@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use clap::Arg;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 
+use super::output::text::shell_word;
+
 pub(crate) const CONTROLLER: &str = "controller";
 pub(crate) const ROUTER: &str = "router";
 /// The operator's settings, in their directory.
@@ -24,14 +26,6 @@ pub(crate) fn operator() -> PathBuf {
 
 pub(crate) fn authority() -> PathBuf {
     operator().join("ca")
-}
-
-/// The usual authority is the one beside the settings in use.
-pub(crate) fn follow_settings(dir: &mut PathBuf, settings: Option<&Path>) {
-    let beside = settings.map(|file| file.with_file_name("ca")).filter(|ca| ca.is_dir());
-    if let Some(beside) = beside.filter(|_| *dir == authority()) {
-        *dir = beside;
-    }
 }
 
 /// The settings that `cluster init` has written, if any.
@@ -105,6 +99,31 @@ fn existing(file: PathBuf) -> Option<PathBuf> {
 pub(crate) fn any_config() -> Option<PathBuf> {
     let written = written_config(CONTROLLER).or_else(|| written_config(ROUTER));
     written.or_else(|| config(CONTROLLER)).or_else(|| config(ROUTER))
+}
+
+/// A daemon of this host that a command was not asked about.
+pub(crate) struct OtherDaemon {
+    pub(crate) role: &'static str,
+    pub(crate) config: PathBuf,
+}
+
+impl OtherDaemon {
+    /// The daemon besides the one whose configuration a command has found. Without a file, it has found a controller.
+    pub(crate) fn besides(found: Option<&Path>) -> Option<Self> {
+        let is_router = found.is_some_and(|file| file.file_stem() == Some(ROUTER.as_ref()));
+        let role = if is_router { CONTROLLER } else { ROUTER };
+        let config = config(role)?;
+        Some(Self { role, config })
+    }
+
+    /// Tells the user of `command`, such as `health`, how to ask this daemon instead.
+    pub(crate) fn note(&self, command: &str) -> String {
+        format!(
+            "note: this host also has a {}, which the exit code does not cover; check it with `pilothouse {command} --config {}`",
+            self.role,
+            shell_word(&self.config)
+        )
+    }
 }
 
 /// Lets a flag `--config FILE` also be given as `--home DIR`, for a command that serves both daemons.

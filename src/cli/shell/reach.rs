@@ -264,6 +264,11 @@ fn resolve(file: TlsFile) -> Result<Option<TlsConfig>, Failure> {
     }
 }
 
+/// The TLS settings in the configuration of an operator or a controller.
+pub(crate) fn tls_of(path: &Path) -> Result<Option<TlsConfig>, Failure> {
+    Ok(from_file(path)?.tls)
+}
+
 /// Reads a client configuration, or else the configuration of a controller.
 fn from_file(path: &Path) -> Result<Destination, Failure> {
     let layers = Layers {

@@ -95,7 +95,7 @@ impl ClusterStatus {
             failure_tolerance: u32::try_from(membership.failure_tolerance(&counted)).unwrap_or(u32::MAX),
             feature_level: level,
             routers: routers as u64,
-            members: members(&membership, healths),
+            members: members(&membership, healths, self.node()),
             retired_services: Vec::from_iter(membership.services().retired().iter().map(ToString::to_string)),
             voter_sets: status::voter_sets(&membership),
             committed_index: index(raft.committed),
@@ -236,11 +236,17 @@ fn renew_conditions(
     }
 }
 
-fn members(membership: &Membership, healths: BTreeMap<ControllerId, MemberHealth>) -> Vec<admin::MemberStatus> {
+fn members(
+    membership: &Membership,
+    healths: BTreeMap<ControllerId, MemberHealth>,
+    node: &Node,
+) -> Vec<admin::MemberStatus> {
     let published = membership.services().published();
+    let invited = node.read(ClusterState::invited_learners);
     let member = |(id, health)| {
         Some(admin::MemberStatus {
             services: services::to_wire(&published.of(id)),
+            awaits_promotion: invited.contains(&id),
             ..status::member(membership.member(id)?, membership.role(id), health)
         })
     };

@@ -1,16 +1,18 @@
 //! The routers of the cluster as operators see them: registrations and bans, joined with the sessions of all controllers.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use pilothouse_domain::timing::millis;
 use tokio::sync::Semaphore;
 
 use crate::cluster::all_sessions::Sessions;
-use crate::cluster::presence::{ClusterSessions, RouterPresence};
+use crate::cluster::draining::DrainCount;
+use crate::cluster::presence::{ClusterSessions, RouterPresence, traces};
+use pilothouse_domain::absence::Memory;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::controller_list::{Digest, ListVersion};
@@ -50,6 +52,8 @@ pub(crate) struct Fleet {
     sessions: Sessions,
     cache: Arc<PageCache>,
     searches: Arc<Semaphore>,
+    /// The last Raft term in which a drain was counted, and when that first happened.
+    term_seen: Arc<Mutex<(u64, Instant)>>,
 }
 
 impl Fleet {
@@ -57,6 +61,7 @@ impl Fleet {
         Self {
             sessions,
             cache: Arc::default(),
+            term_seen: Arc::new(Mutex::new((0, Instant::now()))),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
         }
     }
@@ -77,14 +82,25 @@ impl Fleet {
                 more,
                 unreachable: all.unreachable(),
                 view: Some(view),
+                silence_known_ms: all.is_undecided.get().then(|| all.memory.complete_ms()),
             }
         })
         .await
     }
 
     pub(crate) async fn summary(&self, filter: RouterFilter, view: View) -> RouterSummary {
-        self.search(async { self.sessions.gather("").await.into() }, move |all| {
+        let request = SessionsRequest {
+            drained: filter.drain.clone().unwrap_or_default().servers,
+            ..SessionsRequest::default()
+        };
+        let this = self.clone();
+        self.search(async { self.sessions.gather_some(request).await.into() }, move |all| {
+            let count = filter
+                .drain
+                .as_ref()
+                .and_then(|query| DrainCount::new(query, &this.sessions, &all.gathered, this.term_seen()));
             RouterSummary {
+                drain: count.map(|count| count.run(&all.registered, &all.gathered, |held| all.is_current(held))),
                 list: all.committed.map(|version| version.to_string()).unwrap_or_default(),
                 unreachable: all.unreachable(),
                 view: Some(view),
@@ -92,6 +108,15 @@ impl Fleet {
             }
         })
         .await
+    }
+
+    fn term_seen(&self) -> Instant {
+        let term = self.sessions.serving.node().status().term;
+        let mut seen = self.term_seen.lock();
+        if seen.0 != term {
+            *seen = (term, Instant::now());
+        }
+        seen.1
     }
 
     async fn gather(&self, page: &RouterPage) -> Arc<ClusterSessions> {
@@ -139,23 +164,14 @@ impl Fleet {
         let (registered, banned) = serving
             .node()
             .read(|state| (state.routers.clone(), state.banned.clone()));
-        // A controller that was removed has taken the memory of its sessions with it.
-        let same_members_ms = publisher
-            .history()
-            .first()
-            .map_or(0, |newest| millis(newest.at.elapsed()));
         let all = AllRouters {
-            remembers_ms: gathered
-                .remembers_ms
-                .values()
-                .map(|ms| ms.unwrap_or(0))
-                .fold(same_members_ms, u64::min),
+            memory: self.sessions.memory(&gathered),
+            is_undecided: Cell::default(),
             registered,
             banned,
             gathered,
             published: publisher.newest(),
             committed: serving.committed(),
-            now_ms: serving.node().clock_ms(),
             policy: self.sessions.certificates.policy(),
         };
         let found = tokio::task::spawn_blocking(move || (search(all), turn).0).await;
@@ -164,14 +180,14 @@ impl Fleet {
 }
 
 struct AllRouters {
-    /// Every session within this time is known.
-    remembers_ms: u64,
+    memory: Memory,
+    /// Whether a router was left out only because the cluster cannot know for how long it has been silent.
+    is_undecided: Cell<bool>,
     registered: RouterTable,
     banned: BTreeSet<RouterId>,
     gathered: Arc<ClusterSessions>,
     published: Option<Arc<Publication>>,
     committed: Option<ListVersion>,
-    now_ms: u64,
     policy: Policy,
 }
 
@@ -220,26 +236,30 @@ impl AllRouters {
             self.banned.contains(id),
         );
         let live = seen.map(RouterPresence::live_sessions).unwrap_or_default();
+        let is_connected = seen.is_some_and(RouterPresence::is_connected);
+        // A watch reports no list, so its router shows as disconnected. It must not be selected for that.
+        let wants_absent = filter.state == RouterState::Disconnected.as_str() || filter.silent_ms > 0;
+        let exists = record.is_some() || banned || !live.is_empty();
+        if !exists || wants_absent && is_connected {
+            return None;
+        }
+        let silence = self.memory.silence(traces(record.as_ref(), seen));
+        let is_cared_for = !live.is_empty() && !seen.is_some_and(RouterPresence::has_unsaved_certificate);
         let router = RouterStatus {
             certificate: record
                 .as_ref()
-                .and_then(|record| self.certificate(record, !live.is_empty())),
+                .and_then(|record| self.certificate(record, is_cared_for)),
+            silent_ms: Some(silence.ms).filter(|_| !is_connected),
+            silence_is_capped: silence.is_capped && !is_connected,
             ..status::router(id, record.as_ref(), &live, |held| self.is_current(held), banned)
         };
-        // Operators delete routers by their silence, so time that a controller cannot account for does not count.
-        let registered_ms = record
-            .as_ref()
-            .map(|record| self.now_ms.saturating_sub(record.history.updated_ms));
-        let silent_ms = seen
-            .and_then(RouterPresence::silent_ms)
-            .into_iter()
-            .chain(registered_ms)
-            .fold(self.remembers_ms, u64::min);
-        let exists = record.is_some() || banned || !live.is_empty();
-        // A watch reports no list, so its router shows as disconnected. It must not be selected for that.
-        let is_mistaken =
-            filter.state == RouterState::Disconnected.as_str() && seen.is_some_and(RouterPresence::is_connected);
-        (exists && !is_mistaken && matches(filter, &router, silent_ms)).then_some(router)
+        if matches(filter, &router, silence.ms) {
+            return Some(router);
+        }
+        if silence.is_capped && !silence.is_stored && matches(filter, &router, u64::MAX) {
+            self.is_undecided.set(true);
+        }
+        None
     }
 
     fn certificate(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<RouterCertificate> {

@@ -70,6 +70,13 @@ fn report(events: &Events, reported: &mut Option<ControllerId>, unsteady: Option
     }
 }
 
+/// Asks all members, and lets them probe the servers that were in doubt at the last look.
+async fn poll(sessions: &Sessions) -> Answers {
+    let mut request = count_request();
+    request.probe = sessions.applications.overview.lock().doubted();
+    sessions.ask_all(request).await
+}
+
 fn overview_of(sessions: &Sessions, answers: &Answers) -> Overview {
     sessions.serving.node().read(|state| Overview::of(state, answers))
 }
@@ -86,7 +93,7 @@ async fn watch_as_follower(watch: &mut ServiceWatch, sessions: &Sessions, events
     let is_in_charge = votes && has_services && serving.leader().leader.is_none();
     let mut overview = Overview::default();
     if (is_in_charge || watch.has_conditions()) && !serving.is_removed() {
-        overview = overview_of(sessions, &sessions.ask_all(count_request()).await);
+        overview = overview_of(sessions, &poll(sessions).await);
     }
     watch.look(&overview, is_in_charge, events);
     *sessions.applications.overview.lock() = if is_in_charge { overview } else { Overview::default() };
@@ -115,7 +122,7 @@ async fn place(
             watch_as_follower(&mut applications, sessions, events).await;
             continue;
         };
-        let answers = sessions.ask_all(count_request()).await;
+        let answers = poll(sessions).await;
         let overview = overview_of(sessions, &answers);
         applications.look(&overview, true, events);
         *sessions.applications.overview.lock() = overview;

@@ -7,17 +7,20 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::certificates::Certificates;
-use super::presence::{ClusterSessions, grouped};
+use super::drained_use::drained_use;
+use super::presence::{ClusterSessions, grouped, is_unsaved};
 use super::serving::Serving;
 use crate::config::ControllerConfig;
 use crate::list_publisher::ListPublisher;
 use crate::services::Applications;
 use crate::transport::connection_quotas::session_capacity;
 use crate::transport::peers;
+use pilothouse_domain::absence::Memory;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
 use pilothouse_domain::timing::millis;
-use pilothouse_proto::relay::{SessionsRequest, SessionsResponse};
+use pilothouse_proto::relay::{LiveSession, SessionsRequest, SessionsResponse};
+use pilothouse_proto::router::ReportedEvent;
 use pilothouse_raft::off_worker;
 use pilothouse_rpc::convert::services;
 use pilothouse_rpc::convert::status::live_session;
@@ -35,6 +38,8 @@ pub(crate) struct Sessions {
     pub(crate) config: Arc<ControllerConfig>,
     pub(crate) certificates: Certificates,
     pub(crate) applications: Arc<Applications>,
+    /// A router without a session counts as lost after this time.
+    pub(crate) lost_after: Duration,
 }
 
 impl Sessions {
@@ -46,7 +51,11 @@ impl Sessions {
     pub(crate) fn own(&self, request: &SessionsRequest) -> SessionsResponse {
         let SessionsRequest { only, until, .. } = request;
         if request.ids_only {
-            return self.own_ids();
+            return if request.grouped {
+                self.own_contacts()
+            } else {
+                self.own_ids()
+            };
         }
         let (node, publisher) = (self.serving.node(), &self.publisher);
         let disk = node.sync_times();
@@ -64,6 +73,7 @@ impl Sessions {
             ..SessionsResponse::default()
         };
         if request.count_only {
+            self.applications.checker.ports.probe_again(&request.probe);
             return SessionsResponse {
                 conditions: self.serving.conditions(),
                 notes: self.certificates.notes.next(),
@@ -72,8 +82,12 @@ impl Sessions {
                 ..own
             };
         }
+        let with_primary = self.applications.checker.with_primary();
         let shown = |live: &Arc<Session>| {
             let mut session = live_session(live);
+            if !request.drained.is_empty() {
+                session.drained = drained_use(live, &request.drained, &with_primary);
+            }
             if !only.is_empty() {
                 session.forwarding = live.read(|facts| facts.forwarding.as_deref().cloned());
             }
@@ -108,34 +122,62 @@ impl Sessions {
         }
     }
 
+    /// For a leader of 0.9 or older, which would see only the first router of each group of sessions.
     fn own_ids(&self) -> SessionsResponse {
         let mut watching = self.publisher.watching();
-        watching.extend(
-            self.publisher
-                .sessions()
-                .iter()
-                .map(|session| session.router.to_string()),
-        );
+        let sessions = self.publisher.sessions();
+        watching.extend(sessions.iter().map(|session| session.router.to_string()));
         SessionsResponse {
             watching,
             ..SessionsResponse::default()
         }
     }
 
-    /// The routers that are connected to any member that responds. It costs a small part of [`Self::gather`].
-    pub(crate) async fn connected(&self) -> impl Iterator<Item = String> + use<> {
+    /// Only who is connected, and who has left when.
+    fn own_contacts(&self) -> SessionsResponse {
+        let code_only = |condition: &ReportedEvent| ReportedEvent {
+            code: condition.code.clone(),
+            ..ReportedEvent::default()
+        };
+        let brief = |live: &Arc<Session>| {
+            live.read(|facts| LiveSession {
+                router_id: live.router.to_string(),
+                last_heard_ms: millis(facts.heard.elapsed()),
+                conditions: Vec::from_iter(facts.conditions.iter().find(|one| is_unsaved(one)).map(code_only)),
+                ..LiveSession::default()
+            })
+        };
+        // In this order, a session that ends meanwhile is in both lists instead of in none.
+        let sessions = self.publisher.sessions();
+        let (ended, complete_for) = self.publisher.departures("");
+        SessionsResponse {
+            sessions: grouped(sessions.iter().map(brief)),
+            ended: grouped(ended.iter().map(brief)),
+            watching: self.publisher.watching(),
+            remembers_ms: Some(millis(complete_for)),
+            ..SessionsResponse::default()
+        }
+    }
+
+    /// When each router was last heard by any member that responds. It costs a part of [`Self::gather`].
+    pub(crate) async fn contacts(&self) -> ClusterSessions {
         let request = SessionsRequest {
             ids_only: true,
             ..Default::default()
         };
-        // An older build returns its sessions instead.
-        let ids = |one: SessionsResponse| {
-            one.sessions
-                .into_iter()
-                .map(|session| session.router_id)
-                .chain(one.watching)
-        };
-        self.ask_all(request).await.into_values().flatten().flat_map(ids)
+        self.gather_some(request).await
+    }
+
+    /// How far the reports of the members reach into the past.
+    pub(crate) fn memory(&self, gathered: &ClusterSessions) -> Memory {
+        self.memory_of(&Vec::from_iter(gathered.remembers_ms.values().copied()))
+    }
+
+    pub(super) fn memory_of(&self, members_ms: &[Option<u64>]) -> Memory {
+        let newest = self.publisher.history().into_iter().next();
+        let no_removal_ms = newest.map_or(0, |newest| millis(newest.no_removal_since.elapsed()));
+        let now_ms = self.serving.node().clock_ms();
+        Memory::new(now_ms, members_ms, no_removal_ms, millis(self.lost_after))
     }
 
     /// Asks every other member, all at the same time. `None` for those that do not respond.

@@ -38,7 +38,7 @@ pub(crate) async fn transfer(leader: &Leader, to: Option<ControllerId>) -> Resul
     })
 }
 
-/// Deletes a router's registration, and with `ban` also bans it. Returns whether it was registered.
+/// Deletes a router's registration, and with `ban` also bans it. Returns whether the cluster knew it.
 pub(crate) async fn forget(leader: &Leader, router: RouterId, ban: bool) -> Result<bool, AdminError> {
     leader.confirm().await?;
     forget_confirmed(leader, router, ban).await
@@ -68,18 +68,19 @@ async fn forget_confirmed(leader: &Leader, router: RouterId, ban: bool) -> Resul
     let (known, banned) = leader
         .node()
         .read(|state| (state.routers.contains(&router), state.banned.contains(&router)));
-    if !known && (!ban || banned) {
+    if ban && !known && banned {
         return Ok(false);
     }
-    decide(
-        leader,
-        if ban {
-            Change::Ban(router)
-        } else {
-            Change::Forget(router)
-        },
-    )
-    .await
+    if ban {
+        return decide(leader, Change::Ban(router)).await;
+    }
+    // A host that has enrolled, but never started, holds its id without a registration.
+    let is_reserved = !known && leader.node().read(|state| state.can_release_id(&router));
+    if !known && !is_reserved {
+        return Ok(false);
+    }
+    let existed = decide(leader, Change::Forget(router)).await?;
+    Ok(existed || is_reserved)
 }
 
 /// Bans and tokens need level 2. A member that cannot read such an entry would stop.

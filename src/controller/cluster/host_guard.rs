@@ -5,9 +5,12 @@ use futures::future::join_all;
 use super::all_sessions::Sessions;
 use super::trials::Survey;
 use crate::services::overview::{Listed, Overview, Service};
+use crate::services::situation::before_drain;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::services::Address;
 use pilothouse_domain::services::guard::risk;
 use pilothouse_domain::services::judgement::Drain;
+use pilothouse_proto::admin::Recheck;
 use pilothouse_rpc::errors::AdminError;
 
 /// After a removal, the host may be switched off, so that counts as `Drain::Address`. `successor` is the member that replaces
@@ -17,6 +20,7 @@ pub(crate) async fn check(
     leaving: ControllerId,
     drain: Drain,
     successor: Option<ControllerId>,
+    recheck: Option<Recheck>,
 ) -> Result<(), AdminError> {
     let records = sessions.serving.node().read(Overview::listed);
     if records.of(leaving).is_empty() {
@@ -32,7 +36,7 @@ pub(crate) async fn check(
             .collect();
         taken.retain(|listed| listed.members.difference(records.drained()).all(|id| *id == leaving));
         if !taken.is_empty() {
-            checks.push(check_service(&survey, service, taken, drain, successor));
+            checks.push(check_service(&survey, service, taken, drain, successor, recheck));
         }
     }
     join_all(checks).await.into_iter().collect()
@@ -44,16 +48,16 @@ async fn check_service(
     taken: Vec<&Listed>,
     drain: Drain,
     successor: Option<ControllerId>,
+    recheck: Option<Recheck>,
 ) -> Result<(), AdminError> {
-    let mut before = survey.try_as_it_is(&service.name).await.situation;
-    for server in &mut before.servers {
-        // Routers remember that an address was up until a client tries it again.
-        let used = service
-            .address(&server.address)
-            .filter(|listed| server.connects || listed.connections > 0);
-        server.has_dependents = used.is_some_and(|listed| listed.dependent > 0);
-    }
-    let after = before.draining(drain, |address| taken.iter().any(|listed| listed.address == *address));
+    let is_taken = |address: &Address| taken.iter().any(|listed| listed.address == *address);
+    let before = before_drain(
+        survey.try_as_it_is(&service.name).await.situation,
+        recheck,
+        drain,
+        is_taken,
+    );
+    let after = before.draining(drain, is_taken);
     let mut new = service
         .addresses
         .iter()

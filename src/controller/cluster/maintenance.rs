@@ -22,7 +22,7 @@ use pilothouse_domain::placement::{self, RECENTLY_SEEN, strands};
 use pilothouse_domain::services::judgement::Drain;
 use pilothouse_domain::state::{ClusterState, RouterRecord};
 use pilothouse_domain::timing::millis;
-use pilothouse_proto::admin::{ChangePlan, DrainRequest, MoveSessionsResponse};
+use pilothouse_proto::admin::{ChangePlan, DrainRequest, MoveSessionsResponse, Recheck};
 use pilothouse_proto::router::{Outputs, Providers};
 use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::fleet::EXAMPLES;
@@ -53,6 +53,7 @@ pub(crate) async fn check_reach(
     leaving: ControllerId,
     drain: Drain,
     successor: Option<ControllerId>,
+    recheck: Option<Recheck>,
 ) -> Result<(), AdminError> {
     if let Some(service) = sessions
         .serving
@@ -64,7 +65,7 @@ pub(crate) async fn check_reach(
     }
     let deadline = Instant::now() + REACH_SETTLES_WITHIN;
     loop {
-        let working = host_guard::check(sessions, leaving, drain, successor);
+        let working = host_guard::check(sessions, leaving, drain, successor, recheck);
         match working.and_then(|()| check_reach_now(sessions, leaving)).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(REACH_CHECKED_EVERY).await,
             checked => return checked,
@@ -200,7 +201,7 @@ pub(crate) async fn drain(
         if successor != 0 {
             host_guard::keeps_checks(sessions, id).await?;
         }
-        check_reach(sessions, id, Drain::Host, ControllerId::new(successor)).await?;
+        check_reach(sessions, id, Drain::Host, ControllerId::new(successor), request.recheck).await?;
     }
     if !dry_run {
         leader.propose(Change::Drain { controller: id, lift }).await?;

@@ -5,6 +5,8 @@ pub(crate) mod certificates;
 pub(crate) mod crowding;
 pub(crate) mod decisions;
 pub(crate) mod dialing;
+mod drained_use;
+pub(crate) mod draining;
 pub(crate) mod endorsing;
 pub(crate) mod following;
 pub(crate) mod host_guard;

@@ -7,10 +7,13 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pilothouse_domain::absence::Traces;
 use pilothouse_domain::ids::{ControllerId, RouterId};
+use pilothouse_domain::state::RouterRecord;
 use pilothouse_domain::timing::millis;
+use pilothouse_ops::events::Kind;
 use pilothouse_proto::relay::{AlikeSession, LiveSession, SessionsResponse};
-use pilothouse_proto::router::Outputs;
+use pilothouse_proto::router::{Outputs, ReportedEvent};
 
 /// Most sessions that one stands for. It keeps a page of them within the size of a message.
 const ALIKE_MAX: usize = 32;
@@ -32,6 +35,20 @@ pub(crate) fn grouped(sessions: impl Iterator<Item = LiveSession>) -> Vec<LiveSe
         })
     });
     groups.collect()
+}
+
+/// Whether a router reports with this condition that its newest certificate is only in its memory.
+pub(crate) fn is_unsaved(condition: &ReportedEvent) -> bool {
+    condition.code == Kind::CertificateUnsaved.as_str()
+}
+
+/// What the replicated state and the controllers know about the last contact with a router.
+pub(crate) fn traces(record: Option<&RouterRecord<'_>>, seen: Option<&RouterPresence>) -> Traces {
+    Traces {
+        heard_ms: seen.and_then(RouterPresence::silent_ms),
+        registered_at_ms: record.map_or(0, |record| record.history.updated_ms),
+        gone_since_ms: record.map_or(0, |record| record.notes.gone_since_ms),
+    }
 }
 
 fn take_own(session: &mut LiveSession) -> AlikeSession {
@@ -73,12 +90,30 @@ impl RouterPresence {
             .collect()
     }
 
+    /// The open session that was heard last, or else the last one that has ended.
+    pub(crate) fn latest(&self) -> Option<&LiveSession> {
+        let latest = self.sessions.iter().min_by_key(|session| {
+            (
+                !session.is_live,
+                session.shared.drained.is_none(),
+                session.last_heard_ms,
+            )
+        });
+        latest.map(|session| &*session.shared)
+    }
+
     pub(crate) fn has_session(&self) -> bool {
         self.live().next().is_some()
     }
 
     pub(crate) fn is_connected(&self) -> bool {
         self.has_session() || !self.watches.is_empty()
+    }
+
+    /// Whether a restart would leave the router with an older certificate than its sessions use.
+    pub(crate) fn has_unsaved_certificate(&self) -> bool {
+        self.live()
+            .any(|session| session.shared.conditions.iter().any(is_unsaved))
     }
 
     /// What the router last reported about its outputs, if it is connected.

@@ -5,12 +5,12 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::all_sessions::Sessions;
+use crate::services::checks::dial;
 use crate::services::overview::{Answers, Overview};
 use crate::transport::peers::{self, count_request};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::definitions::Definition;
-use pilothouse_domain::services::guard::{Server, Situation};
-use pilothouse_domain::services::judgement::{Checked, Evidence};
+use pilothouse_domain::services::guard::Situation;
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, ServiceName};
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::admin::AddressTrial;
@@ -78,12 +78,12 @@ impl<'a> Survey<'a> {
         // A controller without the check has no vote.
         responses.retain(|own| definition.check.is_some() || own.file_has_check == file_has_check);
 
-        let mut trials: Vec<_> = definition
+        let each = definition
             .addresses
             .iter()
-            .map(|address| by_majority(name, address, &responses))
-            .collect();
-        let situation = self.situation(name, definition, &trials);
+            .map(|address| by_majority(name, address, &responses));
+        let mut trials = join_all(each).await;
+        let situation = self.overview.situation(name, definition, &trials);
         for (trial, server) in trials.iter_mut().zip(&situation.servers) {
             trial.standby = situation.is_standby(server);
             if trial.standby {
@@ -100,30 +100,6 @@ impl<'a> Survey<'a> {
             trials,
             file_has_check,
             file_has_primary: responses.iter().all(|own| own.file_has_primary),
-        }
-    }
-
-    fn situation(&self, name: &ServiceName, definition: &Definition, trials: &[AddressTrial]) -> Situation {
-        let primaries = self.overview.primaries();
-        let service = self.overview.service(name);
-        let is_balanced = !definition.primary && service.is_none_or(|service| !service.primary);
-        let mut servers = Vec::new();
-        for (address, trial) in definition.addresses.iter().zip(trials) {
-            let listed = service.and_then(|service| service.address(address));
-            servers.push(Server {
-                address: address.clone(),
-                evidence: Evidence {
-                    is_primary_elsewhere: is_balanced && primaries.contains(address),
-                    ..listed.map(|listed| listed.evidence).unwrap_or_default()
-                },
-                trial: checked(trial),
-                connects: trial.connects,
-                has_dependents: false,
-            });
-        }
-        Situation {
-            servers,
-            has_primary: definition.primary,
         }
     }
 
@@ -145,17 +121,10 @@ impl<'a> Survey<'a> {
     }
 }
 
-const fn checked(trial: &AddressTrial) -> Checked {
-    match trial {
-        AddressTrial { connects: false, .. } | AddressTrial { silent: true, .. } => Checked::NoResponse,
-        AddressTrial { passes: true, .. } => Checked::Passes,
-        _ => Checked::BadStatus,
-    }
-}
-
-/// The median of the controllers' trials. A tie passes, as for running checks.
-fn by_majority(name: &ServiceName, address: &Address, responses: &[TryServiceResponse]) -> AddressTrial {
-    let address = address.to_string();
+/// The median of the controllers' trials. A tie passes, as for running checks. If no controller can run the check,
+/// the guard still has to know whether the server connects.
+async fn by_majority(name: &ServiceName, server: &Address, responses: &[TryServiceResponse]) -> AddressTrial {
+    let address = server.to_string();
     let mut all: Vec<_> = responses
         .iter()
         .filter_map(|own| own.trials.iter().find(|trial| trial.address == address))
@@ -167,6 +136,10 @@ fn by_majority(name: &ServiceName, address: &Address, responses: &[TryServiceRes
         service: name.to_string(),
         address,
         finding: excerpt(finding, FINDING_CHARS_MAX),
+        connects: match median {
+            Some(median) => median.connects,
+            None => dial::probe(server).await.is_ok(),
+        },
         ..median.cloned().unwrap_or_default()
     }
 }

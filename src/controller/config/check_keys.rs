@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use super::checks::{CheckFile, DEFAULT_S};
+use super::checks::{CheckFile, DEFAULT_S, spelled_out};
 use pilothouse_domain::services::definitions::StoredCheck;
 
 /// Why the cluster cannot store a check.
@@ -41,7 +41,7 @@ impl CheckFile {
             return Err(UnstorableCheck::NeedsHost);
         };
         Ok(StoredCheck {
-            url: url.ok_or(UnstorableCheck::NoUrl)?.trim().to_owned(),
+            url: spelled_out(&url.ok_or(UnstorableCheck::NoUrl)?),
             liveness_url,
             server_name,
             ca: certificates,

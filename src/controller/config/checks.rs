@@ -12,6 +12,7 @@ use sha2::{Digest as _, Sha256};
 
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::services::checks::Policy;
+use pilothouse_domain::services::definitions::is_tcp;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::config::Problems;
@@ -23,6 +24,10 @@ pub(super) const DEFAULT_S: u64 = 1;
 const INTERVAL_S: RangeInclusive<u64> = 1..=3_600;
 const TIMEOUT_S: RangeInclusive<u64> = 1..=60;
 const EXAMPLE: &str = "write it as in api = { url = \"http://{address}/readyz\" }";
+/// The check that `tcp` stands for.
+const OWN_PORT: &str = "tcp://{address}";
+const URL_FORMS: &str =
+    "write it as in http://{address}/readyz; to test only that a port connects, write tcp or tcp://{host}:PORT";
 /// Longest part of a name that a message repeats.
 const SHOWN_CHARS_MAX: usize = 80;
 
@@ -32,6 +37,7 @@ const SHOWN_CHARS_MAX: usize = 80;
 #[non_exhaustive]
 pub struct CheckFile {
     /// Passes with a status from 200 to 299. It must contain `{address}` or `{host}`, and may contain `{port}`.
+    /// `tcp`, `tcp://{address}` and `tcp://{host}:PORT` pass if the port accepts connections.
     pub url: Option<String>,
     /// Command line for `/bin/sh`, which passes with exit code 0. It gets `SERVICE_HOST` and `SERVICE_PORT`.
     pub command: Option<String>,
@@ -90,7 +96,7 @@ impl Check {
             server_name,
             resets,
         } = self;
-        let (Method::Http { url: text, .. } | Method::Command(text)) = method;
+        let (Method::Http { url: text, .. } | Method::Tcp(text) | Method::Command(text)) = method;
         let mut all = format!("{primary} {} {} {text}", interval.as_secs(), timeout.as_secs());
         for optional in [
             liveness_url.as_deref(),
@@ -125,6 +131,7 @@ impl Check {
                 let has_key = keys.iter().any(|key| url.contains(&format!(",{key}=")));
                 has_key.then_some("a key is part of its url: write a table, as in { url = \"…\", primary = true }")
             }
+            Method::Tcp(_) => None,
             Method::Command(line) => {
                 // A script may read the variables itself.
                 let is_script = line.split_whitespace().take(2).any(|word| word.starts_with(['/', '.']));
@@ -141,8 +148,13 @@ impl Check {
 
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Method {
-    Http { url: String, tls: Option<CheckTls> },
+    Http {
+        url: String,
+        tls: Option<CheckTls>,
+    },
     Command(String),
+    /// With its URL.
+    Tcp(String),
 }
 
 impl fmt::Debug for Check {
@@ -167,6 +179,23 @@ pub(crate) fn request_of(url: &str, address: &Address) -> Option<(Endpoint, Stri
         .ok()?;
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     Some((server, authority.to_owned(), format!("{}{query}", uri.path())))
+}
+
+/// The port that a TCP check probes for an address; `None` if the URL is malformed.
+pub(crate) fn tcp_target(url: &str, address: &Address) -> Option<Address> {
+    if [OWN_PORT, "tcp://{host}:{port}"].contains(&url) {
+        return Some(address.clone());
+    }
+    let port: u16 = url.strip_prefix("tcp://{host}:")?.parse().ok()?;
+    format!("{}:{port}", address.endpoint().host()).parse().ok()
+}
+
+/// The URL without spaces around it, and with `tcp` written out.
+pub(super) fn spelled_out(url: &str) -> String {
+    match url.trim() {
+        "tcp" => OWN_PORT.to_owned(),
+        url => url.to_owned(),
+    }
 }
 
 pub(super) fn resolve(written: BTreeMap<String, CheckFile>, problems: &mut Problems) -> BTreeMap<ServiceName, Check> {
@@ -220,18 +249,29 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
         ));
     } else if file
         .server_name
+        .as_ref()
         .is_some_and(|name| format!("{name}:1").parse::<Address>().is_err())
     {
         return Err(("has a malformed server_name", "give a host name without a port"));
     }
     let has_tls = file.ca.is_some() || file.cert.is_some() || file.key.is_some() || file.insecure;
     let url = match (file.url, file.command.filter(|line| !line.trim().is_empty())) {
-        (Some(url), None) => url.trim().to_owned(),
+        (Some(url), None) => spelled_out(&url),
         (None, Some(_)) if has_tls => return Err(NEEDLESS),
         // Controllers compare their checks, whatever the line ends of their files.
         (None, Some(line)) => return Ok(Method::Command(line.replace("\r\n", "\n"))),
         _ => return Err(("needs either url or command", EXAMPLE)),
     };
+    if is_tcp(&url) {
+        if has_tls || file.liveness_url.is_some() || file.server_name.is_some() {
+            return Err((
+                "has settings that a TCP check cannot use",
+                "remove ca, cert, key, insecure, liveness_url and server_name",
+            ));
+        }
+        tcp_target(&url, &sample()).ok_or(("has a malformed url", URL_FORMS))?;
+        return Ok(Method::Tcp(url));
+    }
     let mut scheme = scheme_of(&url)?;
     if let Some(url) = &file.liveness_url {
         let other = scheme_of(url.trim()).map_err(|_| {
@@ -264,17 +304,21 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
     Ok(Method::Http { url, tls })
 }
 
+fn sample() -> Address {
+    "sample:1".parse().expect("it is an address")
+}
+
 fn scheme_of(url: &str) -> Result<Scheme, (&'static str, &'static str)> {
     if !url.contains("{address}") && !url.contains("{host}") {
         return Err((
             "has a url without {address} or {host}, which is the same for all addresses",
-            EXAMPLE,
+            URL_FORMS,
         ));
     }
-    let sample = "sample:1".parse().expect("it is an address");
-    let (server, ..) = request_of(url, &sample).ok_or((
+    let (server, ..) = request_of(url, &sample()).ok_or((
         "has a malformed url",
-        "use http:// or https://, no user or password, and no placeholder but {address}, {host} and {port}",
+        "use http:// or https://, no user or password, and no placeholder but {address}, {host} and {port}; to test only that the \
+         port connects, write tcp",
     ))?;
     Ok(server.scheme())
 }
@@ -300,9 +344,28 @@ mod tests {
     }
 
     #[test]
+    fn tcp_check_probes_the_servers_own_port_or_another() {
+        let server = "[::1]:5".parse().unwrap();
+        for (url, port) in [
+            (" tcp", "[::1]:5"),
+            ("tcp://{address}", "[::1]:5"),
+            ("tcp://{host}:6", "[::1]:6"),
+        ] {
+            assert_eq!(tcp_target(&spelled_out(url), &server).unwrap().to_string(), port);
+        }
+    }
+
+    #[test]
     fn each_wrong_setting_has_its_reason() {
         for (written, reason) in [
             (json!({}), "either url or command"),
+            (json!({ "url": "connect" }), "write tcp"),
+            (json!({ "url": "{address}" }), "write tcp"),
+            (json!({ "url": "tcp://{host}" }), "malformed"),
+            (json!({ "url": "tcp://{host}:0" }), "malformed"),
+            (json!({ "url": "tcp://other:80" }), "malformed"),
+            (json!({ "url": "tcp://{address}/secret" }), "malformed"),
+            (json!({ "url": "tcp", "insecure": true }), "cannot use"),
             (
                 json!({ "url": "http://{host}", "command": "true" }),
                 "either url or command",

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::checks::{Check, CheckFile, Method, resolve};
+use super::checks::{Check, CheckFile, Method, resolve, spelled_out};
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::services::definitions::{Definition, StoredCheck};
 use pilothouse_ops::config::Problems;
@@ -39,7 +39,7 @@ pub(crate) fn validate(name: &ServiceName, stored: &StoredCheck) -> Result<Check
     if let Some(problem) = problems.into_invalid().problems.first() {
         return Err(format!("{} {}: {}", problem.key, problem.reason, problem.remedy));
     }
-    let resolved = resolved.filter(|_| urls.iter().all(|url| asks_own_host(url)));
+    let resolved = resolved.filter(|_| urls.iter().all(|url| asks_own_host(&spelled_out(url))));
     let mut check = resolved.ok_or("the host of a stored check's URL must be {host} or {address}")?;
     if let Method::Http { tls: Some(tls), .. } = &mut check.method {
         tls.stored_ca.clone_from(&stored.ca);

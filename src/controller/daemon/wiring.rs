@@ -123,6 +123,7 @@ impl Controller {
             config: config.clone(),
             certificates: Certificates::new(node.clone(), security.clone(), config.certificates),
             applications: Applications::new(&config, publisher.clone()),
+            lost_after: foundation.patience.router_lost,
         };
         gauges::register(&mut foundation.registry, leader.clone(), sessions.clone());
         let (queue, traces) = (Arrivals::default(), Traces::start(&config, &tasks));

@@ -14,7 +14,7 @@ use crate::cluster::serving::own_source;
 use crate::transport::tasks::blocking;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::LogThrottle;
-use pilothouse_ops::events::{Archive, CLUSTER, EventRecord, Events, Kind, Phase, Section, since_1970};
+use pilothouse_ops::events::{Archive, CLUSTER, EventRecord, Events, Finding, Kind, Phase, Section, since_1970};
 use pilothouse_proto::store::KeptEvents;
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::events::{kept, to_admin};
@@ -146,7 +146,7 @@ fn decode(path: &Path, payload: io::Result<Vec<u8>>) -> Vec<EventRecord> {
 }
 
 /// Ends the conditions that were active when the process ended; one that persists starts again. Returns those that this
-/// controller continues to watch instead: members that were down or behind.
+/// controller continues to watch instead: members that were down or behind, and routers that were missing.
 fn end_conditions(earlier: &mut Vec<EventRecord>, now: Duration) -> Vec<EventRecord> {
     let mut lasting: BTreeMap<(String, String, String), EventRecord> = BTreeMap::new();
     for record in earlier.iter() {
@@ -157,7 +157,9 @@ fn end_conditions(earlier: &mut Vec<EventRecord>, now: Duration) -> Vec<EventRec
             Phase::Occurred => {}
         }
     }
-    let watched = |record: &EventRecord| record.source == CLUSTER && member_of(record).is_some();
+    let watched = |record: &EventRecord| {
+        record.source == CLUSTER && (member_of(record).is_some() || finding_about_routers(record).is_some())
+    };
     let (members, ended): (Vec<_>, Vec<_>) = lasting.into_values().partition(watched);
     let end = |record: EventRecord| EventRecord {
         phase: Phase::Resolved,
@@ -175,6 +177,18 @@ pub(crate) fn member_of(record: &EventRecord) -> Option<(ControllerId, bool)> {
     let (_, id) = record.facts.iter().find(|(name, _)| name == "controller")?;
     let id = id.parse().ok()?;
     (down || record.code == Kind::MemberBehind.as_str()).then_some((id, down))
+}
+
+/// The condition of the fleet that a record describes, if it is one that takes minutes to find again.
+pub(crate) fn finding_about_routers(record: &EventRecord) -> Option<Finding> {
+    let fact = |wanted: &str| record.facts.iter().find(|(name, _)| name == wanted);
+    let routers = fact("routers")?.1.parse().ok()?;
+    let examples = fact("examples")?.1.clone();
+    if record.code == Kind::RoutersLost.as_str() {
+        return Some(Finding::RoutersLost { routers, examples });
+    }
+    let is_ending = record.code == Kind::RouterCertificatesEnd.as_str();
+    is_ending.then_some(Finding::RouterCertificatesEnd { routers, examples })
 }
 
 fn encode(records: Vec<EventRecord>, me: Option<ControllerId>) -> Vec<u8> {

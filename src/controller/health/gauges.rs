@@ -7,7 +7,7 @@ use super::findings::usage;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::Leader;
 use crate::cluster::maintenance::{membership, tolerance};
-use crate::services::overview::Listed;
+use crate::services::overview::{Listed, Service};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::services::judgement::{ServerState, ServiceState};
@@ -51,18 +51,26 @@ const GAUGES: &[Scraped<Source>] = scraped! {
     Gauge[limit] "pilothouse_limit_max", "A named limit"
         => |own| Reading::series(usage(&own.sessions).into_iter().map(|(what, _, most, _)| ([what], most)));
     Gauge[service] "pilothouse_service_down", "1 if a new client of the service would fail; on the leader, or on each voter without one"
-        => |own| own.services_down();
+        => |own| own.by_service(|one| (one.judgement.state == ServiceState::Down).into());
     Gauge[service, address] "pilothouse_service_address_working",
         "1 if the address of a service is known to work; on the same controllers"
         => |own| own.by_address(|one| (one.state == ServerState::Working).into());
     Gauge[service, address] "pilothouse_service_address_failing",
-        "1 if the address is in service, and fails its check or is unreachable; on the same controllers"
+        "1 if the address is in service, and fails its check, is unreachable or is mute; on the same controllers"
         => |own| own.by_address(|one| (one.state.is_faulty() && one.evidence.drain.is_none()).into());
     Gauge[service, address] "pilothouse_service_address_routers_down",
         "Routers that cannot connect to the address; on the same controllers"
         => |own| own.by_address(|one| one.evidence.down);
     Gauge[service, address] "pilothouse_service_address_connections", "Forwarded connections to the address; on the same controllers"
         => |own| own.by_address(|one| one.connections);
+    Gauge[service, address] "pilothouse_service_address_drained", "1 if the address or its host is drained; on the same controllers"
+        => |own| own.by_address(|one| one.evidence.drain.is_some().into());
+    Gauge[service] "pilothouse_service_routers_cut_off",
+        "Routers that can use no healthy server of a service that is not down; on the same controllers"
+        => |own| own.by_service(|one| one.cut_off.as_ref().map_or(0, |group| group.count));
+    Counter[service, address] "pilothouse_service_address_failures_total",
+        "Times that the address has gone from passing its check to failing it; on each controller"
+        => |own| Reading::series(own.sessions.applications.checker.failures());
 };
 
 pub(crate) fn register(registry: &mut Registry, leader: Leader, sessions: Sessions) {
@@ -141,10 +149,10 @@ impl Source {
         Reading::series(counts)
     }
 
-    fn services_down(&self) -> Reading {
+    fn by_service(&self, value: fn(&Service) -> u64) -> Reading {
         let overview = self.sessions.applications.overview.lock();
         let services = overview.services.iter();
-        Reading::series(services.map(|one| ([&one.name], u64::from(one.judgement.state == ServiceState::Down))))
+        Reading::series(services.map(|one| ([&one.name], value(one))))
     }
 
     fn by_address(&self, value: fn(&Listed) -> u64) -> Reading {

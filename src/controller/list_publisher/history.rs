@@ -34,6 +34,9 @@ pub(crate) struct CommittedList {
     spread: [(u64, u32); SPREAD_STEPS_MS.len()],
     #[serde(skip)]
     pub(crate) at: Instant,
+    /// Since when no controller has left the list, as far as this process knows.
+    #[serde(skip)]
+    pub(crate) no_removal_since: Instant,
 }
 
 /// Newest first.
@@ -48,12 +51,16 @@ impl History {
         let catalog = Catalog::of(list);
         // Only the newest list needs its catalog.
         let before = self.0.front_mut().map(|before| std::mem::take(&mut before.catalog));
+        let controllers: Vec<_> = list.controllers().iter().map(|controller| controller.id).collect();
+        let is_kept = |before: &&CommittedList| before.controllers.iter().all(|id| controllers.contains(id));
+        let no_removal_since = self.0.front().filter(is_kept).map(|before| before.no_removal_since);
         self.0.push_front(CommittedList {
+            no_removal_since: no_removal_since.unwrap_or_else(Instant::now),
             changes: before.map(|before| catalog.changes_since(&before)).unwrap_or_default(),
             catalog,
             version: list.version(),
             term: list.term(),
-            controllers: list.controllers().iter().map(|controller| controller.id).collect(),
+            controllers,
             voters: list.voters(),
             at_ms: millis(since_1970()),
             converged_ms: None,

@@ -340,17 +340,20 @@ impl ListPublisher {
         }
     }
 
-    /// How many routers hold a newer list than the published one, and the newest version among them.
+    /// How many routers hold a newer list than the committed one, and the newest version among them.
     #[must_use]
     pub fn ahead(&self) -> (usize, Option<ListVersion>) {
         let Some(newest) = self.newest() else { return (0, None) };
+        let committed = self.history.lock().0.front().map(|committed| committed.version);
         let (newest, mut occupancy) = (newest.held().held_version(), self.occupancy.lock());
         if !occupancy.may_be_ahead {
             return (0, None);
         }
         let held = occupancy.sessions.values().filter_map(|live| live.held());
-        let ahead: Vec<_> = held.filter(|held| held.is_ahead_of(&newest)).collect();
+        let mut ahead: Vec<_> = held.filter(|held| held.is_ahead_of(&newest)).collect();
         occupancy.may_be_ahead = !ahead.is_empty();
+        // A committed list may wait for its signatures here, while other controllers have published it already.
+        ahead.retain(|held| held.version <= newest.version || Some(held.version) > committed);
         (ahead.len(), ahead.iter().map(|held| held.version).max())
     }
 

@@ -288,3 +288,18 @@ fn looks_for_routers_ahead_only_after_a_report_or_a_new_list() {
     let counts = [(7, false), (6, false), (7, false), (7, true)].map(|(index, reported)| count_at(index, reported));
     assert_eq!(counts, [1, 0, 0, 1]);
 }
+
+#[test]
+fn routers_are_not_ahead_with_a_committed_list_that_waits_for_signatures_here() {
+    let (publisher, _) = publisher(Codec::default());
+    assert!(publisher.publish(&list(3, 5), &[]));
+    let (live, mut held) = (session("edge-1", 1), publisher.newest().unwrap().held().held_version());
+    let _subscription = publisher.subscribe(live.clone()).unwrap();
+    publisher.committed(&list(3, 6));
+    for (index, ahead) in [(7, 0), (8, 1)] {
+        (held.version.index, held.digest) = (index, None);
+        live.hear(|facts| facts.held = Some(held));
+        publisher.reported(&live);
+        assert_eq!(publisher.ahead().0, ahead);
+    }
+}

@@ -6,11 +6,17 @@
 //! ```
 //!
 //! The overview has the judgement of each service. `wording` puts it into words, and `watch` raises its conditions.
+//! `situation` makes the input of the guard from it.
 
 pub(crate) mod checks;
 pub(crate) mod overview;
-mod usage;
+mod recent;
+pub(crate) mod situation;
+#[cfg(test)]
+mod tests;
+pub(crate) mod usage;
 pub(crate) mod watch;
+mod witnesses;
 mod wording;
 
 use std::collections::BTreeMap;
@@ -23,7 +29,7 @@ use tokio::time::Instant;
 
 use self::checks::Checker;
 use self::overview::Overview;
-use self::usage::{Usage, with_drained};
+use self::usage::Usage;
 use crate::config::ControllerConfig;
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::controller_list::{Catalog, ListVersion};
@@ -125,8 +131,8 @@ impl Applications {
         let lasts = SUMS_LAST_PER_SESSION * u32::try_from(self.publisher.occupied()).unwrap_or(u32::MAX);
         let is_due = counted_at.elapsed() >= lasts && self.has_new_reports.swap(false, SeqCst);
         if is_due || *version != Some(newest.held().list.version()) {
-            let catalog = with_drained(&Catalog::of(&newest.held().list), &self.checker.definitions.lock());
-            let mut usage = Usage::new(&catalog);
+            let catalog = Catalog::of(&newest.held().list);
+            let mut usage = Usage::new(&catalog, &self.checker.definitions.lock());
             for session in self.publisher.sessions() {
                 let report = session.read(|facts| facts.outputs.as_ref().map(|_| facts.forwarding.clone()));
                 report

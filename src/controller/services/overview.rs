@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::checks::REASON_CHARS_MAX;
 use super::usage::join;
+use super::witnesses::{self, whole};
 use crate::config::checks::CHECKS_MAX;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::services::definitions::{Definition, Definitions};
-use pilothouse_domain::services::judgement::{Checked, Drain, Evidence, Judgement, ServerState, judge};
+use pilothouse_domain::services::guard::Viewpoint;
+use pilothouse_domain::services::judgement::{Checked, Drain, Evidence, Judgement, Port, Problem, ServerState, judge};
 use pilothouse_domain::services::{Address, ServiceName, Services};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::text::excerpt;
@@ -31,6 +33,8 @@ pub(crate) struct Overview {
     pub(crate) dissenting: BTreeMap<ControllerId, String>,
     /// The checks that have no effect, and why.
     pub(crate) ineffective: BTreeMap<ServiceName, String>,
+    /// The servers whose names some controller cannot resolve, with the first such controller and its reason.
+    pub(super) unresolved: BTreeMap<Address, (ControllerId, String)>,
 }
 
 #[derive(Debug)]
@@ -43,6 +47,9 @@ pub(crate) struct Service {
     pub(super) is_unconfirmed: bool,
     pub(crate) judgement: Judgement,
     pub(crate) addresses: Vec<Listed>,
+    /// The routers of [`Problem::RoutersCutOff`].
+    pub(crate) cut_off: Option<RouterGroup>,
+    pub(super) viewpoints: BTreeSet<Viewpoint>,
 }
 
 #[derive(Debug)]
@@ -59,6 +66,8 @@ pub(crate) struct Listed {
     pub(super) routers: u64,
     pub(super) verdict_age_ms: u64,
     pub(super) reason: String,
+    /// Whether the controllers have found its port open since its verdict last changed.
+    pub(super) is_still_open: bool,
 }
 
 impl Overview {
@@ -68,7 +77,10 @@ impl Overview {
     }
 
     pub(crate) fn of(state: &ClusterState, answers: &Answers) -> Self {
-        let services = &Self::listed(state);
+        Self::of_services(&Self::listed(state), &state.definitions, answers)
+    }
+
+    pub(super) fn of_services(services: &Services, definitions: &Definitions, answers: &Answers) -> Self {
         let known: Vec<_> = answers
             .values()
             .flatten()
@@ -77,7 +89,7 @@ impl Overview {
         let each = services.providers().into_iter();
         let mut overview = Self {
             services: each
-                .map(|(name, members)| Service::of(name, &members, services, &state.definitions, &known))
+                .map(|(name, members)| Service::of(name, &members, services, definitions, &known))
                 .collect(),
             outdated: largest(known.iter().map(|one| &one.outdated)),
             ..Self::default()
@@ -110,8 +122,12 @@ impl Overview {
         let checked = known.iter().flat_map(|one| one.checks.keys());
         overview.differing = checked.filter(differs).filter_map(|name| name.parse().ok()).collect();
         overview.add_checks(answers);
-        overview.add_lost_checks(&state.definitions);
+        overview.add_lost_checks(definitions);
+        if known.iter().all(|own| own.sends_fallback) {
+            overview.mark_fallbacks();
+        }
         overview.add_states();
+        overview.date_failures();
         overview
     }
 
@@ -127,16 +143,43 @@ impl Overview {
             addresses: listed.map(|listed| listed.address.clone()).collect(),
             check: None,
             primary: service.is_some_and(|service| service.primary),
+            backups: BTreeSet::new(),
         }
     }
 
-    /// The addresses that pass the check of a service with a primary.
+    /// The addresses that pass the check of a service with a primary, except backups that only stand by.
     pub(crate) fn primaries(&self) -> BTreeSet<Address> {
         let services = self.services.iter().filter(|service| service.primary);
         let passing = services
             .flat_map(|service| &service.addresses)
-            .filter(|listed| listed.evidence.passes());
+            .filter(|listed| listed.evidence.passes() && (listed.evidence.is_primary || !listed.evidence.is_backup));
         passing.map(|listed| listed.address.clone()).collect()
+    }
+
+    /// The servers whose ports the controllers should probe again.
+    pub(crate) fn doubted(&self) -> Vec<String> {
+        let all = self.services.iter().flat_map(|service| &service.addresses);
+        let doubted = all.filter(|listed| listed.is_doubted());
+        doubted.map(|listed| listed.address.to_string()).collect()
+    }
+
+    /// A former primary has had a bad status at the port for replicas all along. That is a fault only since its demotion.
+    fn date_failures(&mut self) {
+        let with_roles = self.services.iter().filter(|service| service.primary);
+        let judged = with_roles
+            .flat_map(|service| &service.addresses)
+            .filter(|listed| listed.evidence.checked.is_some());
+        let role_ages_ms: BTreeMap<_, _> = judged
+            .map(|listed| (listed.address.clone(), listed.verdict_age_ms))
+            .collect();
+        let balanced = self.services.iter_mut().filter(|service| !service.primary);
+        for listed in balanced.flat_map(|service| &mut service.addresses) {
+            if let Some(role_age_ms) = role_ages_ms.get(&listed.address)
+                && listed.evidence.checked == Some(Checked::BadStatus)
+            {
+                listed.verdict_age_ms = listed.verdict_age_ms.min(*role_age_ms);
+            }
+        }
     }
 
     fn add_checks(&mut self, answers: &Answers) {
@@ -150,6 +193,13 @@ impl Overview {
                 .filter(|service| own.checks.contains_key(service.name.as_str()))
             {
                 service.checked_by.insert(*id);
+            }
+            for listed in self.services.iter().flat_map(|service| &service.addresses) {
+                if let Some(reason) = own.unresolved.get(&listed.address.to_string()) {
+                    self.unresolved
+                        .entry(listed.address.clone())
+                        .or_insert((*id, excerpt(reason, REASON_CHARS_MAX)));
+                }
             }
             if !own.dissent.is_empty() {
                 self.dissenting.insert(*id, excerpt(&own.dissent, 2 * REASON_CHARS_MAX));
@@ -171,6 +221,16 @@ impl Overview {
         }
     }
 
+    fn mark_fallbacks(&mut self) {
+        let all = self.services.iter().flat_map(|service| &service.addresses);
+        let working = all.filter(|listed| listed.evidence.is_primary && listed.evidence.passes());
+        let primaries: BTreeSet<_> = working.map(|listed| listed.address.clone()).collect();
+        let balanced = self.services.iter_mut().filter(|service| !service.primary);
+        for listed in balanced.flat_map(|service| &mut service.addresses) {
+            listed.evidence.is_fallback = primaries.contains(&listed.address);
+        }
+    }
+
     fn add_states(&mut self) {
         let primaries = self.primaries();
         for service in &mut self.services {
@@ -179,6 +239,12 @@ impl Overview {
             }
             let evidence: Vec<_> = service.addresses.iter().map(|listed| listed.evidence).collect();
             service.judgement = judge(&evidence, service.primary);
+            if service.cut_off.is_some() {
+                service.judgement.add_cut_off_routers();
+            }
+            if !service.judgement.problems.contains(&Problem::RoutersCutOff) {
+                service.cut_off = None;
+            }
             for (listed, state) in service.addresses.iter_mut().zip(&service.judgement.servers) {
                 listed.state = *state;
             }
@@ -235,6 +301,7 @@ impl Service {
         for (address, members) in listing {
             let mut listed = Listed::of(&name, address, members, &views, known);
             if stored.contains(&listed.address) {
+                listed.evidence.is_backup = definitions.services[&name].backups.contains(&listed.address);
                 listed.drained_since_ms = definitions.drained.get(&listed.address).copied();
             }
             if listed.drained_since_ms.is_some() {
@@ -251,6 +318,8 @@ impl Service {
             )
         });
         Self {
+            cut_off: witnesses::cut_off(name.as_str(), known),
+            viewpoints: witnesses::viewpoints(name.as_str(), known),
             is_unconfirmed: !views.is_empty() && !known.iter().any(|own| has_majority(own, name.as_str())),
             primary: definitions
                 .services
@@ -302,11 +371,6 @@ fn listing(
     listing
 }
 
-/// Rounds a sum of shares. It is not 0 if any report has a part in it, even if a copy of that report is missing.
-fn whole(sum: f64) -> u64 {
-    u64::from((sum.round() as u32).max((sum > 0.0).into()))
-}
-
 const fn checked(verdict: &Verdict) -> Checked {
     match verdict {
         Verdict { passing: true, .. } => Checked::Passes,
@@ -316,6 +380,18 @@ const fn checked(verdict: &Verdict) -> Checked {
 }
 
 impl Listed {
+    /// Whether a router contradicts the check, or a new result might make a controller a witness.
+    fn is_doubted(&self) -> bool {
+        let Evidence {
+            up,
+            down,
+            checked,
+            port,
+            ..
+        } = self.evidence;
+        down > 0 || up > 0 && (checked == Some(Checked::NoResponse) || port != Port::Open)
+    }
+
     /// What the controllers and their routers see of an address.
     fn of(
         name: &ServiceName,
@@ -339,19 +415,24 @@ impl Listed {
             .filter(|one| one.service == name.as_str() && one.address == text)
             .collect();
         let sum = |of: fn(&AddressUse) -> f64| whole(uses.iter().map(|one| of(one)).sum());
+        let verdict_age_ms = agreeing.map(|one| one.age_ms).max().unwrap_or(0);
         Self {
+            is_still_open: witnesses::port(&text, verdict_age_ms, known) == Port::Open,
             drained_since_ms: None,
             evidence: Evidence {
                 checked: latest.map(checked),
                 is_primary: named.is_some_and(|view| view.primary_address == text),
-                up: sum(|one| one.up),
+                port: witnesses::port(&text, u64::MAX, known),
+                up: sum(|one| one.up - one.mute),
+                mute: sum(|one| one.mute),
+                untried: sum(|one| one.routers - one.up - one.down),
                 down: sum(|one| one.down),
                 ..Evidence::default()
             },
             dependent: sum(|one| one.dependent),
             connections: sum(|one| one.connections),
             routers: sum(|one| one.routers),
-            verdict_age_ms: agreeing.map(|one| one.age_ms).max().unwrap_or(0),
+            verdict_age_ms,
             reason: latest
                 .map(|one| excerpt(&one.reason, REASON_CHARS_MAX))
                 .unwrap_or_default(),

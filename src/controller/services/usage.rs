@@ -1,31 +1,58 @@
 //! Sums up what the routers of this controller report about their forwarders. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pilothouse_domain::controller_list::{Backend, Catalog};
 use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::services::forwarding::Health;
+use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_proto::admin::RouterGroup;
-use pilothouse_proto::relay::{AddressUse, Applications};
-use pilothouse_proto::router::Forwarding;
+use pilothouse_proto::relay::{AddressUse, Applications, ServiceUse, Viewpoint};
+use pilothouse_proto::router::{ForwardedAddress, Forwarding};
+use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::fleet::EXAMPLES;
 
-/// The sums for the addresses of a list. A report about any other address is ignored.
+/// Most different sets of unusable servers that a controller reports for a service. It keeps the largest.
+pub(super) const VIEWPOINTS_MAX: usize = 32;
+
+/// The sums for the servers of a list and of the definitions. A report about any other address is ignored.
 pub(super) struct Usage<'a> {
-    /// By service and address.
-    uses: BTreeMap<&'a str, BTreeMap<String, (&'a Backend, AddressUse)>>,
+    services: BTreeMap<&'a str, ServiceSums<'a>>,
     outdated: Option<RouterGroup>,
     partial: Option<RouterGroup>,
 }
 
+#[derive(Default)]
+struct ServiceSums<'a> {
+    /// By address. Drained servers are missing here, but their open connections are still counted.
+    listed: BTreeMap<String, &'a Backend>,
+    uses: BTreeMap<String, AddressUse>,
+    cut_off: f64,
+    examples: BTreeSet<String>,
+    viewpoints: Vec<Viewpoint>,
+}
+
 impl<'a> Usage<'a> {
-    pub(super) fn new(catalog: &'a Catalog) -> Self {
-        let unused = |backend: &'a Backend| (backend.address.to_string(), (backend, AddressUse::default()));
-        let services = catalog.iter();
+    pub(super) fn new(catalog: &'a Catalog, definitions: &Definitions) -> Self {
+        let mut services = BTreeMap::new();
+        for (name, backends) in catalog.iter() {
+            let mut sums = ServiceSums::default();
+            for backend in backends {
+                sums.listed.insert(backend.address.to_string(), backend);
+                sums.uses.entry(backend.address.to_string()).or_default();
+            }
+            for address in definitions
+                .services
+                .get(name)
+                .iter()
+                .flat_map(|stored| &stored.addresses)
+            {
+                sums.uses.entry(address.to_string()).or_default();
+            }
+            services.insert(name.as_str(), sums);
+        }
         Self {
-            uses: services
-                .map(|(name, all)| (name.as_str(), all.iter().map(unused).collect()))
-                .collect(),
+            services,
             outdated: None,
             partial: None,
         }
@@ -41,56 +68,118 @@ impl<'a> Usage<'a> {
         }
         let share = 1.0 / f64::from(report.copies);
         for seen in report.addresses.chunk_by(|one, next| one.service == next.service) {
-            let Some(listed) = self.uses.get_mut(seen[0].service.as_str()) else {
-                continue;
-            };
-            let may_work = seen.iter().filter(|one| one.health.parse() != Ok(Health::Down));
-            let serving = may_work
-                .filter_map(|one| listed.get(&one.address))
-                .filter(|(at, _)| !at.drained);
-            let members: Vec<_> = serving.map(|(at, _)| at.controller).collect();
-            for one in seen {
-                let Some((backend, sums)) = listed.get_mut(&one.address) else {
-                    continue;
-                };
-                sums.routers += share;
-                sums.connections += share * one.connections as f64;
-                match one.health.parse() {
-                    Ok(Health::Down) => sums.down += share,
-                    Ok(Health::Up | Health::Mute) => {
-                        sums.up += share;
-                        if members.iter().all(|member| *member == backend.controller) {
-                            sums.dependent += share;
-                        }
-                    }
-                    _ => {}
-                }
+            if let Some(sums) = self.services.get_mut(seen[0].service.as_str()) {
+                sums.add_servers(seen, share);
+                sums.add_faults(router, seen, share);
             }
         }
     }
 
     pub(super) fn into_wire(self) -> Applications {
-        let mut uses = Vec::new();
-        for (service, listed) in self.uses {
-            let used = listed.into_iter().filter(|(_, (_, sums))| sums.routers > 0.0);
-            let service = || service.to_owned();
-            uses.extend(used.map(|(address, (_, sums))| AddressUse {
-                service: service(),
-                address,
-                ..sums
-            }));
-        }
-        Applications {
-            uses,
+        let mut all = Applications {
             outdated: self.outdated,
             partial: self.partial,
             ..Applications::default()
+        };
+        for (service, sums) in self.services {
+            for (address, used) in sums.uses.into_iter().filter(|(_, used)| used.routers > 0.0) {
+                all.uses.push(AddressUse {
+                    service: service.to_owned(),
+                    address,
+                    ..used
+                });
+            }
+            all.services.push(ServiceUse {
+                service: service.to_owned(),
+                cut_off: sums.cut_off,
+                examples: sums.examples.into_iter().collect(),
+                viewpoints: sums.viewpoints,
+            });
+        }
+        all
+    }
+}
+
+impl ServiceSums<'_> {
+    fn add_servers(&mut self, seen: &[ForwardedAddress], share: f64) {
+        let may_work = seen.iter().filter(|one| health(one) != Health::Down);
+        let serving = may_work
+            .filter_map(|one| self.listed.get(&one.address))
+            .filter(|backend| !backend.drained);
+        let members: Vec<_> = serving.map(|backend| backend.controller).collect();
+        for one in seen {
+            let Some(sums) = self.uses.get_mut(&one.address) else {
+                continue;
+            };
+            sums.routers += share;
+            sums.connections += share * one.connections as f64;
+            match health(one) {
+                Health::Down => sums.down += share,
+                Health::Up | Health::Mute => {
+                    sums.up += share;
+                    let owner = self.listed.get(&one.address).map(|backend| backend.controller);
+                    if members.iter().all(|member| Some(*member) == owner) {
+                        sums.dependent += share;
+                    }
+                }
+                _ => {}
+            }
+            if health(one) == Health::Mute {
+                sums.mute += share;
+            }
+        }
+    }
+
+    fn add_faults(&mut self, router: &str, seen: &[ForwardedAddress], share: f64) {
+        if !seen.iter().any(|one| health(one).is_faulty()) {
+            return;
+        }
+        let listed: Vec<_> = seen
+            .iter()
+            .filter(|one| self.listed.contains_key(&one.address))
+            .collect();
+        if is_cut_off(&listed) {
+            self.cut_off += share;
+            self.examples.insert(router.to_owned());
+            if self.examples.len() > EXAMPLES {
+                self.examples.pop_last();
+            }
+        }
+        let viewpoint = Viewpoint {
+            down: having(&listed, Health::Down),
+            mute: having(&listed, Health::Mute),
+        };
+        if !self.viewpoints.contains(&viewpoint) {
+            self.viewpoints.push(viewpoint);
+            self.viewpoints
+                .sort_by_key(|one| std::cmp::Reverse(one.down.len() + one.mute.len()));
+            self.viewpoints.truncate(VIEWPOINTS_MAX);
         }
     }
 }
 
+fn health(server: &ForwardedAddress) -> Health {
+    server.health.parse().unwrap_or(Health::Unknown)
+}
+
+fn having(servers: &[&ForwardedAddress], wanted: Health) -> Vec<String> {
+    let those = servers.iter().filter(|server| health(server) == wanted);
+    those.map(|server| server.address.clone()).collect()
+}
+
+/// Whether a router can use none of the servers that pass their check, or none at all in a service without a check.
+fn is_cut_off(servers: &[&ForwardedAddress]) -> bool {
+    let mut all = servers.iter().filter_map(|server| verdicts::named(&server.verdict));
+    let best = all.find(|verdict| *verdict == Verdict::Passing);
+    let healthy: Vec<_> = servers
+        .iter()
+        .filter(|server| verdicts::named(&server.verdict) == best)
+        .collect();
+    !healthy.is_empty() && healthy.iter().all(|server| health(server).is_faulty())
+}
+
 /// Adds routers to a group.
-pub(super) fn join<'a>(group: &mut Option<RouterGroup>, count: u64, examples: impl IntoIterator<Item = &'a str>) {
+pub(crate) fn join<'a>(group: &mut Option<RouterGroup>, count: u64, examples: impl IntoIterator<Item = &'a str>) {
     let group = group.get_or_insert_default();
     group.count = group.count.saturating_add(count);
     for example in examples {
@@ -98,24 +187,4 @@ pub(super) fn join<'a>(group: &mut Option<RouterGroup>, count: u64, examples: im
             group.examples.push(example.to_owned());
         }
     }
-}
-
-/// Adds the stored addresses that the list lacks. Their open connections are still counted.
-pub(super) fn with_drained(listed: &Catalog, definitions: &Definitions) -> Catalog {
-    let mut all = Vec::new();
-    for (name, backends) in listed.iter() {
-        all.extend(backends.iter().map(|backend| (name.clone(), backend.clone())));
-        for address in definitions
-            .services
-            .get(name)
-            .into_iter()
-            .flat_map(|definition| &definition.addresses)
-        {
-            let mut backend = backends[0].clone();
-            backend.address = address.clone();
-            backend.drained = true;
-            all.push((name.clone(), backend));
-        }
-    }
-    all.into_iter().collect()
 }

@@ -8,14 +8,20 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::overview::{Overview, Service};
+use super::recent::Recent;
 use pilothouse_domain::services::judgement::{ServerState, ServiceState};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 
 /// How long a finding must last. A switchover, or an address that one client has found slow, takes less.
 const REPORTED_AFTER: Duration = Duration::from_secs(2);
+/// The same for routers that are cut off. They notice an outage some seconds before the controllers have confirmed it.
+const CUT_OFF_REPORTED_AFTER: Duration = Duration::from_secs(5);
+/// The same for a server that has just recovered. Shorter failures are reported together, as flapping.
+const RELAPSE_REPORTED_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct ServiceWatch {
+    recent: Recent,
     found_since: BTreeMap<(Kind, Subject), Instant>,
     reported: BTreeMap<(Kind, Subject), Event>,
 }
@@ -28,11 +34,12 @@ impl ServiceWatch {
     /// Only a controller that `is_in_charge` raises new conditions.
     pub(crate) fn look(&mut self, overview: &Overview, is_in_charge: bool, events: &Events) {
         let before = std::mem::take(&mut self.found_since);
-        for finding in findings(overview) {
+        self.recent.follow(overview);
+        for finding in findings(overview).into_iter().chain(self.recent.flapping()) {
             let key = (finding.kind(), finding.subject());
             let since = before.get(&key).copied().unwrap_or_else(Instant::now);
             self.found_since.insert(key.clone(), since);
-            if is_in_charge && since.elapsed() >= REPORTED_AFTER || self.reported.contains_key(&key) {
+            if is_in_charge && since.elapsed() >= self.patience(&finding) || self.reported.contains_key(&key) {
                 self.reported.insert(key, finding.clone());
                 events.raise(finding);
             }
@@ -45,6 +52,19 @@ impl ServiceWatch {
             }
             lasts
         });
+    }
+
+    fn patience(&self, finding: &Event) -> Duration {
+        match finding {
+            Event::RoutersCutOff { .. } => CUT_OFF_REPORTED_AFTER,
+            Event::AddressFailing { service, address, .. } if self.recent.is_being_demoted(service, address) => {
+                Duration::MAX
+            }
+            Event::AddressFailing { service, address, .. } if self.recent.has_just_recovered(service, address) => {
+                RELAPSE_REPORTED_AFTER
+            }
+            _ => REPORTED_AFTER,
+        }
     }
 }
 
@@ -75,6 +95,13 @@ fn findings(overview: &Overview) -> Vec<Event> {
     for (service, reason) in overview.ineffective.clone() {
         found.push(Event::CheckIneffective {
             service: service.to_string(),
+            reason,
+        });
+    }
+    for (address, (controller, reason)) in overview.unresolved.clone() {
+        found.push(Event::ServerUnresolved {
+            address: address.to_string(),
+            controller,
             reason,
         });
     }

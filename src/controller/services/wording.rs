@@ -1,7 +1,7 @@
 //! Puts the judgement of a service into words, once for events and all views. Pure.
 
 use super::overview::{Listed, Service};
-use pilothouse_domain::services::judgement::{Checked, Problem, ServerState, ServiceState};
+use pilothouse_domain::services::judgement::{Checked, Port, Problem, ServerState};
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::text::{counted, time_span};
 use pilothouse_ops::events::{Event, Phase};
@@ -50,6 +50,7 @@ impl Service {
             summary: format!("{} {}{}", self.name, self.summary(), self.doubt()),
             hint: gravest.map(|problem| self.hint(*problem)).unwrap_or_default(),
             unconfirmed: self.is_unconfirmed,
+            cut_off: self.cut_off.clone(),
         }
     }
 
@@ -67,6 +68,10 @@ impl Service {
             Problem::OnlyPrimary(at) => Event::NoReplica {
                 service,
                 address: self.addresses[at].address.to_string(),
+            },
+            Problem::RoutersCutOff => Event::RoutersCutOff {
+                service,
+                routers: self.cut_off_routers(),
             },
             Problem::Faulty(at) => Event::AddressFailing {
                 service,
@@ -89,27 +94,91 @@ impl Service {
     }
 
     fn summary(&self) -> String {
-        let works = match self.judgement.state {
-            ServiceState::Unknown if self.checked => "is unknown: it has no verdict yet".to_owned(),
-            ServiceState::Unknown => "is unknown: it has no check, and no client has reached it".to_owned(),
-            _ if self.primary => format!("works: its primary is {}", self.passing()),
-            _ if self.judgement.serving == 0 => "works only on a drained host".to_owned(),
-            _ => format!("works on {}", counted(self.judgement.serving, "server")),
-        };
-        match self.judgement.problems.first().copied() {
-            None => works,
-            Some(Problem::Down { blamed, spare }) => format!("has {}", self.outage(blamed, spare)),
-            Some(Problem::SeveralPrimaries) => format!("has several primaries: {}", self.passing()),
+        let mut parts = match self.judgement.problems.first().copied() {
+            Some(Problem::Down { blamed, spare }) => return format!("has {}", self.outage(blamed, spare)),
+            Some(Problem::SeveralPrimaries) => vec![format!("has several primaries: {}", self.passing())],
             Some(Problem::OnlyPrimary(at)) => {
-                format!(
+                vec![format!(
                     "has no working replica: its clients reach the primary {}",
                     self.addresses[at].address
-                )
+                )]
             }
-            Some(Problem::Faulty(at)) => match self.judgement.problems.len() {
-                1 => format!("{works}; {} does not work", self.addresses[at].address),
-                faulty => format!("{works}; {faulty} servers do not work"),
-            },
+            _ => [vec![self.headline()], self.faults()].concat(),
+        };
+        let drained = self.addresses.iter().filter(|listed| listed.evidence.drain.is_some());
+        parts.extend(those(drained, "is drained", "are drained"));
+        parts.join("; ")
+    }
+
+    fn headline(&self) -> String {
+        let serving = counted(self.judgement.serving, "server");
+        let in_use: Vec<_> = self.addresses.iter().filter(|listed| self.is_in_use(listed)).collect();
+        let works = in_use.iter().any(|listed| listed.evidence.takes_clients());
+        if !works && in_use.iter().any(|listed| listed.state == ServerState::Mute) {
+            "does not answer".to_owned()
+        } else if !works && self.checked {
+            "is unknown: it has no verdict yet".to_owned()
+        } else if !works {
+            "is unchecked, and no client has reached it".to_owned()
+        } else if self.primary {
+            let role = if in_use[0].evidence.is_backup {
+                "the backup "
+            } else {
+                ""
+            };
+            format!("works: its primary is {role}{}", in_use[0].address)
+        } else if !in_use.iter().any(|listed| listed.evidence.passes()) {
+            format!("is unchecked: routers last reached {serving}")
+        } else if self.judgement.serving == 0 {
+            "works only on a drained host".to_owned()
+        } else {
+            format!("works on {serving}")
+        }
+    }
+
+    fn is_in_use(&self, listed: &Listed) -> bool {
+        if self.primary {
+            let is_named = self.addresses.iter().any(|other| other.evidence.is_primary);
+            listed.evidence.passes() && (listed.evidence.is_primary || !is_named)
+        } else {
+            listed.drained_since_ms.is_none()
+        }
+    }
+
+    /// A server that only some routers cannot reach counts as working in the headline, so it is not called broken here.
+    fn faults(&self) -> Vec<String> {
+        let mut broken = Vec::new();
+        let mut mute = Vec::new();
+        let mut unreached = Vec::new();
+        for listed in self.addresses.iter().filter(|listed| listed.evidence.drain.is_none()) {
+            match listed.state {
+                ServerState::Mute => mute.push(listed),
+                ServerState::Unreachable if !listed.evidence.is_down_for_all() => unreached.push(listed),
+                ServerState::Unreachable | ServerState::Failing => broken.push(listed),
+                _ => {}
+            }
+        }
+        let mut parts = Vec::from_iter(those(broken, "does not work", "do not work"));
+        parts.extend(those(mute, "is mute", "are mute"));
+        if self.cut_off.is_some() {
+            parts.push(format!("{} cannot use it", self.cut_off_routers()));
+        } else {
+            parts.extend(those(
+                unreached,
+                "is out of reach for some routers",
+                "are out of reach for some routers",
+            ));
+        }
+        parts
+    }
+
+    fn cut_off_routers(&self) -> String {
+        let group = self.cut_off.clone().unwrap_or_default();
+        let names = group.examples.join(", ");
+        match group.count.saturating_sub(group.examples.len() as u64) {
+            0 if group.count == 1 => format!("the router {names}"),
+            0 => format!("the routers {names}"),
+            more => format!("the routers {names} and {more} more"),
         }
     }
 
@@ -130,7 +199,10 @@ impl Service {
     }
 
     fn passing(&self) -> String {
-        let passing = self.addresses.iter().filter(|listed| listed.evidence.passes());
+        let passing = self
+            .addresses
+            .iter()
+            .filter(|listed| listed.evidence.passes() && !listed.evidence.is_backup);
         Vec::from_iter(passing.map(|listed| listed.address.to_string())).join(", ")
     }
 
@@ -139,16 +211,34 @@ impl Service {
     }
 }
 
+/// Names one server, or counts several.
+fn those<'a>(servers: impl IntoIterator<Item = &'a Listed>, singular: &str, plural: &str) -> Option<String> {
+    match &Vec::from_iter(servers)[..] {
+        [] => None,
+        [only] => Some(format!("{} {singular}", only.address)),
+        several => Some(format!("{} servers {plural}", several.len())),
+    }
+}
+
 impl Listed {
     /// Why the address does not work.
     fn fault(&self) -> String {
+        let evidence = self.evidence;
+        let routers = counted(self.routers, "router");
+        let failure = format!("{} for {}", self.reason, time_span(self.verdict_age_ms));
         match self.state {
-            ServerState::Unreachable => format!(
-                "it is down for {} of {}",
-                self.evidence.down,
-                counted(self.routers, "router")
+            ServerState::Unreachable if evidence.port == Port::Closed => {
+                format!("the controllers and {} of {routers} cannot connect", evidence.down)
+            }
+            ServerState::Unreachable => format!("it is down for {} of {routers}", evidence.down),
+            ServerState::Mute => format!(
+                "it is mute: it accepts connections, but does not answer {} of {routers}",
+                evidence.mute
             ),
-            _ => format!("{} for {}", self.reason, time_span(self.verdict_age_ms)),
+            _ if evidence.checked == Some(Checked::NoResponse) && self.is_still_open && evidence.up > 0 => {
+                format!("{failure}; its own port is open, and routers still connect")
+            }
+            _ => failure,
         }
     }
 
@@ -164,8 +254,10 @@ impl Listed {
             reason: self.reason.clone(),
             drained_for_ms: self.drained_since_ms.map(|since_ms| now_ms.saturating_sub(since_ms)),
             primary: evidence.is_primary,
+            backup: evidence.is_backup,
             routers: self.routers,
-            routers_up: evidence.up,
+            routers_up: evidence.up + evidence.mute,
+            routers_mute: evidence.mute,
             routers_down: evidence.down,
             routers_dependent: self.dependent,
             connections: self.connections,

@@ -26,7 +26,7 @@ pub const RENEWALS_PER_ROUTER: Rate = Rate {
 };
 /// Most routers whose rates are tracked: twice as many as can have sessions here.
 pub const PACED_ROUTERS_MAX: usize = 32_000;
-/// Failed enrolments per token: 5 at once, then 5 per minute.
+/// Wrong secrets per token: 5 at once, then 5 per minute.
 pub const FAILED_ENROLMENTS_PER_TOKEN: Rate = Rate {
     burst: 5,
     every_ms: 12_000,
@@ -47,6 +47,7 @@ pub(crate) struct RateLimits {
     registrations: Mutex<KeyedLimiter<RouterId>>,
     renewals: Mutex<KeyedLimiter<RouterId>>,
     refused_renewals: Mutex<KeyedLimiter<RouterId>>,
+    refused_enrolments: Mutex<KeyedLimiter<(TokenId, RouterId)>>,
     sessions: Mutex<KeyedLimiter<RouterId>>,
 }
 
@@ -68,6 +69,7 @@ impl Default for RateLimits {
             registrations: Mutex::new(KeyedLimiter::new(REGISTRATIONS_PER_ROUTER, PACED_ROUTERS_MAX)),
             renewals: Mutex::new(KeyedLimiter::new(RENEWALS_PER_ROUTER, PACED_ROUTERS_MAX)),
             refused_renewals: Mutex::new(KeyedLimiter::new(RENEWALS_PER_ROUTER, PACED_ROUTERS_MAX)),
+            refused_enrolments: Mutex::new(KeyedLimiter::new(FAILED_ENROLMENTS_PER_TOKEN, PACED_TOKENS_MAX)),
             sessions: Mutex::new(KeyedLimiter::new(SESSIONS_PER_ROUTER, PACED_ROUTERS_MAX)),
         }
     }
@@ -91,8 +93,13 @@ impl RateLimits {
         self.refused_renewals.lock().take(router, self.now_ms()).is_ok()
     }
 
-    /// Admits or rejects an enrolment. It counts as failed until [`RateLimits::enrolment_did_not_fail`] is called;
-    /// otherwise many concurrent attempts could exceed the limit.
+    /// Whether a refused enrolment gets an event. A host that keeps retrying would otherwise displace all other events.
+    pub(crate) fn reports_refusal(&self, token: TokenId, router: &RouterId) -> bool {
+        let attempt = (token, router.clone());
+        self.refused_enrolments.lock().take(&attempt, self.now_ms()).is_ok()
+    }
+
+    /// Admits or rejects a request that may be a guess.
     pub(crate) fn enrolment(&self, token: TokenId, known: bool) -> Result<(), RateLimited> {
         let now_ms = self.now_ms();
         let mut failed = self.failed.lock();
@@ -103,14 +110,9 @@ impl RateLimits {
         failed.of_token.take(&token, now_ms)
     }
 
-    /// Takes back the failure of an enrolment that succeeded, or that failed for another reason than the token.
-    pub(crate) fn enrolment_did_not_fail(&self, token: TokenId, known: bool) {
-        let mut failed = self.failed.lock();
-        if known {
-            failed.of_token.give_back(&token);
-        } else {
-            failed.of_unknown.give_back(FAILED_ENROLMENTS);
-        }
+    /// Takes back the attempt of an invitation that was accepted.
+    pub(crate) fn invitation_did_not_fail(&self, token: TokenId) {
+        self.failed.lock().of_token.give_back(&token);
     }
 
     fn now_ms(&self) -> u64 {
@@ -128,7 +130,7 @@ mod tests {
         let [one, other] = [1, 2].map(TokenId::from_u128);
         for _ in 0..20 {
             rate_limits.enrolment(other, true).unwrap();
-            rate_limits.enrolment_did_not_fail(other, true);
+            rate_limits.invitation_did_not_fail(other);
         }
         for _ in 0..5 {
             rate_limits.enrolment(one, true).unwrap();

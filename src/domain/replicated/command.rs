@@ -92,6 +92,8 @@ pub enum Change {
     Invite(TokenId, Box<Invitation>),
     /// Replaces the definitions of all services.
     Define(Arc<Definitions>),
+    /// Stores since when registered routers are gone, in milliseconds since 1970. A time of 0 means that one is back.
+    MarkGone(BTreeMap<RouterId, u64>),
 }
 
 impl Change {
@@ -109,7 +111,8 @@ impl Change {
             Self::ResetTime { .. } => FeatureLevel::FOUR,
             Self::BanAdmin { .. } => FeatureLevel::FIVE,
             Self::NoteRouters(_) | Self::Invite(..) => FeatureLevel::SEVEN,
-            Self::Define(_) => FeatureLevel::EIGHT,
+            Self::Define(definitions) => definitions.level(),
+            Self::MarkGone(_) => FeatureLevel::NINE,
         }
     }
 }
@@ -326,6 +329,7 @@ impl fmt::Display for Change {
             Self::Found { identity, level } => write!(f, "found cluster {} at level {level}", identity.cluster),
             Self::Register(routers) => write!(f, "register {} routers", routers.len()),
             Self::Define(all) => write!(f, "define {} services", all.services.len()),
+            Self::MarkGone(routers) => write!(f, "mark {} routers as gone or back", routers.len()),
             Self::Forget(router) => write!(f, "forget router {router}"),
             Self::Announce(announcement) => {
                 write!(

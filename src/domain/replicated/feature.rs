@@ -38,8 +38,11 @@ impl FeatureLevel {
     pub const SEVEN: Self = Self(NonZeroU32::MIN.saturating_add(6));
     /// The cluster stores definitions of services, with their health checks and drained addresses.
     pub const EIGHT: Self = Self(NonZeroU32::MIN.saturating_add(7));
+    /// The cluster stores since when a router is gone, and a shared token keeps the ids of forgotten routers. A stored
+    /// service may have a TCP check, and backups.
+    pub const NINE: Self = Self(NonZeroU32::MIN.saturating_add(8));
     /// The newest level that this build can read.
-    pub const SUPPORTED: Self = Self::EIGHT;
+    pub const SUPPORTED: Self = Self::NINE;
 
     /// Returns `None` for 0, which means "absent" on the wire.
     #[must_use]

@@ -1,5 +1,7 @@
 //! What the cluster replicates, and who may call what according to it.
 
+#[doc(hidden)]
+pub mod absence;
 pub mod access;
 pub mod certificates;
 pub mod command;

@@ -23,6 +23,9 @@ pub const TOKEN_TTL_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
 /// A SHA-256 hash.
 pub type Sha256 = [u8; 32];
 
+/// Stands for the key of a forgotten router in [`SharedUse::users`], from feature level 9 on. No key has this hash.
+pub(crate) const FORGOTTEN_KEY: Sha256 = [0; 32];
+
 /// A join token that is to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Token {
@@ -62,7 +65,7 @@ pub struct TokenRecord {
 pub struct SharedUse {
     /// Maximum number of routers that can redeem the token.
     pub uses: NonZeroU32,
-    /// Hash of the public key with which each router used the token.
+    /// Hash of the public key with which each router used the token; all zeros if the router was forgotten since.
     pub users: BTreeMap<RouterId, Sha256>,
 }
 
@@ -116,8 +119,8 @@ pub enum TokenRefusal {
     #[error("the secret of the token is wrong")]
     #[strum(serialize = "token_wrong_secret")]
     WrongSecret,
-    /// The cluster has the maximum number of tokens.
-    #[error("the cluster has {TOKENS_MAX} tokens that have not expired, which is its limit")]
+    /// The tokens of the cluster would have too many uses.
+    #[error("with this token, the valid tokens would have more than {TOKENS_MAX} uses in total, which is the limit")]
     #[strum(serialize = "tokens_full")]
     Full,
     /// The router is banned.
@@ -197,19 +200,22 @@ impl TokenRefusal {
                 "check that the whole token was copied, or ask an operator for a new one"
             }
             Self::IdTaken => {
-                "choose another id, forget the old router, or create a token for this one: `pilothouse token create --id`"
+                "choose another id, or create a token for this one: `pilothouse token create --id`; \
+                 `pilothouse routers forget ID` frees the id too, unless it was once banned or has an unused token of its own"
             }
             Self::Expired | Self::Exhausted => "ask an operator for a new one: `pilothouse token create`",
             Self::Used => {
-                "a second router on one host needs an --id of its own; \
-                 if this host was installed again, run `pilothouse routers forget ID`, or get a new token with \
-                 `pilothouse token create --id`; if you did not use it, it was stolen: ban the router"
+                "a second router on one host needs an --id of its own; a reinstalled host needs \
+                 `pilothouse token create --id`, or for a shared token `pilothouse routers forget ID`; \
+                 if you did not use it, it was stolen: ban the router"
             }
             Self::WrongSubject => "use the id that the token was created for, or one that begins with its prefix",
             Self::WrongRole => {
                 "use --role router; for controllers there is `cluster invite`, for admins `pilothouse pki`"
             }
-            Self::Full => "wait until some expire, and create tokens only when they are needed",
+            Self::Full => {
+                "give fewer --uses, or end a token that `pilothouse token list` shows with `pilothouse token revoke`"
+            }
             Self::Banned => "lift the ban first: `pilothouse routers unban`",
             Self::Lifetime => "use a --ttl between 1m and 30d",
             Self::Exists => "repeat the command",
@@ -240,15 +246,22 @@ impl TokenRecord {
     #[must_use]
     pub fn key_of(&self, router: &RouterId) -> Option<&Sha256> {
         match &self.shared {
-            Some(shared) => shared.users.get(router),
+            Some(shared) => shared.users.get(router).filter(|key| **key != FORGOTTEN_KEY),
             None => self.used_by.as_ref().filter(|_| self.subject == *router),
         }
+    }
+
+    /// Whether this is the hash of the token's secret.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_secret(&self, secret_sha256: &Sha256) -> bool {
+        same(&self.secret_sha256, secret_sha256)
     }
 
     /// Checks whether the token can be redeemed at this time. The secret is checked first, so that the result reveals
     /// nothing without it.
     pub fn judge(&self, redemption: &Redemption, now_ms: u64) -> Result<RedemptionKind, TokenRefusal> {
-        if !same(&self.secret_sha256, &redemption.secret_sha256) {
+        if !self.has_secret(&redemption.secret_sha256) {
             return Err(TokenRefusal::WrongSecret);
         }
         if self.role != RoleKind::Router {
@@ -264,8 +277,13 @@ impl TokenRecord {
         if self.expires_ms <= now_ms {
             return Err(TokenRefusal::Expired);
         }
+        // A forgotten router has paid for its id already.
+        let was_user = self
+            .shared
+            .iter()
+            .any(|shared| shared.users.contains_key(&redemption.subject));
         match self.key_of(&redemption.subject) {
-            None if self.users().count() >= self.uses() => Err(TokenRefusal::Exhausted),
+            None if !was_user && self.users().count() >= self.uses() => Err(TokenRefusal::Exhausted),
             None => Ok(RedemptionKind::First),
             Some(key) if same(key, &redemption.key_sha256) => Ok(RedemptionKind::Again),
             Some(_) => Err(TokenRefusal::Used),
@@ -291,6 +309,7 @@ mod tests {
         for code in TokenRefusal::VARIANTS {
             let refusal = TokenRefusal::from_code(code).unwrap();
             assert_eq!(refusal.code(), *code);
+            assert!(refusal.hint().len() <= 256, "routers shorten longer hints: {code}");
             assert!(!refusal.hint().is_empty() && !refusal.to_string().is_empty());
         }
         assert_eq!(TokenRefusal::from_code("anything"), None);

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tokio::net::UdpSocket;
 
 use super::*;
-use crate::{Handshake, connect};
+use crate::{Handshake, ServerName, connect};
 use pilothouse_domain::endpoint::Endpoint;
 
 /// Where the listener of each test is.
@@ -78,6 +78,7 @@ fn host(folder: &TempDir, hosts: &str, resolv_conf: &str, port: u16) -> Resolver
         hosts: path("hosts", hosts),
         resolv_conf: path("resolv.conf", resolv_conf),
         port,
+        shortcuts: Arc::default(),
     };
     Resolver::new(Arc::new(lookup), WITHIN)
 }
@@ -153,5 +154,63 @@ async fn distinguishes_an_unknown_name_from_a_refusal() {
             error.starts_with("cannot resolve other.test: ") && error.contains(reason),
             "{error}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_second_look_up_skips_the_search_domains() {
+    let folder = TempDir::new().unwrap();
+    let (port, queries) = serve([127, 0, 0, 2], 0, Behaviour::Knowing).await;
+    let resolver = host(
+        &folder,
+        "",
+        "nameserver 127.0.0.2\nsearch a.local b.local\noptions ndots:5\n",
+        port,
+    );
+    resolver.check("ctl.test").await.unwrap();
+    assert!(queries.lock().drain(..).any(|name| name == "ctl.test.b.local."));
+    resolver.check("ctl.test").await.unwrap();
+    assert!(queries.lock().iter().all(|name| name == "ctl.test."), "{queries:?}");
+}
+
+#[tokio::test]
+async fn only_an_answer_takes_the_addresses_of_a_family_away() {
+    let folder = TempDir::new().unwrap();
+    let earlier = IpAddr::V6(std::net::Ipv6Addr::LOCALHOST);
+    for (behaviour, expected) in [
+        (Behaviour::IgnoringIpv6, &[earlier, LIVE][..]),
+        (Behaviour::Knowing, &[LIVE]),
+    ] {
+        let (port, _) = serve([127, 0, 0, 2], 0, behaviour).await;
+        let resolver = host(&folder, "", "nameserver 127.0.0.2\n", port);
+        resolver.restore([("ctl.test".to_owned(), vec![earlier])].into());
+        let mut look_up = resolver.resolve("ctl.test");
+        let name = ServerName::new(&resolver, "ctl.test".to_owned());
+        name.remember(&look_up.wait_for(|progress| progress.outcome.is_some()).await.unwrap());
+        assert_eq!(name.known(), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_is_no_denial_of_a_name() {
+    let folder = TempDir::new().unwrap();
+    for (behaviour, is_denied) in [(Behaviour::Knowing, true), (Behaviour::Refusing, false)] {
+        let (port, _) = serve([127, 0, 0, 2], 0, behaviour).await;
+        let name = ServerName::new(
+            &host(&folder, "", "nameserver 127.0.0.2\n", port),
+            "other.test".to_owned(),
+        );
+        name.addresses().await.unwrap_err();
+        assert_eq!(name.unresolved().unwrap().denied_since.is_some(), is_denied);
+    }
+}
+
+#[test]
+fn a_change_of_a_large_hosts_file_takes_effect() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let shortcuts = Shortcuts::default();
+    for address in ["127.0.0.1", "127.0.0.10"] {
+        std::fs::write(&file, "0.0.0.0 blocked.test\n".repeat(4_000) + address + " ctl.test").unwrap();
+        assert_eq!(shortcuts.listed(file.path(), "ctl.test")[0].to_string(), address);
     }
 }

@@ -577,4 +577,29 @@ pub enum Event {
     #[error("the service {service} has no working replica: its clients reach the primary {address}")]
     #[strum(message = "repair or undrain a replica; `pilothouse cluster services` shows each server")]
     NoReplica { service: String, address: String },
+    #[error("the renewed certificate is in use, but only in memory: {message}")]
+    #[strum(
+        message = "repair the disk before the old certificate's grace ends, because a restart falls back to that one"
+    )]
+    CertificateUnsaved { message: String },
+    #[error("the leader commits nothing, although a majority answers its heartbeats")]
+    #[strum(message = "check the controllers' disks, and the MTU between them; it hands over if another voter is fit")]
+    WritesStalled,
+    #[error("{routers} can use no healthy server of the service {service}")]
+    #[strum(
+        message = "look for a firewall on the way, or a frozen server; `pilothouse routers show ID` shows each server"
+    )]
+    RoutersCutOff { service: String, routers: String },
+    #[error("the address {address} of the service {service} keeps failing its check and recovering")]
+    #[strum(message = "repair or drain the server; if it is only slow, raise timeout_s of its check")]
+    AddressFlapping { service: String, address: String },
+    #[error("controller {controller} cannot resolve the name of the server {address}: {reason}")]
+    #[strum(
+        message = "repair the name or the nameserver, or remove the server: its last IP address may lead elsewhere by now"
+    )]
+    ServerUnresolved {
+        address: String,
+        controller: ControllerId,
+        reason: String,
+    },
 }

@@ -88,6 +88,8 @@ kinds! {
     NotRenewed: Router, Lasting, Warning,
         "Three attempts in a row to renew the certificate failed. Ends when it is renewed. It is an error when \
          less than a third of the certificate's lifetime, or less than a week, is left.";
+    CertificateUnsaved: Router, Lasting, Warning,
+        "The router cannot write its renewed certificate, and uses it from memory. Ends when it is saved.";
     OutputStale: Router, Lasting, Error,
         "An output fails, so the data plane follows an older list. The message is that of the first; `pilothouse \
          status` shows all. Ends when all work.";
@@ -95,8 +97,8 @@ kinds! {
         "The list lacks a service without retiring it, so the router keeps its last addresses. Ends when a \
          controller has the service, or it is retired.";
     ClientsRefused: Router, Measured, Error,
-        "A forwarder has refused a client for lack of places, descriptors or source ports. Ends after 30 s without \
-         a refusal.";
+        "A forwarder has refused a client because it has reached `connections_max`, or has run out of file descriptors \
+         or source ports. Ends after 30 s without a refusal.";
     NameUnresolved: Router, Measured, Warning,
         "A host name of a service has never resolved, so the templates leave its address out. Ends when all resolve.";
     ClockWrong: Router, Measured, Warning,
@@ -122,7 +124,7 @@ kinds! {
         "A request for a certificate was rejected because of its join token, or because the grace of an expired \
          certificate does not apply. It is info if the token is unknown.";
     RouterRegistered: Controller, Once, Info,
-        "A router registered for the first time. One event stands for all of a second.";
+        "A router registered for the first time. Routers that register in the same second share one event.";
     Removed: Controller, Once, Info, "This controller was removed from the cluster.";
     PublicationWithheld: Controller, Lasting, Error,
         "Routers would refuse the list that the controller was about to publish. Ends when it publishes a good \
@@ -196,9 +198,12 @@ kinds! {
     ListPublished: Cluster, Once, Info,
         "A controller list was published, and either all router sessions acknowledged it, or some did not within \
          60 s. A router usually has two.";
+    WritesStalled: Leader, Lasting, Error,
+        "The leader has not committed a waiting entry for 5 s, although a majority answers. Ends when it commits, or \
+         no longer leads.";
     RoutersLost: Cluster, Lasting, Warning,
-        "Registered routers have had no session for two minutes. It names their number and three of them. Ends \
-         when all are back or forgotten.";
+        "Registered routers have had no session for two minutes. It names their number and the three most \
+         recent losses. Ends when all are back or forgotten.";
     NoLeader: Cluster, Measured, Error,
         "A controller has not heard from a leader for 15 s. Ends when there is a leader.";
     MemberDown: Cluster, Measured, Warning,
@@ -213,12 +218,21 @@ kinds! {
         "The list does not follow `[services]` of the controllers: a service would lose its last address, or the \
          feature level is below 7. Ends when it does.";
     ServiceDown: Cluster, Measured, Error,
-        "Each server that a new client could get fails its check, or is down for all routers that have tried it. Ends \
-         when clients are served.";
+        "Each server that a new client could get fails its check, or accepts no connections. Ends when clients are \
+         served.";
+    RoutersCutOff: Cluster, Measured, Warning,
+        "A service is not down, but all its healthy servers are unreachable or mute for some routers. Ends when each \
+         of those routers can use a server.";
+    AddressFlapping: Cluster, Lasting, Warning,
+        "A server has failed its check and recovered three times, with less than a minute in between. Ends a minute \
+         after its last recovery.";
+    ServerUnresolved: Cluster, Measured, Warning,
+        "A controller has failed to resolve the host name of a server for 10 s. Ends when the name resolves, or the \
+         server is taken out of service.";
     NoReplica: Cluster, Lasting, Warning,
         "The clients of a port for replicas reach nothing but the primary. Ends when a replica works.";
     AddressFailing: Cluster, Measured, Warning,
-        "An address in service fails its check, or is down for a tenth of the routers that have tried it. Ends when it \
+        "An address in service fails its check, is mute, or is down for a tenth of the routers that have tried it. Ends when it \
          works, or is taken out of service.";
     SeveralPrimaries: Cluster, Lasting, Error,
         "More than one address of a service with `primary = true` passes its check. Ends when at most one does.";
@@ -228,7 +242,8 @@ kinds! {
     CheckDisagrees: Cluster, Measured, Warning,
         "A controller cannot run a health check, or has been outvoted for some seconds. Ends when it agrees.";
     CheckIneffective: Cluster, Lasting, Warning,
-        "A health check is lost, has no service, ignores its address, or has a key in its URL. Ends once corrected.";
+        "A service with a primary has lost its health check. Or a check belongs to no service, ignores the server's \
+         address, or has a secret in its URL. Ends when that is corrected.";
     PrimaryChanged: Cluster, Once, Info, "The controllers have named another address as the primary of a service.";
     ServicesChanged: Cluster, Once, Info, "A list adds, removes, drains or undrains addresses of services.";
     ChangeFailed: Both, Lasting, Warning, "The last reload or upgrade has failed. Ends with one that succeeds.";

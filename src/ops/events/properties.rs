@@ -30,6 +30,7 @@ impl Kind {
             Self::ServiceDown,
             Self::SeveralPrimaries,
             Self::NoReplica,
+            Self::RoutersCutOff,
             Self::AddressFailing,
         ];
         all.map(Self::as_str).contains(&code)
@@ -97,13 +98,17 @@ impl Event {
             Self::ServiceDown { service, .. }
             | Self::SeveralPrimaries { service, .. }
             | Self::NoReplica { service, .. }
+            | Self::RoutersCutOff { service, .. }
             | Self::PrimaryChanged { service, .. }
             | Self::CheckIneffective { service, .. } => Subject::Service(service.clone()),
-            Self::AddressFailing { service, address, .. } => Subject::Service(format!("{service} at {address}")),
+            Self::AddressFailing { service, address, .. } | Self::AddressFlapping { service, address } => {
+                Subject::Service(format!("{service} at {address}"))
+            }
             Self::FileSetAside { path, .. } | Self::FileRepaired { path, .. } => Subject::File(path.clone()),
             Self::CertificateExpires { certificate, .. } => Subject::Certificate((*certificate).to_owned()),
             Self::NotListening { at, .. }
             | Self::ClientsRefused { at, .. }
+            | Self::ServerUnresolved { address: at, .. }
             | Self::AlertsUndelivered { to: at, .. } => Subject::Address(at.clone()),
             // The router name of a request with an unknown token is worth nothing.
             Self::EnrolmentRefused {
@@ -198,6 +203,10 @@ impl Event {
             Self::RouterTwice { .. } => {
                 "a disk was cloned: delete the router's files on one host and enroll it again; restart the other"
             }
+            Self::ClockWrong { by_s: 1.. } => {
+                "set the clock, and turn on NTP; if it is right and the controllers were suspended, as on a laptop, wait: \
+                 they hold their time back for ten minutes"
+            }
             Self::ClockWrong { .. } => "set the clock, and turn on NTP: other programs on this host may depend on it",
             Self::RouterCertificatesEnd { .. } => {
                 "`pilothouse routers show ID` says why: start them in time, or enroll them again; delete those that are \
@@ -277,6 +286,7 @@ impl Event {
             ServiceDown { service }, AddressFailing { service, address }, SeveralPrimaries { service, addresses },
             PrimaryChanged { service, address, before }, CheckDisagrees { controller }, CheckIneffective { service },
             PrimaryIgnored { routers, examples }, NoReplica { service, address },
+            RoutersCutOff { service, routers }, AddressFlapping { service, address }, ServerUnresolved { address },
             ChecksDiffer { services }, ServicesChanged { version },
             RouterCertificatesEnd { routers, examples },
             LimitNear { what, used, limit },
@@ -298,7 +308,7 @@ impl Event {
             },
             Self::Removed | Self::DiskHangs | Self::ServicesHeldBack { .. } | Self::NameUnresolved { .. } => Vec::new(),
             Self::NotSaved { .. } | Self::CertificateUnusable { .. } | Self::BackupFailed { .. } => Vec::new(),
-            Self::ChangeFailed { .. } => Vec::new(),
+            Self::ChangeFailed { .. } | Self::CertificateUnsaved { .. } | Self::WritesStalled => Vec::new(),
         }
     }
 }

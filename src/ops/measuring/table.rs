@@ -216,7 +216,11 @@ impl Reading {
             Self::Fraction(value) => encoder.encode_gauge(&value),
             Self::Series(all) => all.into_iter().try_for_each(|(values, value)| {
                 let labels: Vec<_> = declared.labels.iter().copied().zip(values).collect();
-                encoder.encode_family(&labels)?.encode_gauge(&value)
+                let mut series = encoder.encode_family(&labels)?;
+                match declared.kind {
+                    Type::Counter => ConstCounter::new(value).encode(series),
+                    _ => series.encode_gauge(&value),
+                }
             }),
         }
     }

@@ -31,7 +31,7 @@ pub(super) fn decode_kept(bytes: Bytes) -> Result<EncodedCommand, CodecError> {
     Ok(EncodedCommand { command, bytes })
 }
 
-fn encode(command: &Command) -> store::Command {
+pub(super) fn encode(command: &Command) -> store::Command {
     use store::command::Change as Wire;
     let change = match &command.change {
         Change::Found { identity, level } => Wire::Found(store::Found {
@@ -68,6 +68,9 @@ fn encode(command: &Command) -> store::Command {
         }),
         Change::Invite(id, one) => Wire::Invite(invitation::encode((id, one))),
         Change::Define(all) => Wire::Define(definitions::encode(all)),
+        Change::MarkGone(all) => Wire::MarkGone(store::MarkGone {
+            routers: all.iter().map(|(id, since_ms)| (id.to_string(), *since_ms)).collect(),
+        }),
         Change::NoteRouters(all) => Wire::NoteRouters(store::NoteRouters {
             routers: all
                 .iter()
@@ -81,7 +84,7 @@ fn encode(command: &Command) -> store::Command {
     }
 }
 
-fn decode(command: store::Command) -> Result<Command, CodecError> {
+pub(super) fn decode(command: store::Command) -> Result<Command, CodecError> {
     use store::command::Change as Wire;
     let change = match command.change.ok_or(CodecError::Absent {
         what: "the command's change",
@@ -122,6 +125,10 @@ fn decode(command: store::Command) -> Result<Command, CodecError> {
         Wire::RevokeToken(revoke) => Change::RevokeToken(token::decode_id(&revoke.id)?),
         Wire::Invite(one) => invitation::decode(one).map(|(id, one)| Change::Invite(id, one.into()))?,
         Wire::Define(all) => Change::Define(definitions::decode(all)?.into()),
+        Wire::MarkGone(all) => {
+            let each = |(id, since_ms)| Ok((decode_router_id(id)?, since_ms));
+            Change::MarkGone(all.routers.into_iter().map(each).collect::<Result<_, CodecError>>()?)
+        }
         Wire::NoteRouters(all) => {
             let each = |(id, notes)| Ok((decode_router_id(id)?, decode_notes(&notes)));
             Change::NoteRouters(all.routers.into_iter().map(each).collect::<Result<_, CodecError>>()?)

@@ -37,6 +37,7 @@ pub fn encode_service(name: &ServiceName, definition: &Definition) -> wire::Defi
         addresses: definition.addresses.iter().map(Address::to_string).collect(),
         check: definition.check.clone().map(encode_check),
         primary: definition.primary,
+        backups: definition.backups.iter().map(Address::to_string).collect(),
     }
 }
 
@@ -53,6 +54,11 @@ pub fn decode_service(wire: wire::Definition) -> Result<(ServiceName, Definition
             .collect::<Result<_, _>>()?,
         check: wire.check.map(decode_check),
         primary: wire.primary,
+        backups: wire
+            .backups
+            .iter()
+            .map(|address| decode_address(address))
+            .collect::<Result<_, _>>()?,
     };
     Ok((name, definition))
 }

@@ -14,6 +14,7 @@ pub fn encode_notes(notes: &RouterNotes) -> store::RouterNotes {
         issuer_s: known.map_or(0, |known| known.issuer_s),
         upkeep: notes.upkeep.to_wire(),
         newest_controller: notes.newest_controller,
+        gone_since_ms: notes.gone_since_ms,
     }
 }
 
@@ -22,7 +23,9 @@ pub fn encode_notes(notes: &RouterNotes) -> store::RouterNotes {
 pub fn decode_notes(wire: &store::RouterNotes) -> RouterNotes {
     let key = wire.key_sha256.as_slice().try_into().ok();
     let certificate = key.map(|key| RouterCertificate::new(key, wire.made_s, wire.not_after_s, wire.issuer_s));
-    RouterNotes::new(certificate, Upkeep::from_wire(wire.upkeep), wire.newest_controller)
+    let mut notes = RouterNotes::new(certificate, Upkeep::from_wire(wire.upkeep), wire.newest_controller);
+    notes.gone_since_ms = wire.gone_since_ms;
+    notes
 }
 
 #[cfg(test)]
@@ -30,6 +33,8 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
+    use crate::codec::command;
+    use pilothouse_domain::command::{Change, Command};
 
     #[test]
     fn bytes_of_notes_are_stable() {
@@ -38,5 +43,20 @@ mod tests {
         let bytes = [&[10, 32][..], &[7; 32], &[16, 1, 24, 2, 32, 3, 40, 4, 48, 5]].concat();
         assert_eq!(encode_notes(&notes).encode_to_vec(), bytes);
         assert_eq!(decode_notes(&store::RouterNotes::decode(&*bytes).unwrap()), notes);
+    }
+
+    #[test]
+    fn bytes_of_a_gone_router_are_stable() {
+        let mut notes = RouterNotes::default();
+        notes.gone_since_ms = 9;
+        assert_eq!(encode_notes(&notes).encode_to_vec(), [56, 9]);
+        assert_eq!(decode_notes(&store::RouterNotes::decode(&[56, 9][..]).unwrap()), notes);
+
+        let change = Change::MarkGone([("a".parse().unwrap(), 9)].into());
+        let marking = Command { time_ms: 1, change };
+        let bytes = [8, 1, 226, 1, 7, 10, 5, 10, 1, b'a', 16, 9];
+        assert_eq!(command::encode(&marking).encode_to_vec(), bytes);
+        let stored = store::Command::decode(&bytes[..]).unwrap();
+        assert_eq!(command::decode(stored).unwrap(), marking);
     }
 }

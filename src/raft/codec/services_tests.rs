@@ -51,6 +51,7 @@ fn definitions_need_level_8_and_their_bytes_never_change() {
         addresses: vec!["h:1".parse().unwrap()],
         check: Some(check),
         primary: true,
+        backups: Default::default(),
     };
     let all = Definitions {
         services: [("db".parse().unwrap(), definition)].into(),
@@ -77,4 +78,37 @@ fn definitions_need_level_8_and_their_bytes_never_change() {
     state.apply(position, &command);
     encode_snapshot(&state).for_each(|record| decoder.push(&record).unwrap());
     assert_eq!(decoder.finish().unwrap(), state);
+}
+
+#[test]
+fn backups_and_tcp_checks_need_level_9_and_keep_their_bytes() {
+    let with_backup = Definition {
+        backups: ["h:1".parse().unwrap()].into(),
+        ..Definition::default()
+    };
+    let with_tcp = Definition {
+        check: Some(StoredCheck {
+            url: "tcp://{address}".into(),
+            ..StoredCheck::default()
+        }),
+        ..Definition::default()
+    };
+    for (definition, golden) in [
+        (with_backup, &b"db\x2a\x03h:1"[..]),
+        (with_tcp, b"db\x1a\x11\x0a\x0ftcp://{address}"),
+    ] {
+        let all = Definitions::default().with(&"db".parse().unwrap(), Some(definition));
+        let command = Command {
+            time_ms: 0,
+            change: Change::Define(all.into()),
+        };
+        let entry = Entry {
+            log_id: log_id_at(LogPosition { term: 1, index: 1 }),
+            payload: EntryPayload::Normal(command.into()),
+        };
+        let bytes = encode_entry(&entry);
+        assert!(bytes.ends_with(golden), "{bytes:?}");
+        assert_eq!(stored_entry(&entry).level, 9);
+        assert_eq!(decode_entry(bytes).unwrap().payload, entry.payload);
+    }
 }

@@ -2,7 +2,8 @@
 //!
 //! With a slow or full disk, it still commits entries on the disks of the others, but it can neither publish controller
 //! lists nor vote. Without a quorum, its heartbeats keep the voters that it still reaches from electing another leader
-//! (Raft thesis, 6.2). After a transfer that failed, openraft would stay mute for good.
+//! (Raft thesis, 6.2). If heartbeats pass but entries do not, it commits nothing. After a transfer that failed,
+//! openraft would stay mute for good.
 
 use std::time::Duration;
 
@@ -33,6 +34,13 @@ pub(crate) struct Log {
     pub(crate) durable_below: u64,
 }
 
+impl Log {
+    fn oldest_uncommitted(self) -> Option<u64> {
+        let next = self.committed.map_or(0, |index| index + 1);
+        (self.last >= Some(next)).then_some(next)
+    }
+}
+
 /// How the other voters answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Followers {
@@ -54,7 +62,7 @@ pub(crate) enum Decision {
 
 const ABANDONED: Decision = Decision::StepDown("no voter has taken over");
 const BAD_DISK: Decision = Decision::HandOver("the disk of the log is full, or much slower than the others");
-const SLOW_LINKS: Decision = Decision::HandOver("the links to a majority are slow");
+const SLOW_LINKS: Decision = Decision::HandOver("a majority is slow to answer, or to store entries");
 const NO_MAJORITY: Decision = Decision::StepDown("no majority responds");
 
 /// What a controller remembers of its time as leader.
@@ -62,6 +70,8 @@ const NO_MAJORITY: Decision = Decision::StepDown("no majority responds");
 pub(crate) struct Reign {
     term: u64,
     unsynced: Option<Unsynced>,
+    /// The oldest entry that was not committed at the last decision.
+    uncommitted: Option<u64>,
     /// Since when no majority has been timely.
     late_since: Option<Instant>,
     /// When it last handed over because of slow links. This outlasts the term.
@@ -83,6 +93,7 @@ impl Reign {
             self.term = seen.term;
             self.unsynced = None;
             self.late_since = None;
+            self.uncommitted = seen.log.oldest_uncommitted();
         }
         match seen.resigned {
             Some(at) if now >= at + limits.transfer(seen.sync) => return ABANDONED,
@@ -94,10 +105,13 @@ impl Reign {
         }
         let late_for = now - *self.late_since.get_or_insert(now);
         let has_paused = self.left_slow_links.is_none_or(|at| now >= at + SLOW_LINKS_PAUSE);
-        match seen.followers {
+        match self.followers(seen) {
             Followers::Timely => {
                 self.late_since = None;
-                self.left_slow_links = None;
+                // A log that waits for nothing proves that the trouble is over.
+                if self.uncommitted.is_none() {
+                    self.left_slow_links = None;
+                }
                 Decision::Stay
             }
             // It may be a stall. The answers were overdue for a lease before they were seen as late.
@@ -108,6 +122,16 @@ impl Reign {
             }
             Followers::Minority => NO_MAJORITY,
             Followers::Slow | Followers::Silent => Decision::Stay,
+        }
+    }
+
+    /// Heartbeats are small, and need no disk. So the followers also count as slow while one entry keeps waiting.
+    fn followers(&mut self, seen: &Seen) -> Followers {
+        let before = std::mem::replace(&mut self.uncommitted, seen.log.oldest_uncommitted());
+        let keeps_waiting = before.is_some() && before == self.uncommitted;
+        match seen.followers {
+            Followers::Timely if keeps_waiting => Followers::Slow,
+            others => others,
         }
     }
 
@@ -184,6 +208,26 @@ mod tests {
             (9_000, &|_| (), Stay),
             (9_001, &|seen| seen.disk_is_full = true, BAD_DISK),
             (9_002, &|seen| seen.has_successor = false, Stay),
+        ];
+        play(Instant::now(), rows);
+    }
+
+    #[test]
+    fn a_leader_that_commits_nothing_hands_over_once() {
+        let rows: &[Row<'_>] = &[
+            (0, &|seen| seen.log.durable_below = 99, Stay),
+            (1_000, &|seen| seen.log.last = Some(9), Stay),
+            // Slow commits are progress.
+            (9_000, &|seen| seen.log.committed = Some(1), Stay),
+            (10_000, &|_| (), Stay),
+            (19_999, &|_| (), Stay),
+            (20_000, &|_| (), SLOW_LINKS),
+            // It is elected again, and commits its first entry before the next one is stuck.
+            (21_000, &|seen| seen.term = 3, Stay),
+            (22_000, &|seen| seen.log.committed = Some(2), Stay),
+            (23_000, &|_| (), Stay),
+            (319_999, &|_| (), Stay),
+            (320_000, &|_| (), SLOW_LINKS),
         ];
         play(Instant::now(), rows);
     }

@@ -284,7 +284,11 @@ mod tests {
             ),
             "{lost:?}"
         );
-        let unread = try_level(&files, &state, FeatureLevel::new(9).unwrap());
+        let unread = try_level(
+            &files,
+            &state,
+            FeatureLevel::new(FeatureLevel::SUPPORTED.get() + 1).unwrap(),
+        );
         assert!(matches!(unread, Err(Error::Content { .. })), "{unread:?}");
         assert!(matches!(
             try_level(&files, &ClusterState::default(), FeatureLevel::THREE),

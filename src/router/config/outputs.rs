@@ -37,6 +37,9 @@ pub struct ForwardFile {
     /// Seconds within which a connection is reset if its peer's host answers nothing; 5 to 3,600. Default: 30.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_after_s: Option<u64>,
+    /// `round_robin` (default), or `sticky` to send all clients to the same healthy server.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub balance: Option<String>,
 }
 
 /// A template, as written.
@@ -62,11 +65,17 @@ pub struct Forward {
     pub(crate) grace: Duration,
     pub(crate) connections_max: usize,
     pub(crate) lost_after: Duration,
+    pub(crate) is_sticky: bool,
 }
 
 impl Forward {
     pub(crate) fn name(&self) -> String {
         format!("{} on {}", self.service, self.listen)
+    }
+
+    /// Whether connections should outlast longer breaks than usual.
+    pub(crate) const fn is_patient(&self) -> bool {
+        self.lost_after.as_secs() > LOST_AFTER_S_DEFAULT
     }
 
     /// Stands for one that has left the configuration, and only has connections to finish.
@@ -77,6 +86,7 @@ impl Forward {
             grace: Duration::ZERO,
             connections_max: 0,
             lost_after: Duration::from_secs(30),
+            is_sticky: false,
         }
     }
 }
@@ -224,12 +234,20 @@ fn forward(file: ForwardFile, before: &[Forward], complain: Complain<'_>) -> Opt
     if !LOST_AFTER_S.contains(&lost_after_s) {
         complain("lost_after_s", format!("is {lost_after_s}"), "choose 5 to 3600");
     }
+    if !matches!(file.balance.as_deref(), None | Some("round_robin" | "sticky")) {
+        complain(
+            "balance",
+            "has an unknown value".to_owned(),
+            "choose \"round_robin\" or \"sticky\"",
+        );
+    }
     Some(Forward {
         service: service.ok()?,
         listen: listen?,
         grace: Duration::from_secs(grace_s),
         connections_max,
         lost_after: Duration::from_secs(lost_after_s),
+        is_sticky: file.balance.as_deref() == Some("sticky"),
     })
 }
 

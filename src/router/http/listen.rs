@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
+use super::spare_socket;
 use crate::config::HttpListen;
 use crate::side_tasks::SideTasks;
 use pilothouse_domain::retry::{self, Backoff};
@@ -59,6 +60,17 @@ impl ApiListener {
         }
     }
 
+    /// Lets `health` and `status` reach a router that cannot create its socket. Returns only after `stop`.
+    async fn serve_spare(&self, service: pilothouse_ops::HttpService, stop: impl Future<Output = ()>) {
+        match &self.at {
+            HttpListen::Unix(path) => match spare_socket::listen(path) {
+                Ok(incoming) => pilothouse_ops::serve(incoming, service, stop).await,
+                Err(_) => stop.await,
+            },
+            HttpListen::Tcp(_) => stop.await,
+        }
+    }
+
     /// Serves until the tasks stop. `first` is the listener of the first attempt, if it succeeded.
     pub(super) async fn serve(
         self,
@@ -75,7 +87,10 @@ impl ApiListener {
             async move {
                 let listener = match first {
                     Some(listener) => Some(listener),
-                    None => stop.run_until_cancelled(listening.retry(&*random)).await,
+                    None => tokio::select! {
+                        listener = listening.retry(&*random) => Some(listener),
+                        () = listening.serve_spare(service.clone(), stop.cancelled()) => None,
+                    },
                 };
                 if let Some(listener) = listener {
                     pilothouse_ops::serve(listener, service, stop.cancelled()).await;

@@ -2,6 +2,7 @@
 
 mod api;
 mod listen;
+mod spare_socket;
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::listen::ApiListener;
 pub use self::listen::listen;
+pub use self::spare_socket::connect_to_socket;
 use crate::agent::{Agent, AgentError, AgentParts};
 use crate::config::{HttpListen, RouterConfig};
 use crate::side_tasks::SideTasks;

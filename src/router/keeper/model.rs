@@ -11,6 +11,7 @@
 //! Each search is a queue and a set of visited states.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use crate::list_store::{Generation, SavedState};
 use pilothouse_domain::acceptance::{self, HeldList, Offer, Offerer, Verdict};
 use pilothouse_domain::controller_list::{ControllerList, Digest};
 use pilothouse_domain::endorsement::Rank;
+use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::negotiation::ProtocolVersion;
 use pilothouse_rpc::list_codec::{self, Codec, Publication};
@@ -41,6 +43,7 @@ fn list(epoch: u32, index: u64, voters: &[u64], retired: &[u64]) -> ControllerLi
 #[derive(Debug, Clone)]
 pub(crate) struct Offered {
     from: u64,
+    endpoint: Endpoint,
     pub(crate) offer: Offer,
     pub(crate) bytes: Bytes,
     /// The list as an honest controller holds it.
@@ -54,6 +57,7 @@ impl Offered {
         let offer = list_codec::offer(&update, Offerer::Controller(id(from)), signers);
         Self {
             from,
+            endpoint: member(&from).router[0].clone(),
             offer,
             bytes: update.list,
             published: None,
@@ -170,7 +174,7 @@ impl Router {
     }
 
     /// The part of the state that influences later offers.
-    fn key(&self) -> String {
+    fn key(&self) -> impl PartialEq + Debug {
         let held = self
             .0
             .held
@@ -178,7 +182,7 @@ impl Router {
             .as_ref()
             .map(|held| (held.digest, held.rank, &held.signers));
         let offered_by = self.0.current.as_ref().and_then(|current| current.offered_by);
-        format!("{held:?} {offered_by:?} {:?} {:?}", self.0.trust, self.1)
+        (held, offered_by, &self.0.trust, &self.1)
     }
 
     fn digest(&self) -> Option<Digest> {
@@ -215,7 +219,7 @@ impl Router {
         let peer = SessionPeer {
             id: Some(from),
             cluster: Some(ClusterId::from_u128(CLUSTER)),
-            endpoint: member(&offered.from).router[0].clone(),
+            endpoint: offered.endpoint.clone(),
             protocol: ProtocolVersion::STRUCTURED,
         };
         state.contact(&peer);
@@ -281,8 +285,11 @@ fn search(eras: usize, step: impl Fn(&Router, usize) -> Vec<Router>) -> usize {
     let (mut queue, mut seen) = (VecDeque::from([(Router::new(), 0)]), HashSet::new());
     while let Some((router, now)) = queue.pop_front() {
         let later = (now + 1 < eras).then(|| (router.clone(), now + 1));
-        let next = step(&router, now).into_iter().map(|next| (next, now)).chain(later);
-        queue.extend(next.filter(|(router, now)| seen.insert((router.key(), *now))));
+        let mut next = step(&router, now);
+        // Most lies change nothing, and comparing a key is much quicker than printing it.
+        next.retain(|next| next.key() != router.key());
+        let next = next.into_iter().map(|next| (next, now)).chain(later);
+        queue.extend(next.filter(|(router, now)| seen.insert((format!("{:?}", router.key()), *now))));
         assert!(seen.len() < STATES_MAX);
     }
     println!("{} states", seen.len());

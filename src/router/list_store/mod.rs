@@ -89,8 +89,8 @@ pub enum OpenError {
     },
     /// Another process uses the directory.
     #[error(
-        "the data directory {} is in use by another process{}: stop that router first, or give this one a `data_dir` \
-         of its own",
+        "the data directory {} is in use by another process{}: stop that router first, or give this one an `id` and \
+         a `data_dir` of its own",
         path.display(), holder.as_ref().map_or_else(String::new, |pid| format!(" ({pid})"))
     )]
     Locked {

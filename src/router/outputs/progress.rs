@@ -85,9 +85,17 @@ impl Progress {
         }
     }
 
+    /// The first list of a new cluster has no services. They follow within moments, so a router that is starting too
+    /// raises no condition for a forwarder that is idle at this list.
+    fn awaits_services(&self, idle_at: Option<&ControllerList>) -> bool {
+        self.telemetry.is_starting() && idle_at.is_some_and(is_first_list)
+    }
+
     fn publish(&self, outputs: &[Tracked]) {
         let events = &self.telemetry.events;
-        let mut failed = outputs.iter().filter(|one| one.status.error.is_some());
+        let mut failed = outputs
+            .iter()
+            .filter(|one| one.status.error.is_some() && !self.awaits_services(one.idle_at.as_deref()));
         // First, so that the heartbeat with the report carries the condition.
         match failed.next() {
             Some(Tracked { status, .. }) => events.raise(Event::OutputStale {
@@ -138,7 +146,17 @@ impl Progress {
     }
 }
 
+fn is_first_list(list: &ControllerList) -> bool {
+    list.predecessor().is_none() && list.services().is_empty()
+}
+
 impl Reporter {
+    /// Raises the condition that was held back while the router was starting. It returns when the start is over.
+    pub(super) async fn publish_after_start(&self) {
+        self.progress.telemetry.until_started().await;
+        self.progress.publish(&self.progress.outputs.lock());
+    }
+
     pub(super) fn has_failed(&self) -> bool {
         self.progress.outputs.lock()[self.index].status.error.is_some()
     }
@@ -154,6 +172,7 @@ impl Reporter {
     }
 
     fn record(&self, outcome: Result<Arc<ControllerList>, String>, idle: Option<Arc<ControllerList>>) {
+        let is_awaited = self.progress.awaits_services(idle.as_deref());
         let mut outputs = self.progress.outputs.lock();
         let other_fails = (0..outputs.len()).any(|other| other != self.index && outputs[other].status.error.is_some());
         let Tracked {
@@ -167,8 +186,11 @@ impl Reporter {
             Ok(list) => (status.applied, status.error, *applied) = (Some(list.version().to_string()), None, Some(list)),
             Err(error) => {
                 self.progress.telemetry.metrics.output_failed(status.output);
-                // The condition names only one output.
-                if other_fails && status.error.as_ref() != Some(&error) {
+                let is_new = status.error.as_ref() != Some(&error);
+                if is_new && is_awaited {
+                    tracing::info!(at = status.target, "waiting for the cluster's first service: {error}");
+                } else if is_new && other_fails {
+                    // The condition names only one output.
                     tracing::warn!(
                         output = status.output,
                         at = status.target,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use pilothouse_proto::router::Upkeep;
 use pilothouse_tls::store::unix_now;
 
@@ -11,6 +13,8 @@ pub(crate) struct Mailbox {
     pub(crate) hints: Hints,
     /// What they report: the number of the anchors in use, if the router follows them.
     pub(crate) anchors: Option<u64>,
+    /// When a controller last said that this router is banned.
+    pub(crate) banned_at: Option<Instant>,
 }
 
 /// Reasons to ask the controllers. Any single controller can give them.

@@ -1,8 +1,10 @@
 //! Events, metrics and status of a router, shared by all its parts. Clones share their values.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::reporting::mailbox::Mailbox;
 use crate::reporting::metrics::Metrics;
@@ -10,6 +12,10 @@ use crate::reporting::status::AgentStatus;
 use crate::verdicts::Verdicts;
 use pilothouse_ops::events::Events;
 use pilothouse_proto::router::Outputs;
+
+/// Routers often start together with their controllers, which need some seconds to elect a leader and list their
+/// services. For this long, a wait for either is logged as information.
+const STARTING_FOR: Duration = Duration::from_secs(15);
 
 /// Events, metrics and status of one router.
 #[derive(Debug, Clone)]
@@ -23,8 +29,11 @@ pub struct Telemetry {
     pub(crate) outputs: watch::Sender<Option<Outputs>>,
     /// What the sessions have heard about certificates, and what they report.
     pub(crate) upkeep: Arc<parking_lot::Mutex<Mailbox>>,
+    /// Wakes the sessions that wait because controllers have refused the former certificate.
+    pub(crate) certificate_replaced: watch::Sender<()>,
     /// What the sessions have heard about the applications, and what they report.
     pub(crate) verdicts: Arc<Verdicts>,
+    started: Instant,
 }
 
 impl Telemetry {
@@ -38,8 +47,20 @@ impl Telemetry {
             status: Arc::new(watch::Sender::new(blank)),
             outputs: watch::Sender::default(),
             upkeep: Arc::default(),
+            certificate_replaced: watch::Sender::default(),
             verdicts: Verdicts::new(),
+            started: Instant::now(),
         }
+    }
+
+    /// Whether the router has started so recently that its cluster may still be starting too.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.started.elapsed() < STARTING_FOR
+    }
+
+    /// Returns once [`Self::is_starting`] is false.
+    pub(crate) async fn until_started(&self) {
+        tokio::time::sleep_until(self.started + STARTING_FOR).await;
     }
 
     /// Subscribes to the status.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
@@ -11,6 +12,7 @@ use tonic::{Code, Status, Streaming};
 use super::Context;
 use super::connector::Connected;
 use crate::keeper::SessionPeer;
+use crate::reporting::telemetry::chain;
 use crate::session_registry::{ControllerIdentity, Reservation};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
@@ -30,6 +32,8 @@ use pilothouse_rpc::status::reason_of;
 pub const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 /// Capacity of the queue of messages to a controller: responses, a heartbeat and events.
 const OUTGOING_MESSAGES_MAX: usize = 8;
+/// How TLS reports that the peer has rejected an expired certificate. Only this text passes through the layers above it.
+const EXPIRED_ALERT: &str = "received fatal alert: CertificateExpired";
 
 pub(super) struct OpenSession {
     pub(super) reservation: Reservation,
@@ -71,6 +75,9 @@ pub(super) enum DialError {
     Silent(Duration),
     #[error("the controller ended the session before the welcome: {0}")]
     Ended(String),
+    /// The controller has given the same text as for [`Self::Ended`], and will give it again for this certificate.
+    #[error("the controller ended the session before the welcome: {0}")]
+    Barred(String),
     #[error("the controller refused the hello ({}): {}; {}", .0.reason, .0.message, .0.hint)]
     Refused(Box<Refused>),
     #[error(
@@ -82,6 +89,16 @@ pub(super) enum DialError {
 }
 
 impl DialError {
+    /// Whether the router is banned, or its certificate no longer counts. Another attempt soon would not help.
+    pub(super) fn is_lasting(&self) -> bool {
+        match self {
+            Self::Barred(_) => true,
+            Self::Refused(refused) => refused.reason == Denial::Banned.code(),
+            Self::Unreachable(reason) => reason.contains(EXPIRED_ALERT),
+            _ => false,
+        }
+    }
+
     /// Minimum delay that the controller asks for before the next attempt.
     pub(super) fn retry_after(&self) -> Duration {
         match self {
@@ -122,7 +139,11 @@ async fn handshake(
         .session(ReceiverStream::new(messages))
         .await
         .inspect_err(|status| {
-            context.telemetry.upkeep.lock().hints.has_lapsed |= reason_of(status) == Some(Denial::Lapsed.code());
+            let mut mailbox = context.telemetry.upkeep.lock();
+            mailbox.hints.has_lapsed |= reason_of(status) == Some(Denial::Lapsed.code());
+            if reason_of(status) == Some(Denial::Banned.code()) {
+                mailbox.banned_at = Some(Instant::now());
+            }
         })
         .map_err(ended)?
         .into_inner();
@@ -219,9 +240,13 @@ fn identify(claimed: Option<ControllerId>, principal: Option<&Principal>) -> Res
 }
 
 fn ended(status: Status) -> DialError {
+    let text = format!("{:?}: {}", status.code(), status.message());
+    let lasting = [Denial::Banned, Denial::Replaced, Denial::Lapsed].map(Denial::code);
+    let is_denied = reason_of(&status).is_some_and(|reason| lasting.contains(&reason));
     match status.code() {
         Code::Unimplemented => DialError::Ended("this is not a router port: check the address".into()),
-        _ => DialError::Ended(format!("{:?}: {}", status.code(), status.message())),
+        _ if is_denied || chain(&status).contains(EXPIRED_ALERT) => DialError::Barred(text),
+        _ => DialError::Ended(text),
     }
 }
 

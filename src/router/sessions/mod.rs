@@ -159,12 +159,15 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
     let mut known = context.known.clone();
     let (mut attempt, mut superseded, mut searches) = (0_u32, 0_u32, 0_u32);
     let mut moved = None;
+    let mut replaced = context.telemetry.certificate_replaced.subscribe();
     loop {
+        replaced.mark_unchanged();
         let live = match moved.take() {
             Some(live) => Ok(live),
             None => find(&context, Requirement::Any).await,
         };
         let mut least = context.timing.retry.base / 4;
+        let has_failed = live.is_err();
         let pause = match live {
             Err(requested) => {
                 log_no_controller(&context, attempt);
@@ -207,6 +210,7 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
             // New candidates end the pause early, but not before a minimum, so that frequent changes cannot cause a
             // busy loop.
             () = candidates_changed(&mut known, least) => {}
+            Ok(()) = replaced.changed(), if has_failed => {}
         }
     }
 }
@@ -247,6 +251,13 @@ fn log_failure(context: &Context, endpoint: &pilothouse_domain::endpoint::Endpoi
     match error {
         DialError::Refused(refused) => {
             context.telemetry.metrics.hello_refused(known_reason(&refused.reason));
+            let is_unready = [NotServing::NotReady, NotServing::NotMember]
+                .iter()
+                .any(|reason| <&str>::from(reason) == refused.reason);
+            if is_unready && context.telemetry.is_starting() {
+                // If all controllers fail, `log_no_controller` gives the reason of each.
+                return tracing::debug!(%endpoint, "cannot open a session: {error}");
+            }
             let Some(count) = context.log_throttle.allow(known_reason(&refused.reason)) else {
                 return;
             };
@@ -262,7 +273,7 @@ fn log_failure(context: &Context, endpoint: &pilothouse_domain::endpoint::Endpoi
                 tracing::warn!(%endpoint, count, "rejected a controller: {error}");
             }
         }
-        DialError::Unreachable(_) | DialError::Silent(_) | DialError::Ended(_) => {
+        DialError::Unreachable(_) | DialError::Silent(_) | DialError::Ended(_) | DialError::Barred(_) => {
             tracing::debug!(%endpoint, "cannot open a session: {error}");
         }
     }
@@ -278,22 +289,26 @@ fn log_no_controller(context: &Context, attempt: u32) {
             .sessions
             .iter()
             .all(|session| status.failures.contains_key(&session.endpoint.to_string()));
-    if alone
-        && all_failed
-        && let Some(count) = context.log_throttle.allow("no_controller")
-    {
-        let keeps = if status.held.is_some() {
-            "the held list stays in use"
-        } else {
-            "no list is held yet"
-        };
-        let why: Vec<_> = status.failures.iter().map(|(at, why)| format!("{at}: {why}")).collect();
-        tracing::warn!(
-            attempt,
-            count,
-            "no controller responds; {keeps}; retrying: {}",
-            why.join("; ")
-        );
+    if !alone || !all_failed {
+        return;
+    }
+    let is_starting = context.telemetry.is_starting();
+    // With a key of its own, the information does not delay the first warning.
+    let key = if is_starting { "starting" } else { "no_controller" };
+    let Some(count) = context.log_throttle.allow(key) else {
+        return;
+    };
+    let keeps = if status.held.is_some() {
+        "the held list stays in use"
+    } else {
+        "no list is held yet"
+    };
+    let why: Vec<_> = status.failures.iter().map(|(at, why)| format!("{at}: {why}")).collect();
+    let why = why.join("; ");
+    if is_starting {
+        tracing::info!("no controller responds yet; {keeps}; retrying: {why}");
+    } else {
+        tracing::warn!(attempt, count, "no controller responds; {keeps}; retrying: {why}");
     }
 }
 

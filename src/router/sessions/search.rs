@@ -90,7 +90,7 @@ async fn find_from(
     let mut round = Round::new(context, candidates);
     // Until then the first candidates may still respond; after it, a controller that is not a member is accepted.
     let patience = Instant::now() + context.timing.dial + context.timing.welcome;
-    let (mut best, mut pauses) = (None::<OpenSession>, Vec::new());
+    let (mut best, mut errors) = (None::<OpenSession>, Vec::new());
     loop {
         let outcome = tokio::select! {
             biased;
@@ -113,7 +113,7 @@ async fn find_from(
                     rejected.close(context.timing.close).await;
                 }
             }
-            Some(Err(error)) => pauses.push(error.retry_after().min(context.timing.retry_after_max)),
+            Some(Err(error)) => errors.push(error),
         }
         if best
             .as_ref()
@@ -124,11 +124,22 @@ async fn find_from(
     }
     drop(round);
     let Some(live) = best else {
-        // The controller that asks for the shortest delay may be ready first.
-        return Err(pauses.into_iter().min().unwrap_or_default());
+        return Err(pause_after(&errors, context.timing.retry_after_max, (context.random)()));
     };
     log_opened(context, &live);
     Ok(live)
+}
+
+/// The shortest pause after a round in which every attempt has failed.
+fn pause_after(errors: &[DialError], longest: Duration, random: u32) -> Duration {
+    let lasting = errors.iter().filter(|error| error.is_lasting()).count();
+    // Each attempt of a banned router costs a whole handshake. A dead seed or controller must not keep it hurrying.
+    if lasting > 0 && 2 * lasting >= errors.len() {
+        return longest - retry::spread(longest / 4, random);
+    }
+    // The controller that asks for the shortest delay may be ready first.
+    let asked = errors.iter().map(DialError::retry_after).min();
+    asked.unwrap_or_default().min(longest)
 }
 
 /// Rank of a session; the lowest is best. Members of the held list come first, then the tier of the address decides.
@@ -243,5 +254,16 @@ mod tests {
         assert_eq!(candidates, expected);
         bring_seed_forward(&mut candidates, &seeds);
         assert_eq!(candidates, expected, "it is there already");
+    }
+
+    #[test]
+    fn only_a_router_that_half_of_the_addresses_bar_waits_for_a_minute() {
+        let minute = Duration::from_secs(60);
+        let barred = || DialError::Barred("banned".into());
+        let dead = || DialError::Unreachable("connection refused".into());
+        assert_eq!(pause_after(&[barred(), barred(), dead()], minute, 0), minute);
+        assert_eq!(pause_after(&[barred(), dead()], minute, u32::MAX), minute * 3 / 4);
+        assert_eq!(pause_after(&[barred(), dead(), dead()], minute, 0), Duration::ZERO);
+        assert_eq!(pause_after(&[], minute, 0), Duration::ZERO);
     }
 }

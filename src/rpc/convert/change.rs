@@ -81,6 +81,7 @@ mod tests {
             change,
             wait: false,
             accept_stranded_routers: false,
+            voters_min: 0,
         })
     }
 

@@ -77,6 +77,7 @@ pub fn member(member: &Member, role: Role, health: MemberHealth) -> admin::Membe
         drained: health.drained,
         conditions: health.conditions,
         services: Vec::new(),
+        awaits_promotion: false,
         transfer: health.transfer.map(
             |Transfer {
                  received_bytes,
@@ -118,7 +119,20 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
         zone: facts.zone.map(|zone| zone.to_string()).unwrap_or_default(),
         alike: Vec::new(),
         forwarding: None,
+        drained: None,
     }
+}
+
+/// Whether an output of the session's router may use the addresses of a list that is not `current`.
+#[doc(hidden)]
+#[must_use]
+pub fn uses_older(session: &relay::LiveSession, current: impl Fn(&HeldVersion) -> bool) -> bool {
+    let Some(outputs) = &session.outputs else { return false };
+    let Some(held) = session.held.as_ref().and_then(held_from_wire).filter(current) else {
+        return true;
+    };
+    let mut reported = outputs.applied.iter().chain(&outputs.followed);
+    !reported.any(|version| list_version_from_wire(version) == Some(held.version))
 }
 
 /// A router in the list of routers: its registration if there is one, its sessions by controller, and whether it is
@@ -150,11 +164,9 @@ pub fn router(
     let outputs = latest.and_then(|session| session.outputs.as_ref());
     let applied = outputs.map(|outputs| outputs.applied.as_ref().and_then(list_version_from_wire));
     let is_applied = applied.is_none_or(|applied| applied == held.map(|held| held.version));
-    let followed = outputs.and_then(|outputs| list_version_from_wire(outputs.followed.as_ref()?));
-    let is_followed = is_applied || followed.is_some() && followed == held.map(|held| held.version);
     let forwarding = sessions.iter().find_map(|(_, session)| session.forwarding.as_ref());
     admin::RouterStatus {
-        uses_older: outputs.is_some() && !(is_followed && held.as_ref().is_some_and(&current)),
+        uses_older: latest.is_some_and(|session| uses_older(session, &current)),
         forwarding: forwarding.map(|report| report.addresses.clone()).unwrap_or_default(),
         id: id.to_string(),
         software_version: latest.map_or_else(registered_version, |session| session.software_version.clone()),
@@ -165,6 +177,8 @@ pub fn router(
         conditions: latest.map(|session| session.conditions.clone()).unwrap_or_default(),
         controllers: sessions.iter().map(|(controller, _)| *controller).collect(),
         last_heard_ms: latest.map(|session| session.last_heard_ms),
+        silent_ms: None,
+        silence_is_capped: false,
         labels: record
             .iter()
             .flat_map(|record| record.labels())

@@ -18,7 +18,7 @@ const CERTIFICATES_MODE: u32 = 0o644;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    #[error("cannot {doing} {}: check that the directory exists and that this user has access", .path.display())]
+    #[error("cannot {doing} {}{}", .path.display(), advice(.why))]
     Failed {
         /// The operation, as a verb.
         doing: &'static str,
@@ -34,6 +34,15 @@ pub enum FileError {
         #[source]
         why: io::Error,
     },
+}
+
+/// Some callers show this error without the system's.
+fn advice(why: &io::Error) -> &'static str {
+    match why.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ", because the disk is full",
+        io::ErrorKind::ReadOnlyFilesystem => ", because the disk is read-only",
+        _ => ": check that the directory exists and that this user has access",
+    }
 }
 
 fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {

@@ -16,7 +16,7 @@ pilothouse_ops::metrics! {
         not_after: Gauge[certificate] = "pilothouse_certificate_not_after_timestamp_seconds",
             "When a certificate file stops being of use";
         not_before: Gauge[certificate] = "pilothouse_certificate_not_before_timestamp_seconds",
-            "When the certificate that ends then became valid";
+            "When the certificate of the chain that expires first became valid";
     }
 }
 

@@ -177,7 +177,7 @@ impl Security {
         }
     }
 
-    /// As [`Security::accept`] for the router port. Also returns the facts of a router's valid certificate. With
+    /// As [`Security::accept`] for the router port. Also returns the facts of a router's valid, saved certificate. With
     /// `has_grace`, a router whose certificate has lapsed passes as [`Caller::Lapsed`].
     pub async fn accept_router(
         &self,
@@ -194,11 +194,13 @@ impl Security {
             true => credentials.server_with_grace(),
             false => credentials.server(ListenerKind::Router),
         };
-        let stream = config.accept(stream).await.map_err(readable)?;
+        let (stream, is_unsaved) = config.accept_router(stream).await.map_err(readable)?;
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let issuers = &credentials.anchors().router_issuers;
         let identified = leaf.and_then(|leaf| issuers.identify(leaf, UnixTime::now().as_secs()));
         let (caller, certificate) = identified.unwrap_or((Caller::Anonymous, None));
+        // The cluster judges a router by the certificate that it would have after a restart.
+        let certificate = certificate.filter(|_| !is_unsaved);
         Ok((Stream::Tls(Box::new(stream)), caller, certificate))
     }
 }

@@ -4,14 +4,15 @@
 //! The key stays the same because certificate and key are two files: a crash between two renames would leave a pair
 //! that cannot be loaded. A new key needs a new enrolment. This module does not know who signs.
 
+use std::sync::PoisonError;
+
 use crate::authority::{
-    FileError, RequestError, StagedCertificateFile, UnexpectedCertificate, check_issued, make_request_with_key,
-    read_key, stage_certificates,
+    FileError, RequestError, UnexpectedCertificate, check_issued, make_request_with_key, read_key, stage_certificates,
 };
 use crate::certificate::{has_signed, since_s};
 use crate::connections::security::Security;
 use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError};
-use crate::files::store::CredentialStore;
+use crate::files::store::{CredentialStore, REPLACING};
 use pilothouse_domain::principal::Principal;
 
 #[derive(Debug, thiserror::Error)]
@@ -31,11 +32,10 @@ pub enum RenewalError {
     NoLonger,
 }
 
-/// A renewed certificate on disk that is not in use yet. Dropping it deletes the file.
+/// A renewed certificate that is neither in use nor on the disk yet.
 #[derive(Debug)]
 pub struct StagedCertificate {
-    files: CredentialFiles,
-    staged: StagedCertificateFile,
+    chain: String,
     security: Security,
     replaces: CredentialStore,
 }
@@ -46,27 +46,49 @@ impl CredentialStore {
         Ok(make_request_with_key(&self.principal(), &read_key(&self.files().key)?)?.request_der)
     }
 
-    /// Writes an issued certificate (PEM) beside the present one, after checking that it answers this request.
-    /// No file is left behind after an error.
+    /// Checks that an issued certificate (PEM) answers this request, and fits the other files. It writes nothing.
     pub fn stage_renewal(&self, chain: &str, request_der: &[u8]) -> Result<StagedCertificate, RenewalError> {
         check_issued(chain, &self.principal(), request_der)?;
-        let staged = stage_certificates(&self.files().certificate, chain)?;
-        let files = CredentialFiles {
-            certificate: staged.temporary().to_owned(),
-            ..self.files().clone()
-        };
-        let mut store = Self::open(files.clone())?;
-        store.correction_s = self.correction_s.clone();
+        let store = self.with_credentials(Credentials::load_unsaved(self.files(), chain)?);
         let (new, present) = (store.current(), self.current());
         if new.leaf().not_after <= present.leaf().not_after && new.issuer_s() <= present.issuer_s() {
             return Err(RenewalError::NoLonger);
         }
         Ok(StagedCertificate {
-            files,
-            staged,
+            chain: chain.to_owned(),
             security: Security::Tls(store),
             replaces: self.clone(),
         })
+    }
+
+    /// Whether the certificate in use is only in memory.
+    #[doc(hidden)]
+    pub fn has_unsaved(&self) -> bool {
+        self.current().unsaved.is_some()
+    }
+
+    /// Writes the certificate in use to the disk, if it is only in memory. It stays in use after an error.
+    #[doc(hidden)]
+    pub fn save(&self) -> Result<(), RenewalError> {
+        let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
+        match &self.current().unsaved {
+            Some(chain) => self.write(chain),
+            None => Ok(()),
+        }
+    }
+
+    /// Replaces the certificate on the disk, and uses it.
+    fn write(&self, chain: &str) -> Result<(), RenewalError> {
+        let staged = stage_certificates(&self.files().certificate, chain)?;
+        let files = CredentialFiles {
+            certificate: staged.temporary().to_owned(),
+            ..self.files().clone()
+        };
+        // An operator may have replaced the key since the certificate was issued.
+        let credentials = Credentials::load(&files)?;
+        staged.switch()?;
+        self.current.send_replace(credentials.into());
+        Ok(())
     }
 
     fn principal(&self) -> Principal {
@@ -111,9 +133,16 @@ impl StagedCertificate {
 
     /// Replaces the present certificate on disk, and puts the new one to use. After an error the present one stays.
     pub fn replace(self) -> Result<(), RenewalError> {
+        let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
+        self.replaces.write(&self.chain)
+    }
+
+    /// Puts the new certificate to use without writing it. [`CredentialStore::save`] does that.
+    #[doc(hidden)]
+    pub fn use_from_memory(self) -> Result<(), RenewalError> {
+        let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
         // An operator may have replaced the key while the certificate was tried.
-        let credentials = Credentials::load(&self.files)?;
-        self.staged.switch()?;
+        let credentials = Credentials::load_unsaved(self.replaces.files(), &self.chain)?;
         self.replaces.current.send_replace(credentials.into());
         Ok(())
     }

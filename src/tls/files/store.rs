@@ -84,11 +84,14 @@ impl CredentialStore {
 
     /// Copies the store with another certificate chain and key (both PEM) that are in no file and are never reloaded.
     pub fn with_identity(&self, chain: &str, key: &PrivateKey) -> Result<Self, String> {
-        let credentials = self.current().with_identity(chain, key)?;
-        Ok(Self {
+        Ok(self.with_credentials(self.current().with_identity(chain, key)?))
+    }
+
+    pub(crate) fn with_credentials(&self, credentials: Credentials) -> Self {
+        Self {
             current: Arc::new(watch::Sender::new(Arc::new(credentials))),
             ..self.clone()
-        })
+        }
     }
 
     pub fn current(&self) -> Arc<Credentials> {

@@ -16,6 +16,10 @@ use crate::certificate::read_leaf;
 use crate::trust::verify::{ClientVerifier, ServerTrust, ServerVerifier, TrustAnchors};
 use pilothouse_domain::principal::RoleKind;
 
+/// A router offers this beside `h2` while the certificate that it presents is not on its disk. No server chooses it.
+/// It is part of the handshake because that is where controllers learn of certificates.
+pub(crate) const UNSAVED_PROTOCOL: &[u8] = b"pilothouse-unsaved";
+
 /// A listening port. It decides which roles may connect, and whether they need a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::VariantArray)]
 pub enum ListenerKind {
@@ -117,12 +121,21 @@ impl ServerConfigs {
     }
 
     pub(crate) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let (stream, _) = self.accept_router(stream).await?;
+        Ok(stream)
+    }
+
+    /// Also returns whether the client has offered [`UNSAVED_PROTOCOL`].
+    pub(crate) async fn accept_router(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, bool)> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let protocols = start.client_hello().alpn();
+        let is_unsaved = protocols.is_some_and(|mut all| all.any(|one| one == UNSAVED_PROTOCOL));
         let offered = start.client_hello().named_groups().unwrap_or_default();
         let usual = &self.usual.crypto_provider().kx_groups;
         let is_usual = usual.iter().any(|group| offered.contains(&group.name()));
         let config = if is_usual { &self.usual } else { &self.with_p384 };
-        Ok(start.into_stream(Arc::clone(config)).await?.into())
+        let stream = start.into_stream(Arc::clone(config)).await?;
+        Ok((stream.into(), is_unsaved))
     }
 }
 

@@ -46,3 +46,16 @@ fn hints_lead_to_the_next_command() {
     pilothouse(&[&init[..], &[home]].concat()).is(0, "");
     pilothouse(&[&init[..], &[home]].concat()).is(1, "to start over");
 }
+
+#[test]
+fn short_help_fits_one_screen_and_long_help_has_every_command() {
+    let short = pilothouse(&["-h"]).is(0, "pilothouse cluster init").out;
+    let rows: usize = short.lines().map(|line| line.len().div_ceil(80).max(1)).sum();
+    assert!(rows < 24, "{short}");
+    assert!(
+        short.contains("\n  status ") && !short.contains("\n  snapshot "),
+        "{short}"
+    );
+    pilothouse(&["--help"]).is(0, "\n  snapshot ").is(0, "Exit codes");
+    pilothouse(&["cluster", "-h"]).is(0, "set-address");
+}

@@ -7,8 +7,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::forwarder::{answering, application, connect, connected_to, echoes, forward, is_reset, until_answering};
-use super::{cli, on_router, published, reconfigure, router_shows, serving};
-use support::fleet::{Fleet, run, steady};
+use super::{cli, on_router, published, quiet_raft, reconfigure, router_shows, serving};
+use support::fleet::{Fleet, run};
 use support::ports::free_port;
 use support::process::binary;
 use support::{SOON, eventually, expect, http};
@@ -43,7 +43,7 @@ impl Faults {
     pub(super) async fn cluster(&self, port: u16, keys: &str) -> Fleet {
         let tables = format!(
             "{}{}[services]\napi = ['127.0.0.{{n}}:{port}']\n",
-            steady(),
+            quiet_raft(),
             self.table(keys)
         );
         let fleet = Fleet::found_by(Path::new(binary()), &tables, 3).await;
@@ -227,7 +227,7 @@ async fn a_hanging_check_delays_no_other_and_leaves_no_process() {
 #[tokio::test]
 async fn an_http_check_reports_its_status_and_differing_checks_are_found() {
     let check = "[checks]\napi.url = 'http://{address}/livez'\n";
-    let mut fleet = Fleet::found_by(Path::new(binary()), &format!("{}{check}", steady()), 3).await;
+    let mut fleet = Fleet::found_by(Path::new(binary()), &format!("{}{check}", quiet_raft()), 3).await;
     let (at, config) = (fleet.controllers[1].0.http, fleet.controllers[0].1.config.clone());
     reconfigure(&mut fleet, 0, |old| {
         format!("{old}[services]\napi = ['127.0.0.1:{at}']\n")

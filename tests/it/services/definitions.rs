@@ -10,7 +10,7 @@ use tokio::net::TcpListener;
 
 use super::checks::{Faults, finds, router_has, shows};
 use super::forwarder::{answering, application, connected_to, echoes, forward, until_answering};
-use super::{cli, published, reconfigure, serving};
+use super::{cli, published, reconfigure, router_shows, serving};
 use support::fleet::{Fleet, run};
 use support::ports::free_port;
 use support::process::binary;
@@ -113,7 +113,12 @@ async fn a_mistake_is_refused_and_a_definition_outlasts_a_recovery() {
     )
     .await
     .is(0, "");
-    until_answering(port, &[3]).await;
+    // A client that connected at the moment of the switchover would rightly be reset.
+    router_shows(&fleet, "status", |own| {
+        own["outputs"][0]["addresses"][2]["primary"] == true
+    })
+    .await;
+    assert_eq!(answering(port).await, [3]);
 
     fleet.controllers[0].1.kill().await;
     let config = fleet.controllers[0].1.config.to_str().unwrap();

@@ -1,13 +1,13 @@
 //! Services from the controllers' configurations to the data plane, with real processes.
 
 mod changes;
+mod changing_hosts;
 mod check_settings;
 mod checks;
 mod definitions;
 pub(crate) mod forwarder;
 mod list;
 mod majority;
-mod replacement;
 mod templates;
 
 use std::path::Path;

@@ -18,7 +18,7 @@ use support::{SOON, eventually, expect};
 #[test]
 fn keys_of_checks_services_and_outputs_stay() {
     let controller = json!({
-        "services": { "api": ["10.0.0.1:6443"] },
+        "services": { "api": ["127.0.0.1:9"] },
         "checks": { "api": {
             "url": "https://{address}", "command": "true", "ca": "ca.pem", "cert": "cert.pem", "key": "key.pem",
             "insecure": true, "primary": true, "interval_s": 2, "timeout_s": 3,

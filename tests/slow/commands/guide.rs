@@ -9,6 +9,8 @@ use pilothouse::guide::PAGES;
 use support::fleet::{Answer, Fleet, steady_variables};
 use support::process::binary;
 
+const BY_HAND: &str = include_str!("../../../src/guide/by-hand.md");
+
 /// The command blocks of a page, by the name in the marker before each.
 struct Commands {
     blocks: BTreeMap<&'static str, String>,
@@ -84,7 +86,15 @@ async fn commands_of_the_recovery_guide_work() {
     let new_host = fleet.newcomer().await;
     guide.ask(&fleet);
     assert!(guide.run("ask", &[]).await.out.contains("controller-1"));
-    guide.run("replace", &[("https://new-host:7001", &new_host)]).await;
+    // This fleet has no TLS, so it follows the manual setup.
+    let by_hand = script_of(BY_HAND, "## Add a controller", "");
+    let invite = (
+        "pilothouse cluster invite 10.0.0.3 > 10.0.0.3.invitation",
+        by_hand.as_str(),
+    );
+    guide
+        .run("invite", &[invite, ("https://127.0.0.1:7041", &new_host)])
+        .await;
     fleet.routers_are_current().await;
     guide.run("save", &[newest]).await;
 
@@ -100,8 +110,8 @@ async fn commands_of_the_recovery_guide_work() {
     let both = format!("{} {}", text(&data), text(home.path()));
     let survey = guide.run("survey", &[("/var/lib/pilothouse/controller", &both)]).await;
     assert_eq!(survey.out.matches("1,2,4").count(), 2, "{survey:?}");
-    let yes = format!("--yes --config {}", text(&config));
-    let recovered = guide.run("recover", &[("--config controller.toml", &yes)]).await;
+    let yes = format!("controller recover --yes --config {}", text(&config));
+    let recovered = guide.run("recover", &[("controller recover", &yes)]).await;
     recovered.is(0, "join tokens are dropped").is(0, "ids from 101 on");
     fleet.controllers[3].1.run();
     fleet.settled(1).await;
@@ -139,11 +149,15 @@ async fn commands_of_the_recovery_guide_work() {
     assert!(guide.blocks.is_empty(), "never run: {:?}", guide.blocks);
 }
 
-/// The commands of a page between two headings, as a script.
+/// The commands of a page between two headings, as a script. An empty `to` stands for the end of the page.
 fn script_of(page: &str, from: &str, to: &str) -> String {
-    let part = page.split_once(from).unwrap().1.split_once(to).unwrap().0;
+    let mut part = page.split_once(from).unwrap().1;
+    if !to.is_empty() {
+        part = part.split_once(to).unwrap().0;
+    }
     let commands = |block: &str| match block.split_once('\n').unwrap() {
         ("sh", commands) => commands.to_owned(),
+        ("text", _) => String::new(),
         _ => block.replace("\\\n", "").split("\n$ ").skip(1).map(checked).collect(),
     };
     part.split("```").skip(1).step_by(2).map(commands).collect()
@@ -181,8 +195,10 @@ const STARTUP_WAITS: [(&str, &str); 2] = [
 
 /// Runs a script beside the cluster of `by-hand.md`, with its ports.
 async fn run_beside_a_cluster(script: &str) {
-    let page = include_str!("../../../src/guide/by-hand.md");
-    let setup = edited(script_of(page, "# Manual setup", "stops all of them"), &STARTUP_WAITS);
+    let setup = edited(
+        script_of(BY_HAND, "# Manual setup", "stops all of them"),
+        &STARTUP_WAITS,
+    );
     // Commands without `--dir` look for the CA where `cluster init` puts it.
     let link_ca = "mkdir -p config/pilothouse\nln -s \"$PWD/ca\" config/pilothouse/ca\n";
     run_script(&format!("{link_ca}{setup}{script}")).await;
@@ -224,34 +240,57 @@ fn own_commands(topics: &[&str]) -> String {
         .collect()
 }
 
+/// The life of the controllers and of the routers, with loopback addresses for the hosts of the pages.
+fn lives_of_controllers_and_routers() -> String {
+    let controllers = script_of(include_str!("../../../src/guide/controllers.md"), "# Run", "");
+    let start = |n: u8| format!("pilothouse controller run --invitation 10.0.0.{n}.invitation");
+    let until_up = |id: u8| format!("until pilothouse cluster status | grep '^{id} .* up '; do sleep 0.2; done");
+    let move_port = "sed -i s/14:7001/14:7005/ c4/controller.toml; kill $fourth; wait $fourth; start 4";
+    let controllers = edited(
+        controllers,
+        &[
+            STARTUP_WAITS[0],
+            (&start(1), "start 1; start 2; start 3"),
+            (&start(4), "start 4; fourth=$!"),
+            (&start(5), &format!("start 5; {}", until_up(5))),
+            ("cluster replace 1", "cluster replace 1 --yes"),
+            (
+                "pilothouse cluster set-address",
+                &format!("pilothouse cluster transfer --to 2; {move_port}\npilothouse cluster set-address"),
+            ),
+        ],
+    );
+    let routers = edited(
+        script_of(include_str!("../../../src/guide/routers.md"), "# Run", ""),
+        &[
+            (
+                "--forward api=127.0.0.1:6443",
+                "--id edge-7 2> edge-7.log &\nuntil pilothouse routers list | grep '^edge-7 .* newest'; do sleep 0.2; done",
+            ),
+            (
+                "token revoke ID",
+                "token revoke $(pilothouse token create --id spare -o json | grep -oP 'token_id\": \"\\K[^\"]+')",
+            ),
+        ],
+    );
+    let helper = "start() { pilothouse controller run --home c$1 --invitation 127.0.0.1$1.invitation 2> $1.log & }";
+    format!("{helper}\n{controllers}{routers}").replace("10.0.0.", "127.0.0.1")
+}
+
 /// One test, because the pages have fixed ports.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_of_the_readme_and_the_other_guides_work() {
-    let operations = script_of(
-        include_str!("../../../src/guide/operations.md"),
-        "# Operate",
-        "`pilothouse help recovery`",
-    );
-    let joined = (
-        "pilothouse cluster promote",
-        "until pilothouse cluster status | grep '^4 .* up '; do sleep 0.2; done\npilothouse cluster promote",
-    );
-    run_script(&edited(edited(operations, &STARTUP_WAITS), &[joined])).await;
+    run_script(&lives_of_controllers_and_routers()).await;
 
     let others = own_commands(&[
         "alerts",
         "monitoring",
         "upgrades",
-        "fleet",
         "certificates",
         "security",
         "configuration",
     ]);
-    let bench = script_of(
-        include_str!("../../../src/guide/lab.md"),
-        "## Benchmark a cluster",
-        "`pilothouse help capacity`",
-    );
+    let bench = script_of(include_str!("../../../src/guide/lab.md"), "## Benchmark a cluster", "");
     let edits = [
         ("--clients 100 --for 30s", "--clients 2 --for 1s"),
         ("--clients 1000", "--clients 10"),
@@ -260,14 +299,11 @@ async fn commands_of_the_readme_and_the_other_guides_work() {
             "timeout 1 pilothouse events --follow || [ $? = 124 ]",
         ),
         ("pilothouse dashboard", "timeout 2 pilothouse dashboard || [ $? = 124 ]"),
-        ("routers show edge-7", "routers show edge-1"),
-        ("cluster drain 2", "cluster drain 2 --yes"),
-        (
-            "token revoke ID",
-            "token revoke $(pilothouse token list | awk '/north-/ { print $1 }')",
-        ),
         ("--in DIR", "--in tls/bob"),
-        ("--token-file token    #", "--token-file token --data-dir data    #"),
+        (
+            "pilothouse router enroll --token-file token    #",
+            "pilothouse token create --id edge-2 > token\npilothouse router enroll --token-file token --data-dir data #",
+        ),
         (
             "admin --endpoint https://10.0.0.1:7003,https://10.0.0.2:7003",
             "admin --out rebuilt",

@@ -1,12 +1,7 @@
 //! Runs the commands that print tables on a narrow pseudo-terminal. In a pipe they would not fold their lines.
 
-use std::fs::File;
 use std::io::Read as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::process::Stdio;
-
-use nix::fcntl::OFlag;
-use nix::pty::{grantpt, posix_openpt, ptsname_r, unlockpt};
 
 use support::fleet::{Fleet, run};
 use support::process::{binary, command};
@@ -55,18 +50,14 @@ pub(crate) async fn assert_tables_fit(fleet: &mut Fleet) {
 }
 
 async fn assert_fits(line: &str, endpoint: &str) {
-    // Not `openpty`: children of other tests would inherit its files, and keep the terminal open.
-    let mut screen = posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC).unwrap();
-    grantpt(&screen).and_then(|()| unlockpt(&screen)).unwrap();
-    let mut options = File::options();
-    options.write(true).custom_flags(OFlag::O_NOCTTY.bits());
+    let (mut screen, terminal) = support::terminal::open();
     // With an endpoint, `status` would show the cluster instead of the configured daemon.
     let cluster = [("PILOTHOUSE_ENDPOINT", endpoint), ("PILOTHOUSE_INSECURE", "yes")];
     let child = tokio::process::Command::from(command(binary().as_ref()))
         .args(line.split(' '))
         .envs(cluster.into_iter().filter(|_| !line.contains("--config")))
         .envs([("COLUMNS", COLUMNS.to_string().as_str()), ("NO_COLOR", "1")])
-        .stdout(options.open(ptsname_r(&screen).unwrap()).unwrap())
+        .stdout(terminal)
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()

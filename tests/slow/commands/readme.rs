@@ -16,7 +16,7 @@ const NAMESPACES: [&str; 7] = [
 async fn lines_of_the_readme_put_an_application_behind_a_router() {
     let folder = tempfile::tempdir().unwrap();
     let (_, section) = include_str!("../../../README.md")
-        .split_once("## Your own cluster")
+        .split_once("## Start your own cluster")
         .unwrap();
     let section = section.split_once("\n## ").unwrap().0;
     std::os::unix::fs::symlink(binary(), folder.path().join("pilothouse")).unwrap();

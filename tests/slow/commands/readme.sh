@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the README's lines, which are the arguments. This shell is the operator's host; all processes end with it.
 
-init=$1 controller=$2 status=$3 service=$4 token=$5 router=$6 invite=$7 dashboard=$8
+init=$1 controller=$2 status=$3 service=$4 token=$5 router=$6
 export PATH=$PWD:$PATH HOME=$PWD/home
 unset XDG_CONFIG_HOME XDG_STATE_HOME STATE_DIRECTORY
 ip link set lo up
@@ -24,7 +24,7 @@ start() {
         \$SIG{PIPE} = q(IGNORE); while (\$c = \$s->accept) { print \$c qq(HTTP/1.0 200 host $1\n\n); 1 while <\$c> =~ /\S/; close \$c }'" &
     on "$1" "$TIMING ${controller//10.0.0.1/10.0.0.$1}" 2>"$1.log" &
 }
-answer() { on 9 'read -rt 5 line </dev/tcp/127.0.0.1/8080; echo "$line"'; }
+answer() { on 9 'read -rt 5 line </dev/tcp/127.0.0.1/9000; echo "$line"'; }
 
 eval "$init"
 for n in 3 1 2; do start $n; done
@@ -38,13 +38,13 @@ until answer | grep host; do sleep 0.2; done
 on 9 'pilothouse health --alive; pilothouse status' | grep edge-host-9
 on 2 'pilothouse status' | grep 10.0.0.2
 
-eval "$invite"
+pilothouse cluster invite 10.0.0.4 >10.0.0.4.invitation
 [[ $(stat --format %a 10.0.0.4.invitation) == 600 ]]
 start 4
 until pilothouse cluster members | grep 10.0.0.4; do sleep 0.2; done
 until pilothouse cluster services | grep -c passing | grep -x 3; do sleep 0.2; done
 eval "${service/10.0.0.1/10.0.0.4}"
 until answer | grep 'host 4'; do sleep 0.2; done
-eval "$dashboard" >address &
+pilothouse dashboard >address &
 until grep http://127.0.0.1 address; do sleep 0.1; done
 [[ -z $(grep -l 'phi1_\|pht1_\|PRIVATE KEY' ./*.log) ]]

@@ -2,6 +2,7 @@
 
 mod audit_trail;
 mod faults;
+mod gone_routers;
 mod incidents;
 mod operators;
 mod reach;

@@ -294,3 +294,40 @@ async fn follower_cannot_report_a_removal_while_there_is_a_leader() {
     assert!(refused.message().contains("another leader"), "{refused}");
     assert!(!cluster.controllers[leader].running().is_removed());
 }
+
+/// `security.md` states this as something that a stolen leader can do.
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_believes_a_notice_of_removal_only_from_its_leader() {
+    let cluster = Cluster::of(3).await;
+    let leader = cluster.leader().await;
+    let victim = (leader + 1) % 3;
+    let bystander = (leader + 2) % 3;
+    eventually("the follower hears the leader", async || {
+        cluster.controllers[victim].running().node().live_leader()
+    })
+    .await;
+    let (mut from_bystander, header) = relay(&cluster, bystander, victim);
+    let refused = from_bystander.removed(RemovedRequest { header }).await.unwrap_err();
+    assert!(refused.message().contains("follows another leader"), "{refused}");
+    assert!(!cluster.controllers[victim].running().is_removed());
+
+    let (mut from_leader, header) = relay(&cluster, leader, victim);
+    from_leader.removed(RemovedRequest { header }).await.unwrap();
+    assert!(cluster.controllers[victim].running().is_removed());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_older_leader_gets_the_id_of_each_connected_router() {
+    let cluster = Cluster::of(2).await;
+    let port = cluster.controllers[1].router;
+    let _first = Session::welcomed(port, hello("edge-1", 1)).await;
+    let _second = Session::welcomed(port, hello("edge-2", 1)).await;
+    let (mut relay, header) = relay(&cluster, 0, 1);
+    let request = SessionsRequest {
+        header,
+        ids_only: true,
+        ..SessionsRequest::default()
+    };
+    let mut pages = relay.sessions(request).await.unwrap().into_inner();
+    assert_eq!(pages.message().await.unwrap().unwrap().watching, ["edge-1", "edge-2"]);
+}

@@ -3,3 +3,4 @@
 pub(crate) mod bench;
 pub(crate) mod conformance;
 pub(crate) mod demo;
+mod first_screen;

@@ -45,8 +45,14 @@ async fn invited_controllers_become_voters_in_pairs_and_a_demoted_one_stays_a_le
         site.shows("cluster members", &site.host(n)).await;
     }
     site.has_voters(&[1]).await;
+    let status = site.run("cluster status").await;
+    status
+        .is(0, "controller 3 stays a learner")
+        .is(0, "2 voters tolerate no more failures than 1");
     let mut fourth = site.controller(4);
     site.has_voters(&[1, 3, 4]).await;
+    let status = site.run("cluster status").await;
+    assert!(!status.out.contains("stays a learner"), "{status:?}");
     let audit = site.shows("events --audit -o json", "promote").await.out;
     assert!(
         audit.contains("\"invite\"") && audit.contains("use_invitation"),
@@ -67,6 +73,17 @@ async fn invited_controllers_become_voters_in_pairs_and_a_demoted_one_stays_a_le
     founder.kill().await;
     site.has_voters(&[1, 4, 5]).await;
     site.refuses("1", "", "its cluster already exists").await;
+}
+
+#[tokio::test]
+async fn invite_says_why_the_new_controller_will_not_vote() {
+    let (site, _founder) = Site::running().await;
+    let invited = site.run(&format!("cluster invite {}", site.host(2))).await;
+    invited
+        .is(0, "controller 2 stays a learner")
+        .is(0, "another invited controller");
+    let meant = site.run(&format!("cluster invite {} --learner", site.host(3))).await;
+    assert!(!meant.is(0, "").err.contains("stays a learner"));
 }
 
 #[tokio::test]

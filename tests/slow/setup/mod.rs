@@ -1,10 +1,13 @@
 //! `cluster init`, invitations, `router run --token-file` and `dashboard`, with real processes.
 
+mod authorities;
 mod dashboard;
 mod embedding;
 mod first_start;
 mod homes;
 mod invitations;
+mod one_host;
+mod quiet_start;
 mod routers;
 mod services;
 mod sole_voter;

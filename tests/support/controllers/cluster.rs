@@ -450,6 +450,7 @@ impl Cluster {
                 change: Some(change),
                 wait: true,
                 accept_stranded_routers: true,
+                voters_min: 0,
             })
             .await?;
         let mut last = ChangeProgress::default();

@@ -43,6 +43,20 @@ pub async fn register(router_port: SocketAddr, request: RegisterRequest) -> Resu
     Ok(answer.effect())
 }
 
+/// Registers many new routers.
+pub async fn register_all(router_port: SocketAddr, ids: impl IntoIterator<Item = &String>) {
+    // Routers do not share connections, and the client does not get tens of thousands of calls through a single one.
+    for some in Vec::from_iter(ids).chunks(256) {
+        let routers = client(router_port).await;
+        let mut calls = tokio::task::JoinSet::new();
+        for id in some {
+            let (mut routers, request) = (routers.clone(), registration(id, 1, 1));
+            calls.spawn(async move { routers.register(request).await.unwrap() });
+        }
+        calls.join_all().await;
+    }
+}
+
 pub fn hello(router: &str, boot: u8) -> Hello {
     Hello {
         software_version: "0.1.0".into(),

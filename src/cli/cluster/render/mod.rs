@@ -7,12 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::shell::output::console::{Style, Tone};
-use crate::shell::output::table::{Table, facts};
+use crate::shell::output::table::{Table, facts, fold};
 use crate::shell::output::text::object;
 use crate::shell::output::text::{ago, known, listed, or_hyphen};
 use crate::shell::output::view::View;
 use pilothouse_domain::controller_list::ListVersion;
-use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_domain::invitation::promoted;
 use pilothouse_domain::transfer::Transfer;
 use pilothouse_proto::admin::{self, MemberStatus, StatusResponse, VoterSet};
 use pilothouse_proto::router::Service;
@@ -211,6 +212,30 @@ pub(super) fn status_without(answer: &StatusResponse, style: Style, optional: &[
         .fitted(style, optional)
         .render(style)
         + &transfers(&members)
+        + &unpromoted(answer).map_or_else(String::new, |why| format!("\n{}\n", fold(style, "", &why)))
+}
+
+/// Says why an invited controller is still a learner, if the reason is the number of voters.
+fn unpromoted(answer: &StatusResponse) -> Option<String> {
+    let waiting = Vec::from_iter(answer.members.iter().filter(|member| member.awaits_promotion));
+    match waiting[..] {
+        [only] => why_no_vote(only.id, answer),
+        _ => None,
+    }
+}
+
+/// Says why this invited controller is not promoted alone. It is `None` if the cluster would promote it.
+pub(super) fn why_no_vote(learner: u64, answer: &StatusResponse) -> Option<String> {
+    let id = ControllerId::new(learner)?;
+    let count = voters(answer).len();
+    if !promoted(count, &[id]).is_empty() {
+        return None;
+    }
+    Some(format!(
+        "controller {id} stays a learner until another invited controller has joined too, or a voter leaves: {} voters \
+         tolerate no more failures than {count}; a learner serves routers, but does not vote",
+        count + 1
+    ))
 }
 
 fn status_table(members: &[&MemberStatus], leader: u64) -> Table {

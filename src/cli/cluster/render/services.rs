@@ -24,7 +24,7 @@ pub(crate) fn conditions(cluster: &StatusResponse) -> impl Iterator<Item = &Repo
 }
 
 /// Controllers before 0.9 send only the state.
-fn summary(service: &ServiceStatus) -> String {
+pub(crate) fn summary(service: &ServiceStatus) -> String {
     let summary = known(&service.summary).cloned();
     summary.unwrap_or_else(|| format!("{} is {}", service.name, service.state))
 }

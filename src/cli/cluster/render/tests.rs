@@ -158,3 +158,14 @@ fn remote_text_cannot_break_a_table_row() {
     let text = status(&answer, Style::PLAIN);
     assert!(!text.contains('\x1b') && text.contains("evil  [31mred"), "{text}");
 }
+
+#[test]
+fn formats_the_status_that_a_router_reports() {
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/cli");
+    let reported = std::fs::read_to_string(folder.join("host-router.json")).unwrap();
+    let own = serde_json::from_str(&reported).unwrap();
+    golden(
+        "host-router.txt",
+        &crate::cluster::render_daemon::router(&own, Style::PLAIN),
+    );
+}

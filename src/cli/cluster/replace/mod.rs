@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use self::newcomer::Newcomer;
 use self::plan::{Plan, Step, votes};
+use self::servers::START_IT;
 use super::arguments::{Change, ClusterReplace, RemovalFlags};
-use super::maintenance::Open;
+use super::draining::{Drained, GRACE};
 use super::membership::{self, consent, lowers, removal};
 use super::render::MembershipChange;
-use super::services::hosts::named;
+use super::services::hosts::{named, stored_on};
 use super::status;
 use super::waiting::{OPERATOR_TIMEOUT, Reply, Wait, in_turn, patient};
 use crate::shell::flags::Reach;
@@ -21,6 +22,7 @@ use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
+use crate::shell::output::progress::announced;
 use crate::shell::reach::{WAIT_MAX, within};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
@@ -29,9 +31,9 @@ use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{ChangePlan, ChangeRequest, DrainRequest, MemberStatus, StatusResponse};
 use pilothouse_rpc::status::NO_WORKING_ADDRESS;
 
-pub(super) const INTERRUPTED: &str = "error: interrupted: the controllers finish only the current step of the replacement\n\
+pub(super) const INTERRUPTED: &str = "error: interrupted: the controllers finish only the current step of the replacement, \
+    and what is drained stays drained\n\
     hint: repeat the same line to continue";
-const GRACE: Duration = Duration::from_secs(30);
 /// Longest wait for the zone, services and checks in the file of a controller that has just joined.
 const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -63,12 +65,22 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
         return this.show(&draft, &cluster, tolerance).await;
     }
 
-    let plan = this.plan_with(this.add_newcomer().await?).await?;
+    let mut plan = this.plan_with(this.add_newcomer().await?).await?;
+    // Another replacement may have removed a voter since the draft was checked.
+    plan.voters_min = draft.voters_min;
     for (at, step) in plan.steps.iter().enumerate() {
         console.note(&plan.describe(step));
         let wait = Wait::new(this.asked.change.reach.deadline_or(OPERATOR_TIMEOUT), console);
-        let taken = this.take(step, &plan, &mut wait.with_context(plan.progress(at))).await;
-        taken.inspect_err(|_| console.note(&format!("the replacement has stopped\n{}", plan.progress(at))))?;
+        let mut wait = wait.with_context(plan.progress(at));
+        if let Err(failure) = this.take(step, &plan, &mut wait).await {
+            console.note("the replacement has stopped");
+            if let Some(progress) = wait.into_context() {
+                console.note(&progress);
+            }
+            // If this fails too, `check` shows the drain.
+            let _ = this.undrain_if_needed(&plan).await;
+            return Err(failure);
+        }
     }
     Ok(ExitStatus::Done)
 }
@@ -226,30 +238,64 @@ impl Replacement {
             Step::Drain => {
                 self.until_servers_are_spared(plan, wait).await?;
                 self.until_reached(plan).await?;
+                let before = self.cluster().await?;
                 match self.drain(plan, false).await? {
                     // Controllers of 0.6 do not drain one of two voters.
                     Reply::Refused(reason, _) if reason == "loses_quorum" => Ok(()),
                     Reply::Refused(_, failure) => Err(failure),
-                    Reply::Done(_) => self.until_closed(plan, |cluster| Open::to(plan.old.id, cluster)).await,
+                    Reply::Done(_) => {
+                        let host = Drained::Host(self.drain_request(plan));
+                        self.draining(host, plan, &before).finish().await.map(drop)
+                    }
                 }
             }
             Step::Remove => {
                 self.until_reached(plan).await?;
+                let servers = stored_on(&self.cluster().await?, plan.new.id);
+                self.until_new_host_works(plan, servers.iter(), START_IT, wait).await?;
                 let ClusterReplace {
                     id, leaving, change, ..
                 } = &self.asked;
-                membership::remove(*id, leaving, change, self.console).await.map(drop)
+                membership::remove(*id, plan.voters_min, leaving, change, self.console)
+                    .await
+                    .map(drop)
             }
+        }
+    }
+
+    /// If another replacement has won the new voter, the old one has to count for the failure tolerance again.
+    async fn undrain_if_needed(&self, plan: &Plan) -> Result<(), Failure> {
+        let cluster = status::ask(&self.reach).await?;
+        if plan.require_voters(&cluster).is_ok() || plan.old.drained || !member(&cluster, plan.old.id)?.drained {
+            return Ok(());
+        }
+        let lift = DrainRequest {
+            lift: true,
+            ..self.drain_request(plan)
+        };
+        in_turn(&self.reach, async |mut client| client.drain(lift).await)
+            .await?
+            .or_fail()?;
+        self.console.note(&format!(
+            "{} serves again; `pilothouse cluster services set` adds back the servers that have moved",
+            named(&plan.old)
+        ));
+        Ok(())
+    }
+
+    fn drain_request(&self, plan: &Plan) -> DrainRequest {
+        DrainRequest {
+            controller: plan.old.id,
+            successor: plan.new.id,
+            accept_stranded_routers: self.accepts_risk(),
+            ..DrainRequest::default()
         }
     }
 
     async fn drain(&self, plan: &Plan, dry_run: bool) -> Result<Reply<ChangePlan>, Failure> {
         let drain = DrainRequest {
-            controller: plan.old.id,
-            successor: plan.new.id,
-            accept_stranded_routers: self.accepts_risk(),
             dry_run,
-            lift: false,
+            ..self.drain_request(plan)
         };
         in_turn(&self.reach, async |mut client| client.drain(drain).await).await
     }
@@ -285,7 +331,8 @@ impl Replacement {
             ..change_of(Wire::Promote(id))
         };
         let deadline = self.asked.change.reach.deadline_or(WAIT_MAX);
-        match within(deadline, membership::carry_out(promotion, &self.reach, |_| {})).await {
+        let promoting = within(deadline, membership::carry_out(promotion, &self.reach, |_| {}));
+        match announced(&format!("waiting for controller {id} to catch up"), promoting).await {
             Err(failure) if !votes(&member(&self.cluster().await?, id)?) => Err(failure),
             _ => Ok(()),
         }

@@ -23,6 +23,8 @@ pub(super) struct Plan {
     pub(super) new: MemberStatus,
     pub(super) moves: Moves,
     pub(super) steps: Vec<Step>,
+    /// The fewest voters with the failure tolerance that this plan leaves.
+    pub(super) voters_min: u32,
 }
 
 impl Plan {
@@ -47,7 +49,23 @@ impl Plan {
         steps.extend((votes(&old) && !votes(&new)).then_some(Step::Promote));
         steps.extend((!old.services.is_empty()).then_some(Step::Drain));
         steps.push(Step::Remove);
-        Ok(Self { old, new, moves, steps })
+        let tolerance = voters_afterwards(cluster, old.id, new.id).saturating_sub(1) / 2;
+        Ok(Self {
+            old,
+            new,
+            moves,
+            steps,
+            voters_min: 2 * tolerance + 1,
+        })
+    }
+
+    /// Fails if another replacement has counted on the same new voter. The leader tests that again at the removal.
+    pub(super) fn require_voters(&self, cluster: &StatusResponse) -> Result<(), Failure> {
+        if voters_afterwards(cluster, self.old.id, self.new.id) >= self.voters_min {
+            return Ok(());
+        }
+        Err(Failure::new("another change has taken a voter, so this replacement would lower the failure tolerance")
+            .hint("replace one host at a time, each with its own --peer; `pilothouse check` shows what is still drained"))
     }
 
     pub(super) fn describe(&self, step: &Step) -> String {
@@ -131,6 +149,17 @@ impl Plan {
     }
 }
 
+/// A successor that does not vote yet takes over the old controller's vote.
+fn voters_afterwards(cluster: &StatusResponse, old: u64, new: u64) -> u32 {
+    let voters: Vec<_> = cluster
+        .members
+        .iter()
+        .filter(|member| votes(member))
+        .map(|member| member.id)
+        .collect();
+    voters.len() as u32 - u32::from(voters.contains(&old) && voters.contains(&new))
+}
+
 pub(super) fn votes(member: &MemberStatus) -> bool {
     member.role == "voter"
 }
@@ -143,6 +172,7 @@ pub(super) fn definitions(cluster: &StatusResponse) -> Definitions {
             addresses: stored.addresses.iter().flat_map(|address| address.parse()).collect(),
             check: None,
             primary: stored.primary,
+            backups: stored.backups.iter().flat_map(|address| address.parse()).collect(),
         };
         all.services.extend(stored.name.parse().map(|name| (name, definition)));
     }
@@ -167,7 +197,13 @@ fn refusal(NoRoom(batch, excess): &NoRoom, moves: &Moves, all: &Definitions) -> 
         .iter()
         .filter(|(_, service)| moves.of(service).next().is_some());
     let lines: Vec<_> = moving
-        .map(|(name, service)| set_line(name.as_str(), &moves.after(service)))
+        .map(|(name, service)| {
+            let backups = service
+                .backups
+                .iter()
+                .map(|old| format!(" --backup '{}'", moves.0.get(old).unwrap_or(old)));
+            set_line(name.as_str(), &moves.after(service)) + &backups.collect::<String>()
+        })
         .collect();
     Failure::new(format!(
         "with both hosts in {names}, the stored services would have {excess}"

@@ -3,33 +3,36 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use super::Replacement;
 use super::plan::{Plan, definitions};
-use crate::cluster::maintenance::{Open, until_applied};
+use super::{Replacement, member};
+use crate::cluster::draining::{Connections, Drained, Draining};
 use crate::cluster::services::define::call;
-use crate::cluster::services::drain::unready;
+use crate::cluster::services::drain::{Excuse, unready};
 use crate::cluster::services::hosts::named;
 use crate::cluster::waiting::{Reply, Wait};
 use crate::shell::output::failure::Failure;
+use pilothouse_domain::services::definitions::Definition;
 use pilothouse_domain::services::definitions::moving::Batch;
 use pilothouse_domain::services::judgement::ServerState;
 use pilothouse_domain::services::{Address, ServiceName};
-use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::define_service_request::Change;
 use pilothouse_proto::admin::{AddressTrial, DefineServiceRequest, ServiceStatus, SetService, StatusResponse};
 
 const SERVICE_AT_RISK: &str = "service_at_risk";
-const START_IT: &str = "start or repair that server; to continue anyway, add --accept-risk strand-routers";
+pub(super) const START_IT: &str = "start or repair that server; to continue anyway, add --accept-risk strand-routers";
 
 impl Replacement {
-    /// Fails if a new server would be a second primary. Any other addition is allowed.
+    /// Fails if a new server would be a second primary, or if the controllers are too old to try a server.
     pub(super) async fn try_additions(&self, plan: &Plan, cluster: &StatusResponse) -> Result<(), Failure> {
+        if let Some(old) = plan.moves.0.keys().next().filter(|_| !self.accepts_risk()) {
+            unready(old, Excuse::PassesElsewhere, may_work, &self.reach).await?;
+        }
         for (name, service) in definitions(cluster)
             .services
             .iter()
             .filter(|(_, service)| service.primary)
         {
-            let addition = self.request(set(name, &plan.moves.during(service)), true);
+            let addition = self.request(set(name, service, plan, &plan.moves.during(service)), true);
             match call(&addition, &self.reach).await? {
                 Reply::Refused(reason, failure) if reason == SERVICE_AT_RISK => return Err(failure),
                 _ => {}
@@ -42,69 +45,92 @@ impl Replacement {
         let mut services = definitions(&self.cluster().await?).services;
         services.retain(|name, _| batch.contains(name));
         for (name, service) in &services {
-            self.change(name, set(name, &plan.moves.during(service)), wait).await?;
+            self.change(name, set(name, service, plan, &plan.moves.during(service)), wait)
+                .await?;
         }
         let moves: BTreeMap<_, _> = services.values().flat_map(|service| plan.moves.of(service)).collect();
-        for new in moves.values().filter(|_| !self.accepts_risk()) {
-            while let Some(reason) = unready(new, may_work, &self.reach).await? {
-                wait.because(Failure::new(reason).hint(START_IT)).await?;
-            }
-        }
-        let old: Vec<_> = moves.keys().map(ToString::to_string).collect();
-        let cluster = self.cluster().await?;
+        self.until_new_host_works(plan, moves.values().copied(), START_IT, wait)
+            .await?;
+        let mut old: Vec<_> = moves.keys().map(ToString::to_string).collect();
+        let before = self.cluster().await?;
         // An address that a service of the files has too is drained with its host.
-        for address in old.iter().filter(|address| !is_in_files(address, &cluster)) {
+        old.retain(|address| !is_in_files(address, &before));
+        for address in &old {
             self.change(&named(&plan.old), Change::Drain(address.clone()), wait)
                 .await?;
         }
-        self.until_closed(plan, |cluster| {
-            Open::at(cluster, |server| server.drained && old.contains(&server.address))
-        })
-        .await?;
+        if !old.is_empty() {
+            let draining = self.draining(Drained::Servers(old), plan, &before);
+            draining.finish().await?;
+            // A new server is likeliest to die under its first traffic.
+            let hint = format!(
+                "repair it, and repeat this command; {} puts the old server back",
+                draining.undrain()
+            );
+            self.until_new_host_works(plan, moves.values().copied(), &hint, wait)
+                .await?;
+            draining.look_again().await?;
+        }
         // Another operator may have changed a service during these waits.
         for (name, service) in definitions(&self.cluster().await?)
             .services
             .iter()
             .filter(|(name, _)| batch.contains(name))
         {
-            self.change(name, set(name, &plan.moves.after(service)), wait).await?;
+            self.change(name, set(name, service, plan, &plan.moves.after(service)), wait)
+                .await?;
         }
         Ok(())
     }
 
-    /// Gives the connections to drained servers time to end, unless their host is dead.
-    pub(super) async fn until_closed(
+    pub(super) fn draining<'a>(&'a self, drained: Drained, plan: &Plan, before: &'a StatusResponse) -> Draining<'a> {
+        Draining {
+            drained,
+            connections: Connections::AreCut {
+                after: self.asked.grace,
+                member: plan.old.id,
+            },
+            before,
+            accepts_risk: self.accepts_risk(),
+            reach: &self.asked.change.reach,
+            console: self.console,
+        }
+    }
+
+    /// Waits until the new controller and these servers all work at the same look.
+    pub(super) async fn until_new_host_works(
         &self,
         plan: &Plan,
-        count: impl Fn(&StatusResponse) -> Open,
+        servers: impl Iterator<Item = &Address>,
+        hint: &str,
+        wait: &mut Wait,
     ) -> Result<(), Failure> {
-        let mut grace = Wait::new(self.asked.grace, self.console);
-        let host = named(&plan.old);
-        if !self.accepts_risk() {
-            until_applied(&host, &self.asked.change.reach, self.console).await?;
+        let servers = Vec::from_iter(servers);
+        while !self.accepts_risk()
+            && let Some(reason) = self.fault_of_new_host(plan, &servers).await?
+        {
+            wait.because(Failure::new(reason).hint(hint)).await?;
         }
-        loop {
-            let cluster = self.cluster().await?;
-            let open = count(&cluster);
-            let is_down = cluster
-                .members
-                .iter()
-                .any(|member| member.id == plan.old.id && member.state == "down");
-            if is_down && !open.any_passes || open.connections == 0 && open.unreporting.is_none() {
-                return Ok(());
-            }
-            if grace
-                .because(Failure::new(format!("the servers of {host} have {open}")))
-                .await
-                .is_err()
-            {
-                self.console.note(&format!(
-                    "the grace is over; cutting {}",
-                    counted(open.connections, "connection")
-                ));
-                return Ok(());
+        Ok(())
+    }
+
+    async fn fault_of_new_host(&self, plan: &Plan, servers: &[&Address]) -> Result<Option<String>, Failure> {
+        let stored = definitions(&self.cluster().await?);
+        let has_old_servers = plan.moves.0.keys().any(|old| stored.has_address(old));
+        let excuse = if has_old_servers {
+            Excuse::IsAlsoUsual
+        } else {
+            Excuse::PassesElsewhere
+        };
+        for server in servers {
+            if let Some(reason) = unready(server, excuse, may_work, &self.reach).await? {
+                return Ok(Some(reason));
             }
         }
+        let cluster = self.cluster().await?;
+        plan.require_voters(&cluster)?;
+        let new = member(&cluster, plan.new.id)?;
+        Ok((new.state != "up").then(|| format!("{} does not respond", named(&new))))
     }
 
     /// Waits while the guard refuses, as before a switchover. It asks with dry runs, which leave no audit entries.
@@ -133,14 +159,23 @@ impl Replacement {
             change: Some(change),
             dry_run,
             accept_risk: self.accepts_risk(),
+            recheck: None,
         }
     }
 }
 
-fn set(name: &ServiceName, addresses: &[Address]) -> Change {
+/// The leader keeps what others have changed since `read`. The successor of a backup is a backup.
+fn set(name: &ServiceName, read: &Definition, plan: &Plan, addresses: &[Address]) -> Change {
     Change::Set(SetService {
         name: name.to_string(),
         addresses: addresses.iter().map(Address::to_string).collect(),
+        based_on: read.addresses.iter().map(Address::to_string).collect(),
+        backups: read
+            .backups
+            .iter()
+            .filter_map(|old| plan.moves.0.get(old))
+            .map(Address::to_string)
+            .collect(),
         ..SetService::default()
     })
 }

@@ -13,8 +13,7 @@ use pilothouse_proto::admin::StoredCheck;
 use pilothouse_raft::codec::definitions::{decode_check, encode_check};
 use pilothouse_tls::check_tls::CheckTls;
 
-const EXAMPLE: &str =
-    "write --check 'http://{address}/readyz', or --check '{url=\"https://{address}/readyz\", ca=\"ca.crt\"}'";
+const EXAMPLE: &str = "write --check tcp, --check 'http://{address}/readyz', or --check '{url=\"https://{address}/readyz\", ca=\"ca.crt\"}'";
 
 /// Begins a value of `ca` that has the certificates themselves, in DER and with commas between them.
 const INLINE: &str = "base64:";

@@ -12,8 +12,12 @@ use crate::cluster::waiting::{Reply, in_turn};
 use crate::shell::flags::{Output, Reach};
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
+use crate::shell::output::progress::announced;
 use crate::shell::output::text::json;
+use crate::shell::process::signals::explain_interruption;
 use crate::shell::reach::REPEAT_EVERY;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::services::definitions::is_tcp;
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::is_unprintable;
@@ -22,7 +26,10 @@ use pilothouse_proto::admin::{self, AddressStatus, AddressTrial, DefineServiceRe
 use pilothouse_rpc::convert::verdicts;
 
 /// Longest wait for the controllers to name a primary. A new check has its first verdict within two timeouts.
-pub(super) const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
+
+const INTERRUPTED: &str = "error: interrupted: the change may have been stored\n\
+    hint: `pilothouse cluster services show` prints what is in effect";
 
 pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Failure> {
     let name = asked.name.to_string();
@@ -35,7 +42,17 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
         check: check.map(check_flag::stored).transpose()?,
         no_check: asked.no_check,
         primary: (primary || asked.no_primary).then_some(primary),
+        based_on: Vec::new(),
+        backups: asked
+            .backup
+            .iter()
+            .flat_map(|list| &list.0)
+            .map(Address::to_string)
+            .collect(),
+        no_backup: asked.no_backup,
     };
+    explain_interruption(INTERRUPTED, console)?;
+    require_level(&given, &asked.flags.reach).await?;
     let mut response = send(Change::Set(given), &asked.flags, console).await?;
     let definition = response
         .definitions
@@ -45,9 +62,15 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
     let mut warnings: Vec<_> = addresses.filter_map(lost_dot).collect();
     let needs_primary = definition.is_some_and(|definition| definition.primary) && !asked.flags.dry_run;
     if needs_primary
-        && timeout(PRIMARY_TIMEOUT, until_primary(&name, &asked.flags.reach))
-            .await
-            .is_err()
+        && timeout(
+            PRIMARY_TIMEOUT,
+            announced(
+                "waiting for the controllers to find the primary",
+                until_primary(&name, &asked.flags.reach),
+            ),
+        )
+        .await
+        .is_err()
     {
         warnings.push(format!(
             "the service {name} has no primary after {} s, so clients may reach a replica; `pilothouse cluster services` shows why",
@@ -64,6 +87,16 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
         &asked.flags,
         console,
     )
+}
+
+/// An older leader would take a backup for a regular server, and call a TCP check malformed.
+async fn require_level(given: &admin::SetService, reach: &Reach) -> Result<(), Failure> {
+    let is_new = !given.backups.is_empty() || given.check.as_ref().is_some_and(|check| is_tcp(&check.url));
+    if is_new && status::of_leader(reach).await?.feature_level < FeatureLevel::NINE.get() {
+        return Err(Failure::new("backups and stored TCP checks need feature level 9")
+            .hint("upgrade all controllers, and run `pilothouse cluster upgrade finalize`"));
+    }
+    Ok(())
 }
 
 /// Lists have one spelling for each name, on which their digests and signatures rest.
@@ -88,7 +121,7 @@ async fn until_primary(name: &str, reach: &Reach) {
     }
 }
 
-pub(super) fn is_passing_primary(server: &AddressStatus) -> bool {
+pub(crate) fn is_passing_primary(server: &AddressStatus) -> bool {
     server.primary && verdicts::named(&server.verdict) == Some(Verdict::Passing)
 }
 
@@ -99,6 +132,7 @@ fn warn(warnings: &[String], console: Console) {
 }
 
 pub(super) async fn unset(name: &ServiceName, flags: &DefinitionFlags, console: Console) -> Result<(), Failure> {
+    explain_interruption(INTERRUPTED, console)?;
     let response = send(Change::Unset(name.to_string()), flags, console).await?;
     let line = outcome(&response, flags, &format!("the service {name}"), "without a definition");
     print(&response, &line, json!({ "service": name }), flags, console)
@@ -114,6 +148,7 @@ pub(crate) async fn send(
         change: Some(change),
         dry_run: flags.dry_run,
         accept_risk: flags.accept_risk.is_some(),
+        recheck: None,
     };
     let response = call(&asked, &flags.reach).await?.or_fail()?;
     warn(&response.warnings, console);

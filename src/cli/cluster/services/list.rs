@@ -79,7 +79,7 @@ fn table(cluster: &StatusResponse, style: Style, is_wide: bool) -> String {
             let state: ServerState = server.state.parse().unwrap_or_default();
             let tone = match state {
                 _ if server.drained => Tone::Doubtful,
-                ServerState::Failing | ServerState::Unreachable => Tone::Bad,
+                _ if state.is_faulty() => Tone::Bad,
                 _ => Tone::Plain,
             };
             let cells = vec![
@@ -108,7 +108,7 @@ fn table(cluster: &StatusResponse, style: Style, is_wide: bool) -> String {
     let down = cluster
         .services
         .iter()
-        .filter(|service| state(service) == ServiceState::Down);
+        .filter(|service| state(service) == ServiceState::Down || service.cut_off.is_some());
     let mut parts = vec![table.render(style), notes, summaries(down, style)];
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
@@ -124,6 +124,13 @@ fn state_cell(service: &ServiceStatus, server: &AddressStatus, state: ServerStat
     }
     let word = match state {
         _ if server.drained => "drained",
+        ServerState::Working if server.backup && !server.primary => "backup",
+        // It has recovered, but has not relieved the backup yet.
+        ServerState::Working
+            if !server.primary && service.addresses.iter().any(|other| other.backup && other.primary) =>
+        {
+            "standby"
+        }
         ServerState::Working => "serving",
         ServerState::Standby if !service.primary => "fallback",
         _ => state.into(),
@@ -161,8 +168,10 @@ fn object(member: Option<&MemberStatus>, address: &str, seen: Option<&AddressSta
         "verdict_age_ms": judged.map(|seen| seen.verdict_age_ms),
         "reason": judged.and_then(|seen| known(&seen.reason)),
         "primary": seen.is_some_and(|seen| seen.primary),
+        "backup": seen.is_some_and(|seen| seen.backup),
         "routers": seen.map(|seen| seen.routers),
         "routers_down": seen.map(|seen| seen.routers_down),
+        "routers_mute": seen.map(|seen| seen.routers_mute),
         "connections": seen.map(|seen| seen.connections),
     })
 }
@@ -202,6 +211,8 @@ pub(super) async fn show(reach: &Reach, console: Console) -> Result<(), Failure>
     let shown = [
         Kind::SeveralPrimaries,
         Kind::NoReplica,
+        Kind::ServerUnresolved,
+        Kind::AddressFlapping,
         Kind::ServicesHeldBack,
         Kind::CheckDisagrees,
         Kind::CheckIneffective,

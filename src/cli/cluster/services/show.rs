@@ -8,7 +8,10 @@ use crate::cluster::status;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
+use crate::shell::output::staleness;
 use crate::shell::output::text::json;
+use crate::shell::output::view::View;
+use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_proto::admin::{DefineServiceRequest, Definition};
 
 const COMMAND: &str = "pilothouse cluster services";
@@ -16,13 +19,19 @@ const COMMAND: &str = "pilothouse cluster services";
 pub(super) async fn run(reach: &Reach, console: Console) -> Result<(), Failure> {
     let response = call(&DefineServiceRequest::default(), reach).await?.or_fail()?;
     let all = response.definitions.unwrap_or_default();
-    let retired = status::ask(reach).await?.retired_services;
+    let cluster = status::ask(reach).await?;
+    staleness::warn(&View::of(&cluster), console);
+    let retired = cluster.retired_services;
     // Retired first, so that routers never get such a service.
     let mut lines: Vec<_> = retired
         .iter()
         .map(|name| format!("{COMMAND} retire {name} --yes"))
         .collect();
-    lines.extend(all.services.iter().map(command_for));
+    lines.extend(
+        all.services
+            .iter()
+            .map(|definition| command_for(definition, cluster.feature_level)),
+    );
     lines.extend(
         all.drained
             .keys()
@@ -37,15 +46,22 @@ pub(super) async fn run(reach: &Reach, console: Console) -> Result<(), Failure> 
     Ok(())
 }
 
-fn command_for(definition: &Definition) -> String {
+fn command_for(definition: &Definition, level: u32) -> String {
     let check = match &definition.check {
         Some(check) => format!("--check {}", check_flag::text(check)),
         None => "--no-check".to_owned(),
     };
-    let primary = if definition.primary {
-        "--primary"
-    } else {
-        "--no-primary"
+    let backups: String = definition
+        .backups
+        .iter()
+        .map(|address| format!("--backup {} ", quoted(address)))
+        .collect();
+    let primary = match definition.primary {
+        // The line must still work after a rollback.
+        true if level < FeatureLevel::NINE.get() => "--primary".to_owned(),
+        true if backups.is_empty() => "--primary --no-backup".to_owned(),
+        true => format!("--primary {}", backups.trim_end()),
+        false => "--no-primary".to_owned(),
     };
     format!(
         "{} {check} {primary}",

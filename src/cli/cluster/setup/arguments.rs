@@ -58,7 +58,7 @@ pub struct ClusterInvite {
     /// Lifetime of the invitation, from 1m to 30d
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration)]
     pub ttl: Duration,
-    /// Directory of the issuers [default: that of `cluster init`]
+    /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
     #[arg(long, value_name = "DIR", default_value_os_t = homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// How to reach the cluster.

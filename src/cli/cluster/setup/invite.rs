@@ -14,6 +14,8 @@ use time::OffsetDateTime;
 
 use super::arguments::{ClusterInit, ClusterInvite};
 use super::host::{self, Port};
+use crate::cluster::render::why_no_vote;
+use crate::cluster::status;
 use crate::routers::token::unwritten;
 use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate, make_private, refuse_existing};
 use crate::shell::flags::Output;
@@ -174,7 +176,7 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
             "your certificate is not from the authority in {}",
             asked.dir.display()
         ))
-        .hint("name the cluster's authority with --dir, and an admin's certificate with --tls-dir"));
+        .hint("name the cluster's client.toml with --config; or name its authority with --dir, and an admin's certificate with --tls-dir"));
     }
     let asking = request(&asked.reach, async |mut client| {
         client.inspect(InspectRequest::default()).await
@@ -224,7 +226,23 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
         asked.host.host()
     ));
     remember_endpoint(asked, console);
+    if let Ok(id) = token.router.as_str().parse()
+        && !asked.learner
+    {
+        note_its_role(id, asked, console).await;
+    }
     Ok(ExitStatus::Done)
+}
+
+/// The invitation is already written, so a failure only costs the note.
+async fn note_its_role(id: u64, asked: &ClusterInvite, console: Console) {
+    let Ok(cluster) = status::ask(&asked.reach).await else {
+        return;
+    };
+    let is_second = cluster.members.iter().any(|member| member.awaits_promotion);
+    if !is_second && let Some(reason) = why_no_vote(id, &cluster) {
+        console.note(&format!("note: {reason}"));
+    }
 }
 
 fn remember_endpoint(asked: &ClusterInvite, console: Console) {

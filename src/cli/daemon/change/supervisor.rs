@@ -60,11 +60,14 @@ struct Surroundings {
     callers: Vec<Process>,
     /// This process belongs to a systemd service, and cannot name a new main process.
     is_in_plain_unit: bool,
+    /// The main process of that service.
+    main: Option<u32>,
 }
 
 impl Surroundings {
-    fn observe(caller: Option<i32>, is_in_plain_unit: bool) -> Self {
+    fn observe(caller: Option<i32>, is_in_plain_unit: bool, main: Option<u32>) -> Self {
         Self {
+            main,
             lineage: Process::lineage("self"),
             callers: caller.map(Process::lineage).unwrap_or_default(),
             is_in_plain_unit,
@@ -92,6 +95,13 @@ impl Surroundings {
         let mut callers = self.callers.iter().take_while(|caller| caller.session == own.session);
         if is_job || callers.any(|caller| caller.id == first.id) {
             return None;
+        }
+        // In a forking unit, a wrapper such as `runuser` or a script becomes the main process.
+        if lineage[..in_session]
+            .iter()
+            .any(|process| Some(process.id) == self.main)
+        {
+            return Some(PLAIN_UNIT);
         }
         // These start a session for their command, but end with it.
         if starter.is_some_and(|starter| ["su", "runuser"].contains(&starter.name.as_str())) {
@@ -165,11 +175,15 @@ pub(super) async fn consent(exits_with_parent: bool, caller: Option<i32>) -> Res
         return Err(objection("its supervisor"));
     }
     let unit = PlainUnit::observe();
-    if let Some(who) = Surroundings::observe(caller, unit.is_some()).supervisor() {
+    let main = match &unit {
+        Some(unit) => unit.main_process().await,
+        None => None,
+    };
+    if let Some(who) = Surroundings::observe(caller, unit.is_some(), main).supervisor() {
         return Err(objection(who));
     }
     let Some(unit) = unit else { return Ok(None) };
-    match unit.main_process().await {
+    match main {
         Some(main) if main == std::process::id() => Err(objection(PLAIN_UNIT)),
         Some(_) => Ok(None),
         None => Ok(Some(format!(
@@ -207,6 +221,23 @@ mod tests {
             );
         }
         all
+    }
+
+    #[test]
+    fn refuses_below_a_wrapper_that_is_the_main_process() {
+        for (processes, is_refused) in [
+            ("r:9:4:4 runuser:5:4:4 systemd:1:1:1", true),
+            ("r:9:9:9 su:5:4:4 systemd:1:1:1", true),
+            ("r:9:8:8 sh:8:8:8 cron:5:5:5 systemd:1:1:1", false),
+        ] {
+            let surroundings = Surroundings {
+                lineage: lineage(processes),
+                is_in_plain_unit: true,
+                main: Some(5),
+                ..Surroundings::default()
+            };
+            assert_eq!(surroundings.supervisor().is_some(), is_refused, "{processes}");
+        }
     }
 
     #[test]
@@ -289,6 +320,7 @@ mod tests {
             let surroundings = Surroundings {
                 lineage: lineage(processes),
                 callers: lineage(callers),
+                main: None,
                 is_in_plain_unit,
             };
             assert_eq!(surroundings.supervisor().is_some(), is_refused, "{what}");

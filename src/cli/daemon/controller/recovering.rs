@@ -140,9 +140,10 @@ async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> 
         console.note(&format!("its old data is kept in {}", kept.display()));
     }
     console.note(
-        "next steps:\n  1. start it\n  2. on each other host, start a controller with an empty data directory, a \
-         certificate with a new id, and `join = true`\n  \
-         3. pilothouse cluster add --peer https://HOST:PORT --wait, then promote it",
+        "next steps, which `pilothouse help recovery` explains:\n  1. start it\n  \
+         2. repeat the changes that were lost\n  \
+         3. add two controllers with empty data directories: use `pilothouse cluster invite HOST`, or after a manual \
+         setup `pilothouse cluster add --peer https://HOST:PORT --wait` and `pilothouse cluster promote ID`",
     );
     if matches!(tls, TlsConfig::Files(_)) {
         console.note(crate::shell::lifetimes::KEYS_LEFT_BEHIND);

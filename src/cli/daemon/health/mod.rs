@@ -8,11 +8,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::net::UnixStream;
-
 use self::arguments::Health;
 use crate::shell::config_layers::{Layers, load, variables};
 use crate::shell::configured::validated;
+use crate::shell::homes::{self, OtherDaemon};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -20,6 +19,7 @@ use pilothouse_controller::config::ControllerFile;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_ops::http::{ByteStream, client};
 use pilothouse_router::config::{HttpListen, RouterFile};
+use pilothouse_router::connect_to_socket;
 use pilothouse_tls::{TlsConfig, webhook_tls};
 
 const READINESS: &str = "/readyz";
@@ -71,7 +71,7 @@ impl HttpListener {
                 Box::new(dialed.map_err(|why| unreachable(why.into()))?.stream)
             }
             Self::Router { at } => Box::new(webhook_tls::dial(at, None).await.map_err(unreachable)?),
-            Self::Socket(path) => Box::new(UnixStream::connect(path).await.map_err(unreachable)?),
+            Self::Socket(path) => Box::new(connect_to_socket(path).await.map_err(unreachable)?),
             Self::Url { at, ca } => Box::new(webhook_tls::dial(at, ca.clone()).await.map_err(unreachable)?),
         })
     }
@@ -84,7 +84,18 @@ impl HttpListener {
     }
 }
 
-pub(crate) async fn ask(asked: &Health, console: Console) -> Result<ExitStatus, Failure> {
+/// Runs `health`. Without `--config` or `--url`, it asks this host's controller, or else its router.
+pub(crate) async fn of_host(mut asked: Health, console: Console) -> Result<ExitStatus, Failure> {
+    if asked.config.is_none() && asked.url.is_none() {
+        asked.config = homes::any_config();
+        if let Some(other) = OtherDaemon::besides(asked.config.as_deref()) {
+            console.note(&other.note("health"));
+        }
+    }
+    ask(&asked, console).await
+}
+
+async fn ask(asked: &Health, console: Console) -> Result<ExitStatus, Failure> {
     let place = place(asked)?;
     let path = if asked.alive { LIVENESS } else { READINESS };
     let deadline = Duration::from_secs(u64::from(asked.timeout.get()));

@@ -12,6 +12,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use self::enroll::locations::last_lock_holder;
+use self::enroll::second::Attempt;
 use self::enroll::{before_run, enroll, foreign_token};
 use self::prepare::prepare;
 use super::arguments::{RouterCommand, RouterFlags};
@@ -32,14 +33,15 @@ use crate::shell::output::report::report;
 use crate::shell::output::text::json;
 use crate::shell::process::logging;
 use crate::shell::process::runtime::wait_for;
-use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::ids::{ClusterId, RouterId};
 use pilothouse_domain::text::counted;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::config::InvalidConfig;
 use pilothouse_router::NO_CONTROLLER_AFTER;
+use pilothouse_router::agent::AgentError;
 use pilothouse_router::config::{ForwardFile, HttpListen, RouterConfig, RouterFile, SESSIONS_DEFAULT};
 use pilothouse_router::handover::{Predecessor, RunError, run_with_changes};
-use pilothouse_router::list_store::{FileState, FloorPolicy, Inspection, inspect, trust};
+use pilothouse_router::list_store::{FileState, FloorPolicy, Inspection, OpenError, inspect, trust};
 use pilothouse_router::outputs::{check_destination, render};
 use pilothouse_tls::TlsFile;
 
@@ -142,14 +144,33 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
             Some(_) => RouterFile::try_out(&config).await?,
             None => log_checks(config.clone()),
         }
+        let id = config.id.clone();
         run_with_changes(config, ready, stop, changes, predecessor, foreign_token(flags))
             .await
             .map_err(|error| match error {
+                RunError::Agent(AgentError::Open(OpenError::Locked { path, holder })) if flags.is_enrolled() => {
+                    already_running(flags, &id, &path, holder)
+                }
                 RunError::Agent(error) => Failure::of(error),
                 error => Failure::of(error),
             })
     };
     process::run::<RouterFile, _>(&log, (sources, written), flags.take_over, console, daemon)
+}
+
+/// The library's own message suggests another `data_dir`, which would start the same router twice.
+fn already_running(flags: &RouterFlags, id: &RouterId, data_dir: &Path, holder: Option<String>) -> Failure {
+    let attempt = Attempt {
+        data_dir,
+        token_file: flags.token_file.as_deref(),
+        id: None,
+    };
+    let holder = holder.map(|process| format!(" ({process})")).unwrap_or_default();
+    Failure::new(format!(
+        "router {id} already runs: the data directory {} is in use by another process{holder}",
+        data_dir.display()
+    ))
+    .hint(attempt.hint_for_taken_home(id.as_str()))
 }
 
 /// Checks the host beside the start. No result, and no disk or nameserver that hangs, may keep a router from starting.

@@ -1,9 +1,9 @@
 //! Judges a cluster and its routers by the responses of the controllers. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::host::grade;
-use crate::cluster::render::{services, write_blocker};
+use crate::cluster::render::write_blocker;
 use crate::cluster::render_daemon::InspectionResult;
 use crate::routers::render_fleet::spread;
 use crate::shell::output::checks::{Findings, Grade};
@@ -12,7 +12,6 @@ use crate::shell::output::view::View;
 use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_domain::negotiation::ProtocolRange;
-use pilothouse_domain::services::judgement::ServiceState;
 use pilothouse_domain::text::counted;
 use pilothouse_ops::events::{Kind, Subject};
 use pilothouse_proto::admin::{MemberStatus, RouterGroup, RouterSummary, StatusResponse, UpgradeResponse};
@@ -21,7 +20,9 @@ use pilothouse_tls::{Expiry, Validity};
 
 pub(super) const HASHES: &str = "hashes";
 const DAY_S: i64 = 24 * 60 * 60;
-const OF_CHECKS: [Kind; 4] = [
+const OF_CHECKS: [Kind; 6] = [
+    Kind::ServerUnresolved,
+    Kind::AddressFlapping,
     Kind::ChecksDiffer,
     Kind::CheckDisagrees,
     Kind::CheckIneffective,
@@ -36,7 +37,7 @@ pub(super) fn controllers(
     now_s: i64,
 ) -> Findings {
     let mut findings = Findings::default();
-    of_services(status, &mut findings);
+    super::services::add(status, &mut findings);
     replication(status, &mut findings);
     // A member that is down is one finding, whatever else follows from it.
     let down: Vec<_> = status.members.iter().filter(|member| is_down(member)).collect();
@@ -72,39 +73,6 @@ fn has_own_line(condition: &ReportedEvent, status: &StatusResponse) -> bool {
     Kind::is_of_a_service(code)
         || code == Kind::MemberDown.as_str() && status.members.iter().any(|member| is_down(member) && is_about(member))
         || status.leader == 0 && [Kind::NoLeader, Kind::QuorumLost].map(Kind::as_str).contains(&code)
-}
-
-fn of_services(status: &StatusResponse, findings: &mut Findings) {
-    let mut problems: Vec<_> = services::conditions(status).collect();
-    problems.sort_by_key(|problem| problem.severity != "error");
-    for problem in problems {
-        findings.push(
-            grade(problem.severity == "error", true),
-            &problem.code,
-            &problem.message,
-            &problem.hint,
-        );
-    }
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for service in &status.services {
-        let group = match services::state(service) {
-            ServiceState::Working if service.unconfirmed => {
-                (Grade::Warn, "these seem to work, but no majority confirms it")
-            }
-            ServiceState::Working => (Grade::Ok, "these work"),
-            ServiceState::Unknown => (Grade::Ok, "no check or client has shown yet whether these work"),
-            ServiceState::Degraded | ServiceState::Down => continue,
-        };
-        groups.entry(group).or_default().push(&service.name);
-    }
-    for ((grade, words), names) in groups {
-        findings.push(
-            grade,
-            "services",
-            &format!("{words}: {}", listed(&names)),
-            "see `pilothouse cluster services`",
-        );
-    }
 }
 
 fn is_down(member: &MemberStatus) -> bool {
@@ -197,13 +165,13 @@ fn builds(upgrade: &UpgradeResponse, down: &[&MemberStatus], findings: &mut Find
     let versions: BTreeSet<_> = upgrade
         .builds
         .iter()
-        .map(|build| &build.software_version)
+        .map(|build| build.software_version.as_str())
         .filter(|version| !version.is_empty())
         .collect();
     let unfinished = versions.len() > 1 || upgrade.target > upgrade.feature_level;
     let finding = format!(
         "{} at feature level {}",
-        listed(&Vec::from_iter(versions)),
+        listed(&oldest_first(versions)),
         upgrade.feature_level
     );
     findings.push(
@@ -212,6 +180,13 @@ fn builds(upgrade: &UpgradeResponse, down: &[&MemberStatus], findings: &mut Find
         &finding,
         "complete the upgrade: `pilothouse help upgrades`",
     );
+}
+
+/// As text, 0.10 would come before 0.9.
+fn oldest_first(versions: BTreeSet<&str>) -> Vec<&str> {
+    let mut versions = Vec::from_iter(versions);
+    versions.sort_by_key(|version| Vec::from_iter(version.split('.').map(|part| part.parse::<u64>().ok())));
+    versions
 }
 
 fn certificate_ends(members: &[InspectionResult], operator: Option<Validity>, now_s: i64, findings: &mut Findings) {
@@ -307,12 +282,12 @@ pub(super) fn routers(summary: &RouterSummary) -> Findings {
         "see `pilothouse events --router ID`",
     );
     for condition in describe_groups("with the condition ", &summary.by_condition, |_| true) {
-        findings.push(
-            Grade::Warn,
-            "conditions",
-            &condition,
-            "see `pilothouse routers show ID`",
-        );
+        let hint = if condition.contains(Kind::ClockWrong.as_str()) {
+            "see `pilothouse routers show ID`; after a suspend of the controllers, this can last for ten minutes"
+        } else {
+            "see `pilothouse routers show ID`"
+        };
+        findings.push(Grade::Warn, "conditions", &condition, hint);
     }
     certificates(summary, &mut findings);
     let fallbacks = describe_groups("on the fallback ", &summary.by_source, |source| {
@@ -424,6 +399,12 @@ mod tests {
         );
         golden("check.txt", &findings.text(Style::PLAIN));
         golden("check.xml", &findings.junit());
+    }
+
+    #[test]
+    fn orders_versions_by_their_numbers() {
+        let versions = ["0.9.0", "0.10.0", "1.0.0"];
+        assert_eq!(oldest_first(versions.into()), versions);
     }
 
     #[test]

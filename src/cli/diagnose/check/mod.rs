@@ -3,6 +3,7 @@
 mod anchors;
 mod cluster;
 mod host;
+mod services;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::arguments::Check;
+use crate::cluster::render::services::conditions;
 use crate::cluster::status::inspect_members;
 use crate::daemon::config::arguments::Role;
 use crate::daemon::config::detect_role;
@@ -64,7 +66,7 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
             drop(progress);
             return report(&findings, Some(asked.reach.output), console);
         };
-        progress.so_far(format!("waiting: {}", failed.finding));
+        progress.waiting(format!("waiting: {}", failed.finding));
         tokio::time::sleep(REPEAT_EVERY).await;
     }
 }
@@ -115,6 +117,9 @@ pub(crate) async fn of_routers(reach: &Reach) -> Findings {
         let twins = all.filter(|one| one.code == Kind::RouterTwice.as_str());
         for (message, hint) in BTreeSet::from_iter(twins.map(|one| (one.message, one.hint))) {
             findings.push(Grade::Fail, "ids", &message, &hint);
+        }
+        for cut_off in conditions(&status).filter(|one| one.code == Kind::RoutersCutOff.as_str()) {
+            findings.push(Grade::Warn, &cut_off.code, &cut_off.message, &cut_off.hint);
         }
         Ok(findings)
     });

@@ -68,6 +68,7 @@ async fn change(change: Change, reach: &Reach) -> Result<u64, Failure> {
         wait: false,
         // Each list with the learner also has the other members, and offline routers must not hold the removal up.
         accept_stranded_routers: true,
+        voters_min: 0,
     };
     let done = within(reach.deadline_or(CHANGE_MAX), carry_out(request, reach, |_| {}));
     Ok(done.await?.member)

@@ -23,6 +23,7 @@ impl RunningDemo {
             change: Some(change),
             wait: true,
             accept_stranded_routers: true,
+            voters_min: 0,
         };
         let client = self.admin().await?;
         let done = tokio::time::timeout(CHANGE_DEADLINE, carry_out(client, request)).await;

@@ -167,6 +167,8 @@ fn given(folder: &Path) -> anyhow::Result<PathBuf> {
             names::ADMIN,
             names::UNGUARDED,
             names::BACKUPS,
+            names::TRIALS,
+            names::PORTS,
         ];
         known.contains(&name) || child.is_some_and(|number| number.parse::<u16>().is_ok())
     };

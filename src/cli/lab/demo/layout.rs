@@ -30,6 +30,10 @@ pub(crate) mod names {
     pub(crate) const UNGUARDED: &str = "router-1.3.1";
     /// Automatic snapshots of controllers.
     pub(crate) const BACKUPS: &str = "backups";
+    /// The scripts that the demo suggests.
+    pub(crate) const TRIALS: &str = "try";
+    /// The file with the table of all ports.
+    pub(crate) const PORTS: &str = "ports.txt";
 }
 
 /// The folder, ports and number of processes of a demo.

@@ -9,6 +9,7 @@
 //! observe ─ requests              view ──── their responses (plain values)
 //! narrate ── describes the differences of two views (pure)      tour, scenario ── steps and checks
 //! imposter ─ a malicious controller                             prober ── measures gaps between writes
+//! summary ── what the user reads (pure)                         trials ── scripts for the user to try
 //! ```
 
 mod change;
@@ -19,6 +20,7 @@ mod imposter;
 mod layout;
 mod log;
 mod narrate;
+mod negotiation;
 mod observe;
 pub(crate) mod prober;
 mod running;
@@ -26,10 +28,12 @@ mod scenario;
 pub(crate) mod stop;
 mod summary;
 mod tour;
+mod trials;
 mod view;
 mod wait;
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -37,11 +41,15 @@ use anyhow::Context as _;
 use clap::Args;
 use tokio::time::timeout;
 
+use crate::diagnose::arguments::Dashboard;
+use crate::diagnose::dashboard;
+use crate::shell::flags::Reach;
+use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use children::Children;
 use home::{Home, HomeRequest};
-use layout::{BASE_PORT_END, BASE_PORT_MIN, CONTROLLERS_MAX, ROUTERS_MAX, Unit};
+use layout::{BASE_PORT_END, BASE_PORT_MIN, CONTROLLERS_MAX, Layout, ROUTERS_MAX, Unit};
 use running::RunningDemo;
 use scenario::PreparedScenario;
 pub use scenario::Scenario;
@@ -107,11 +115,10 @@ pub async fn run(arguments: &DemoArguments) -> Result<ExitStatus, Failure> {
     mode.check_arguments(arguments)?;
     let mut signals = StopSignals::catch()?;
     let home = Home::settle(&request(arguments, &mode))?;
-    let children = Children::new(own);
-    let called = std::env::args().next().unwrap_or_else(|| "pilothouse".to_owned());
-    let mut demo = RunningDemo::new(home.layout.clone(), children, called);
+    let children = Children::new(own.clone());
+    let mut demo = RunningDemo::new(home.layout.clone(), children);
     let shown = tokio::select! {
-        shown = run_mode(&mut demo, &mode) => shown,
+        shown = run_mode(&mut demo, &mode, &own) => shown,
         () = signals.next() => mode.interrupted(),
     };
     end(&mut demo, &home, &mut signals).await;
@@ -191,19 +198,21 @@ fn request(arguments: &DemoArguments, mode: &Mode) -> HomeRequest {
     }
 }
 
-async fn run_mode(demo: &mut RunningDemo, mode: &Mode) -> anyhow::Result<()> {
+async fn run_mode(demo: &mut RunningDemo, mode: &Mode, binary: &Path) -> anyhow::Result<()> {
     let choice = match mode {
         Mode::Scenario(scenario) => scenario.begin(demo),
         Mode::Interactive | Mode::Tour => demo.layout.usual_choice(),
     };
     demo.has_service = !matches!(mode, Mode::Scenario(_));
+    let ports = demo.layout.folder.join(layout::names::PORTS);
+    std::fs::write(&ports, summary::listeners(&demo.layout)).with_context(|| format!("write {}", ports.display()))?;
+    demo.print(&summary::opening(&demo.layout))?;
     demo.open(&choice).await?;
-    demo.print(&summary::listeners(&demo.layout))?;
     let played = match mode {
         Mode::Tour => timeout(PLAY_DEADLINE, tour::play(demo)).await,
         Mode::Scenario(scenario) => timeout(PLAY_DEADLINE, scenario.play(demo)).await,
         Mode::Interactive => {
-            credentials::of_router(&demo.layout, summary::MANUAL_ROUTER)?;
+            trials::write_scripts(&demo.layout, binary)?;
             return narrate_events(demo).await;
         }
     };
@@ -212,7 +221,8 @@ async fn run_mode(demo: &mut RunningDemo, mode: &Mode) -> anyhow::Result<()> {
         demo.println(&sentence)?;
     }
     let result = played.with_context(|| format!("the demo did not finish within {PLAY_DEADLINE:?}"))??;
-    Ok(demo.print(&format!("\n{result}"))?)
+    demo.print("\n")?;
+    Ok(demo.print(&summary::wrap(Console::detect().style(), "", &result))?)
 }
 
 /// Prints the events of the cluster and restarts processes that end. It never returns.
@@ -252,9 +262,30 @@ async fn narrate_events(demo: &mut RunningDemo) -> anyhow::Result<()> {
             .take_if(|deadline| has_started || Instant::now() >= *deadline)
             .is_some()
         {
-            demo.print(&format!("\n{}", summary::suggestions(&demo.layout, &demo.program)))?;
+            trials::write_negotiation(&demo.layout).await?;
+            let dashboard = serve_dashboard(&demo.layout).await;
+            demo.print(&format!("\n{}\n", summary::screen(&demo.layout, &seen, &dashboard)))?;
         }
         tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Serves the dashboard until the demo ends. Returns its address, or why there is none.
+async fn serve_dashboard(layout: &Layout) -> String {
+    let asked = Dashboard {
+        port: 0,
+        listen: Ipv4Addr::LOCALHOST.into(),
+        greeting: None,
+        no_open: true,
+        reach: Reach::with_config(layout.client_config_path()),
+    };
+    match dashboard::listen(&asked).await {
+        Ok(listening) => {
+            let url = listening.url.clone();
+            tokio::spawn(listening.serve());
+            url
+        }
+        Err(_) => "not started; try `./pilothouse dashboard`".to_owned(),
     }
 }
 

@@ -11,8 +11,10 @@ use super::children::Children;
 use super::credentials;
 use super::layout::{Entry, Layout, RouterChoice, Unit};
 use super::observe;
+use super::summary::wrap;
 use super::view::{ClusterView, Routers};
 use super::wait::until;
+use crate::shell::output::console::Console;
 use pilothouse_proto::admin::{InspectRequest, MemberStatus};
 use pilothouse_rpc::client::AdminClient;
 use pilothouse_tls::Security;
@@ -22,8 +24,6 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Number of log lines to print of a child that ended unexpectedly.
 const LAST_LINES: usize = 5;
-/// Indentation with the width of the time at the start of each line.
-const INDENT: &str = "          ";
 
 #[derive(Debug)]
 pub(crate) struct RunningDemo {
@@ -31,8 +31,6 @@ pub(crate) struct RunningDemo {
     pub(crate) children: Children,
     /// Numbers of the controllers to send requests to.
     pub(crate) asked: BTreeSet<u16>,
-    /// The name with which the user started this program.
-    pub(crate) program: String,
     /// Credentials for requests to controllers.
     pub(crate) security: Security,
     /// Whether the controllers have a service. A scenario may run builds that know none.
@@ -43,13 +41,12 @@ pub(crate) struct RunningDemo {
 
 impl RunningDemo {
     /// Creates a demo without processes.
-    pub(crate) fn new(layout: Layout, children: Children, program: String) -> Self {
+    pub(crate) fn new(layout: Layout, children: Children) -> Self {
         let (asked, security) = (BTreeSet::new(), Security::default());
         Self {
             layout,
             children,
             asked,
-            program,
             security,
             has_service: false,
             client: None,
@@ -203,9 +200,7 @@ impl RunningDemo {
         let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
         let last = lines[lines.len().saturating_sub(LAST_LINES)..].iter();
         // A killed process logs no reason.
-        let last = last
-            .filter(|_| status.code().is_some())
-            .map(|line| format!("{INDENT}| {line}"));
+        let last = last.filter(|_| status.code().is_some()).map(|line| format!("| {line}"));
         let first = format!("{unit} ended ({status})");
         let lines: Vec<String> = std::iter::once(first).chain(last).collect();
         lines.join("\n")
@@ -215,11 +210,15 @@ impl RunningDemo {
         at.saturating_duration_since(self.began)
     }
 
-    /// Prints a line with the time since the start.
+    /// Prints a sentence with the time since the start.
     pub(crate) fn println(&self, sentence: &str) -> io::Result<()> {
-        let mut out = io::stdout().lock();
-        writeln!(out, "{:>6.1} s  {sentence}", self.began.elapsed().as_secs_f64())?;
-        out.flush()
+        self.println_after("", sentence)
+    }
+
+    /// Prints the time, a label and a text. Further lines of the text begin below its first word.
+    pub(crate) fn println_after(&self, label: &str, text: &str) -> io::Result<()> {
+        let label = format!("{:>6.1} s  {label}", self.began.elapsed().as_secs_f64());
+        self.print(&wrap(Console::detect().style(), &label, text))
     }
 
     /// Prints a text without changes.

@@ -1,15 +1,41 @@
-//! Formats the listen addresses, the suggestions for the user, and the result of the tour. Pure functions.
+//! Formats the listen addresses, the screen of a cluster that is ready, and the result of the tour. Pure functions.
 
-use super::layout::{Layout, Unit};
-use super::view::Offers;
-use super::{RESTART_DELAY, credentials};
+use super::RESTART_DELAY;
+use super::layout::{Layout, Unit, names};
+use super::view::{ClusterView, Offers};
 use crate::shell::output::console::{Style, Tone};
-use crate::shell::output::table::Table;
+use crate::shell::output::table::{Table, fold};
 use crate::shell::output::text::shell_word;
-use pilothouse_tls::config::file_names::{CA_CONTROLLERS, CERTIFICATE, KEY};
+use pilothouse_domain::text::counted;
 
-/// The id under which the user registers with grpcurl.
-pub(super) const MANUAL_ROUTER: &str = "by-hand";
+/// Most names in one line of the screen. More would not fit 80 columns.
+const NAMES_SHOWN_MAX: usize = 3;
+/// With fewer controllers, the cluster does not survive the suggested `kill`.
+const CONTROLLERS_TO_KILL_ONE: u16 = 3;
+
+/// Wraps each line of `text` to the terminal. The first follows `label`, and the others keep their own indent below it.
+pub(super) fn wrap(style: Style, label: &str, text: &str) -> String {
+    let blank = " ".repeat(label.chars().count());
+    let mut wrapped = String::new();
+    for (number, line) in text.lines().enumerate() {
+        let start = if number == 0 { label } else { &blank };
+        let words = line.trim_start();
+        let indent = &line[..line.len() - words.len()];
+        wrapped += &fold(style, &format!("{start}{indent}"), words);
+        wrapped.push('\n');
+    }
+    wrapped
+}
+
+/// The first line of every demo.
+pub(super) fn opening(layout: &Layout) -> String {
+    let security = if layout.secure { "mutual TLS" } else { "without TLS" };
+    format!(
+        "{} and {}, all ports on 127.0.0.1, {security}\n",
+        counted(layout.controllers, "controller"),
+        counted(layout.routers, "router")
+    )
+}
 
 /// Formats a table of all listen addresses.
 pub(crate) fn listeners(layout: &Layout) -> String {
@@ -41,80 +67,59 @@ pub(crate) fn listeners(layout: &Layout) -> String {
     format!("{}\nall ports on 127.0.0.1, {how}\n", table.render(Style::PLAIN))
 }
 
-/// Suggests commands to try. `program` is the name with which the user started this program.
-pub(crate) fn suggestions(layout: &Layout, program: &str) -> String {
-    let client = shell_word(&layout.client_config_path());
-    let http = layout.endpoint(layout.ports(1).http);
-    let trust = shell_word(&layout.admin_tls().join(CA_CONTROLLERS));
-    let trust = if layout.secure {
-        format!("--cacert {trust} ")
-    } else {
-        String::new()
+/// The state of the cluster, and what to try. It fits a terminal of 80 by 24.
+pub(super) fn screen(layout: &Layout, view: &ClusterView, dashboard: &str) -> String {
+    let leader = view.leader.map_or_else(|| "none yet".to_owned(), |id| view.name(id));
+    let members = Vec::from_iter(view.members.values().map(|member| member.name.as_str()));
+    let list = match &view.list {
+        Some(version) => format!("{} (version {version})", abridged(&members)),
+        None => "none yet".to_owned(),
     };
-    let first = Unit::Controller(1);
-    let mut lines = vec![
-        (
-            "show the cluster",
-            format!("{program} cluster status --config {client}"),
-        ),
-        (
-            "show the routers and their lists",
-            format!("{program} routers list --config {client}"),
-        ),
-        ("check a controller", format!("curl {trust}{http}/readyz")),
-        (
-            "kill one, and reach the others",
-            format!("kill -9 $(cat {})", shell_word(&layout.pid_file_of(first))),
-        ),
-    ];
-    lines.push(("check everything", format!("{program} check --config {client}")));
-    lines.push(("open the dashboard", format!("{program} dashboard --config {client}")));
-    if layout.routers > 0 {
-        let status = format!("curl http://127.0.0.1:{}/api/v1/status", layout.router_http(1));
-        lines.insert(2, ("show the status of a router", status));
-        let through = format!("curl {trust}{}/livez", layout.endpoint(layout.forwarder()));
-        lines.insert(4, ("reach any controller through a router", through));
-        lines.push((
-            "follow the log of a router",
-            format!("tail -f {}", shell_word(&layout.log_of(Unit::Router(1)))),
-        ));
-    }
-    let width = lines.iter().map(|(what, _)| what.len()).max().unwrap_or_default();
-    let lines: String = lines
-        .iter()
-        .map(|(what, how)| format!("  {what:width$}  {how}\n"))
-        .collect();
-    let again = RESTART_DELAY.as_secs();
-    let grpc = grpc_by_hand(layout);
+    let registered = view.routers.iter().filter(|(_, router)| router.registered);
+    let routers = abridged(&Vec::from_iter(registered.map(|(id, _)| id.as_str())));
+    let folder = shell_word(&layout.folder.join(names::TRIALS));
+    let suggestions = suggestions(layout, view);
+    let ports = names::PORTS;
+    let delay = RESTART_DELAY.as_secs();
     format!(
-        "Try, in another terminal:\n{lines}\n{grpc}\nEnded processes restart after {again} s. Ctrl-C stops everything.\n\n"
+        "leader              {leader}\n\
+         committed list      {list}\n\
+         registered routers  {routers}\n\
+         dashboard           {dashboard}\n\
+         \n\
+         Try, in another terminal:\n  cd {folder}\n{suggestions}\
+         \n\
+         All ports are listed in ../{ports}. New events appear below.\n\
+         Ended processes restart after {delay} s. Ctrl-C stops everything.\n"
     )
 }
 
-/// The text format shows the addresses in a list, which JSON would hide in Base64.
-fn grpc_by_hand(layout: &Layout) -> String {
-    let mut text = "Register a router over gRPC, and read its list in protocol 1 and in protocol 2:\n".to_owned();
-    let tls = if layout.secure {
-        text += &format!(
-            "  cd {}\n",
-            shell_word(&credentials::folder_of_router(layout, MANUAL_ROUTER))
-        );
-        format!("-cacert {CA_CONTROLLERS} -cert {CERTIFICATE} -key {KEY}")
-    } else {
-        "-plaintext".to_owned()
-    };
-    let service = format!(
-        "127.0.0.1:{} pilothouse.router.v1.RouterControl",
-        layout.ports(1).router
-    );
-    let id = format!("router_id: \"{MANUAL_ROUTER}\"");
-    let boot = r#"software_version: "1.0" boot_id: "0123456789abcdef" sequence: 1"#;
-    text += &format!("  grpcurl {tls} -format text -d '{id} {boot}' {service}/Register\n");
-    // The rest of a watch is mostly certificates.
-    let filter = "2>&1 | grep -E '^ *(protocol|list):|Failed|not found'";
-    for newest in [1, 2] {
-        let hello = format!("{id} protocol_min: 1 protocol_max: {newest}");
-        text += &format!("  grpcurl {tls} -max-time 2 -format text -d '{hello}' {service}/Watch {filter}\n");
+fn abridged(names: &[&str]) -> String {
+    match names.len() {
+        0 => "none".to_owned(),
+        1..=NAMES_SHOWN_MAX => names.join(", "),
+        count => format!("{} and {} more", names[0], count - 1),
+    }
+}
+
+/// The commands for the files that `trials` writes.
+fn suggestions(layout: &Layout, view: &ClusterView) -> String {
+    let mut lines = vec![("./pilothouse cluster status".to_owned(), "show the cluster")];
+    if layout.routers > 0 {
+        lines.push(("./request".to_owned(), "send a request through router-1"));
+    }
+    lines.push(("cat negotiation.txt".to_owned(), "the list for an old and a new router"));
+    lines.push(("./register".to_owned(), "register a router (needs grpcurl)"));
+    if let Some(leader) = view.leader
+        && layout.controllers >= CONTROLLERS_TO_KILL_ONE
+    {
+        let kill = format!("kill -9 $(cat ../{}/pid)", view.name(leader));
+        lines.push((kill, "kill the leader, and try these again"));
+    }
+    let width = lines.iter().map(|(command, _)| command.len()).max().unwrap_or_default();
+    let mut text = String::new();
+    for (command, purpose) in lines {
+        text += &format!("  {command:width$}  # {purpose}\n");
     }
     text
 }
@@ -175,19 +180,20 @@ mod tests {
     }
 
     #[test]
-    fn suggested_commands_are_quoted_for_a_shell() {
-        let text = suggestions(&layout("/it's here"), "pilothouse");
-        assert!(
-            text.contains("cluster status --config '/it'\\''s here/admin/client.toml'"),
-            "{text}"
-        );
-        assert!(
-            text.contains("here/admin/tls/ca-controllers.pem' https://127.0.0.1:20013/"),
-            "{text}"
-        );
-        assert!(
-            text.contains("kill -9 $(cat '/it'\\''s here/controller-1/pid')"),
-            "{text}"
+    fn suggested_folder_is_quoted_for_a_shell() {
+        let text = screen(&layout("/it's here"), &ClusterView::default(), "");
+        assert!(text.contains("\n  cd '/it'\\''s here/try'\n"), "{text}");
+    }
+
+    #[test]
+    fn wrapped_lines_keep_their_indent_below_the_label() {
+        let style = Style {
+            columns: 16,
+            ..Style::PLAIN
+        };
+        assert_eq!(
+            wrap(style, "1 s ", "one two three four\n  five six seven"),
+            "1 s one two\n    three four\n      five six\n      seven\n"
         );
     }
 

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::Rotation;
 use super::host::Host;
 use crate::pki::arguments::RotationRisk;
+use crate::routers::render_fleet::some_routers;
 use crate::routers::selection::find;
 use crate::shell::lifetimes::issuer_lifetime;
 use crate::shell::output::failure::Failure;
@@ -25,8 +26,9 @@ use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{
-    InspectRequest, InstallCertificatesRequest, RouterCertificate, RouterFilter, RouterStatus,
+    InspectRequest, InstallCertificatesRequest, RouterCertificate, RouterFilter, RouterGroup, RouterStatus,
 };
+use pilothouse_rpc::fleet::EXAMPLES;
 use pilothouse_tls::authority::{Request, plural, split_bundle};
 use pilothouse_tls::rotation::{Statement, newest_s};
 use pilothouse_tls::verify::INTERMEDIATES_MAX;
@@ -208,8 +210,8 @@ impl Rotation<'_> {
                 let left = self
                     .routers(|router| moves(router) && !self.asked.dry_run, is_left)
                     .await?;
-                let remedy =
-                    "wait until they renew, or give them new files and restart them; forget those that are gone";
+                let remedy = "wait until they renew, repair disks that cannot save a certificate, or give them new files and \
+                     restart them; forget those that are gone";
                 self.refuse_to_strand(&left, "may still need the old issuer", remedy)
             }
         }
@@ -287,13 +289,22 @@ impl Rotation<'_> {
             let mut found = find(reach, &RouterFilter::default(), "", None).await?;
             let is_current = View::of(&found).current;
             found.routers.retain(|router| !router.banned && meets(router));
-            let awaited = found.routers.iter().filter(|router| is_awaited(router)).count();
+            let ids = found
+                .routers
+                .iter()
+                .filter(|router| is_awaited(router))
+                .map(|router| router.id.clone());
+            let awaited = RouterGroup {
+                count: ids.clone().count() as u64,
+                examples: ids.take(EXAMPLES).collect(),
+                ..RouterGroup::default()
+            };
             match (is_current, Instant::now() >= deadline) {
-                (true, is_late) if awaited == 0 || is_late => return Ok(found.routers),
+                (true, is_late) if awaited.count == 0 || is_late => return Ok(found.routers),
                 (false, true) => {
                     return Err(Failure::new("no leader responds").hint("run `pilothouse check`, then repeat this"));
                 }
-                _ => progress.so_far(format!("waiting for {}", counted(awaited, "router"))),
+                _ => progress.waiting(format!("waiting for {}", some_routers(&awaited))),
             }
             tokio::time::sleep(REPEAT_EVERY).await;
         }

@@ -144,7 +144,7 @@ impl Rotation<'_> {
             let dir = self.asked.dir.display();
             return Err(
                 Failure::new(format!("the authority in {dir} has signed none of the controllers"))
-                    .hint("name the cluster's authority with --dir, and not an older copy of it"),
+                    .hint("name the cluster's authority with --dir, and not an older copy of it; if you have several clusters, choose one with --config"),
             );
         }
         self.align_anchors(&mut controllers).await?;

@@ -3,21 +3,27 @@
 pub(crate) mod arguments;
 mod pins;
 
-use std::io::Write as _;
-use std::path::Path;
+use std::io::{ErrorKind, Write as _};
+use std::path::PathBuf;
+
+use tempfile::NamedTempFile;
 
 use self::arguments::{TokenCommand, TokenCreate};
 use super::render_fleet::tokens;
-use crate::shell::flags::Output;
-use crate::shell::output::console::Console;
+use crate::shell::flags::{Output, Reach};
+use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::staleness;
 use crate::shell::output::text::json;
 use crate::shell::output::view::View;
 use crate::shell::reach::{open, request};
+use pilothouse_domain::clocks::FOLLOWED_MS_MAX;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::text::time_span;
 use pilothouse_domain::timing::millis;
-use pilothouse_proto::admin::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest};
+use pilothouse_ops::events::since_1970;
+use pilothouse_proto::admin::{CreateTokenRequest, CreateTokenResponse, ListTokensRequest, RevokeTokenRequest};
 use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JoinToken};
 
 /// Most lasting seeds in a token, so that it has room for the present controllers.
@@ -88,25 +94,11 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
         uses: uses.map_or(0, u32::from),
         invite: None,
     };
+    let asked_at = since_1970();
+    // A path that cannot be written must not leave a valid token behind.
+    let out = out.map(PrivateFile::create).transpose()?;
     let mut made = request(&reach, async |mut client| client.create_token(asked).await).await?;
-    let (_, _, security) = open(&reach)?;
-    if !seeds.is_empty() || security.store().is_some() {
-        let mut token: JoinToken = made
-            .token
-            .parse()
-            .map_err(|why| Failure::new(format!("the token {why}")))?;
-        token.controllers.splice(..0, seeds);
-        token.controllers.truncate(CONTROLLERS_IN_TOKEN_MAX);
-        if let Some(own) = security.store()
-            && let Err(failure) = pins::keep_own(&mut token, own, &made.anchors, console)
-        {
-            // If this fails too, the token expires unused.
-            let revoke = RevokeTokenRequest { id: made.token_id };
-            _ = request(&reach, async |mut client| client.revoke_token(revoke).await).await;
-            return Err(failure);
-        }
-        made.token = token.to_string();
-    }
+    made.token = completed(&made, seeds, &reach, console).await?;
     let text = match reach.output.output {
         Output::Json => json(&serde_json::json!({
             "token": made.token,
@@ -118,7 +110,7 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
         Output::Table => format!("{}\n", made.token),
     };
     let written = match out {
-        Some(file) => write_private(&file, &text),
+        Some(file) => file.write(&text),
         None => console.secret(&text),
     };
     written.map_err(|why| unwritten(why, &made.token_id))?;
@@ -127,22 +119,82 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
          on the host of the {role}, run: pilothouse router run --token-file FILE --forward SERVICE=127.0.0.1:PORT",
         crate::shell::output::text::lasting(ttl)
     ));
+    if let Some(warning) = early_end(made.expires_ms, millis(asked_at + ttl)) {
+        console.note(&format!("{} {warning}", console.err_paint(Tone::Doubtful, "warning:")));
+    }
     Ok(ExitStatus::Done)
 }
 
-/// A waiting router never reads half a token.
-fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
-    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-        return Err(std::io::Error::other(format!(
-            "{} is not a regular file",
-            path.display()
-        )));
+/// The token with the operator's seeds, and with the anchors that the operator trusts.
+async fn completed(
+    made: &CreateTokenResponse,
+    seeds: Vec<Endpoint>,
+    reach: &Reach,
+    console: Console,
+) -> Result<String, Failure> {
+    let (_, _, security) = open(reach)?;
+    if seeds.is_empty() && security.store().is_none() {
+        return Ok(made.token.clone());
     }
-    let mut new = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-    new.write_all(text.as_bytes())?;
-    new.as_file().sync_all()?;
-    new.persist(path)?;
-    Ok(())
+    let mut token: JoinToken = made
+        .token
+        .parse()
+        .map_err(|why| Failure::new(format!("the token {why}")))?;
+    token.controllers.splice(..0, seeds);
+    token.controllers.truncate(CONTROLLERS_IN_TOKEN_MAX);
+    if let Some(own) = security.store()
+        && let Err(failure) = pins::keep_own(&mut token, own, &made.anchors, console)
+    {
+        // If this fails too, the token expires unused.
+        let revoke = RevokeTokenRequest {
+            id: made.token_id.clone(),
+        };
+        _ = request(reach, async |mut client| client.revoke_token(revoke).await).await;
+        return Err(failure);
+    }
+    Ok(token.to_string())
+}
+
+/// The warning if the cluster has dated the end of a token much earlier than this host's clock would.
+fn early_end(expires_ms: u64, expected_ms: u64) -> Option<String> {
+    let behind_ms = expected_ms.saturating_sub(expires_ms);
+    (behind_ms > FOLLOWED_MS_MAX.unsigned_abs()).then(|| {
+        format!(
+            "the token may end early, because the cluster's time is {} behind this host's clock; after a suspend, \
+             controllers hold their time back for ten minutes: use the token at once, or create it after that",
+            time_span(behind_ms)
+        )
+    })
+}
+
+/// A file that appears only when it is complete, so that a waiting router never reads half a token.
+struct PrivateFile {
+    path: PathBuf,
+    new: NamedTempFile,
+}
+
+impl PrivateFile {
+    fn create(path: PathBuf) -> Result<Self, Failure> {
+        let hint = "no token was created; give --out a file in a folder that you can write to";
+        let names_folder = path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        if names_folder || path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+            return Err(Failure::new(format!("{} is not a regular file", path.display())).hint(hint));
+        }
+        // The library's own message names the temporary file.
+        let reason = match NamedTempFile::new_in(path.parent().unwrap_or(&path)) {
+            Ok(new) => return Ok(Self { path, new }),
+            Err(why) if why.kind() == ErrorKind::NotFound => "its folder does not exist".to_owned(),
+            Err(why) => why.kind().to_string(),
+        };
+        Err(Failure::new(format!("cannot write {}: {reason}", path.display())).hint(hint))
+    }
+
+    fn write(mut self, text: &str) -> std::io::Result<()> {
+        self.new.write_all(text.as_bytes())?;
+        self.new.as_file().sync_all()?;
+        self.new.persist(self.path)?;
+        Ok(())
+    }
 }
 
 pub(crate) fn unwritten(why: std::io::Error, token_id: &str) -> Failure {
@@ -150,4 +202,16 @@ pub(crate) fn unwritten(why: std::io::Error, token_id: &str) -> Failure {
     failure.hint(format!(
         "run `pilothouse token revoke {token_id}`, and create another one"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warns_only_if_the_cluster_is_more_than_a_minute_behind() {
+        assert_eq!(early_end(0, 60_000), None);
+        assert_eq!(early_end(3_600_000, 0), None);
+        assert!(early_end(0, 60_001).unwrap().contains("may end early"));
+    }
 }

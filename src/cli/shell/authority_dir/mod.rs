@@ -1,5 +1,6 @@
 //! The directory of a certificate authority, and the directories of certificates that it issues.
 
+pub(crate) mod in_use;
 mod records;
 mod succession;
 

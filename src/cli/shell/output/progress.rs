@@ -1,14 +1,19 @@
 //! Progress of a command on stderr: one line per step, and on a terminal a live status line below them.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use parking_lot::Mutex;
 
 use super::console::Console;
 
 /// Refresh interval of the live line.
 const TICK: Duration = Duration::from_millis(120);
+/// A command that waits for longer says what for, also in a script's log.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Time between two such lines.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Whether a live line is shown. A terminal has room for one.
 static LIVE: AtomicBool = AtomicBool::new(false);
@@ -17,6 +22,8 @@ static LIVE: AtomicBool = AtomicBool::new(false);
 pub struct Progress {
     console: Console,
     live: Option<ProgressBar>,
+    began: Instant,
+    reminders: AtomicU32,
 }
 
 impl Progress {
@@ -33,7 +40,12 @@ impl Progress {
             live.enable_steady_tick(TICK);
             live
         });
-        Self { console, live }
+        Self {
+            console,
+            live,
+            began: Instant::now(),
+            reminders: AtomicU32::new(0),
+        }
     }
 
     /// Prints a step. Earlier steps stay visible.
@@ -43,6 +55,16 @@ impl Progress {
             Some(live) => live.println(line),
             None => self.console.note(&line),
         }
+    }
+
+    /// Says what the command waits for: in the live line, or else now and then in a line of its own.
+    pub(crate) fn waiting(&self, message: String) {
+        let due = SILENCE_MAX + REMINDER_INTERVAL * self.reminders.load(Ordering::Relaxed);
+        if self.live.is_none() && self.began.elapsed() >= due {
+            self.console.note(&message);
+            self.reminders.fetch_add(1, Ordering::Relaxed);
+        }
+        self.so_far(message);
     }
 
     /// Replaces the text of the live line.
@@ -60,4 +82,17 @@ impl Drop for Progress {
             LIVE.store(false, Ordering::Relaxed);
         }
     }
+}
+
+/// Prints `line` if the work takes long. A command that repeats the work prints it only once.
+pub(crate) async fn announced<T>(line: &str, work: impl Future<Output = T>) -> T {
+    static SAID: Mutex<String> = Mutex::new(String::new());
+    let mut work = Box::pin(work);
+    if let Ok(result) = tokio::time::timeout(SILENCE_MAX, &mut work).await {
+        return result;
+    }
+    if std::mem::replace(&mut *SAID.lock(), line.to_owned()) != line {
+        Console::detect().note(line);
+    }
+    work.await
 }

@@ -83,7 +83,7 @@ impl Table {
         let mut table = comfy_table::Table::new();
         table.load_style(NOTHING).set_header(self.header.clone());
         for (_, cells) in &self.rows {
-            table.add_row(printable(cells).collect::<Vec<_>>());
+            table.add_row(cells.iter().map(|cell| printable(cell)));
         }
         for column in table.column_iter_mut() {
             column.set_padding((0, 2));
@@ -93,7 +93,7 @@ impl Table {
 
     fn blocks(&self, style: Style) -> String {
         let block = |(tone, cells): &(Tone, Vec<String>)| {
-            let named = self.header.iter().copied().zip(printable(cells));
+            let named = self.header.iter().copied().zip(cells.iter().cloned());
             let filled: Vec<_> = named.filter(|(_, cell)| !cell.is_empty()).collect();
             paint(style.colour, *tone, facts(style, &filled).trim_end()) + "\n"
         };
@@ -101,13 +101,13 @@ impl Table {
     }
 }
 
-/// Formats names with their values in two aligned columns.
+/// Formats names with their values in two aligned columns. As in a table, a value is one line of printable text.
 #[must_use]
 pub fn facts(style: Style, facts: &[(&str, String)]) -> String {
     let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + 2;
     facts
         .iter()
-        .map(|(name, value)| fold(style, &format!("{name:width$}"), value) + "\n")
+        .map(|(name, value)| fold(style, &format!("{name:width$}"), &printable(value)) + "\n")
         .collect()
 }
 
@@ -127,8 +127,8 @@ pub fn fold(style: Style, label: &str, mut text: &str) -> String {
 }
 
 /// Remote text may contain line breaks and escape sequences.
-fn printable(cells: &[String]) -> impl Iterator<Item = String> {
-    cells.iter().map(|cell| cell.replace(is_unprintable, " "))
+fn printable(text: &str) -> String {
+    text.replace(is_unprintable, " ")
 }
 
 #[cfg(test)]

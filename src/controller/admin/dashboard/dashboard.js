@@ -14,7 +14,7 @@ const LEADERLESS = ["no_leader", "quorum_lost"];
 const TONES = {
   up: "ok", current: "ok", working: "ok",
   warning: "warn", behind: "warn", disconnected: "warn", drained: "warn", unknown: "warn", degraded: "warn",
-  error: "fail", refusing: "fail", down: "fail", unreachable: "fail", failing: "fail",
+  error: "fail", refusing: "fail", down: "fail", unreachable: "fail", failing: "fail", mute: "fail",
 };
 
 let session = {};
@@ -104,15 +104,16 @@ function figures({ members, services }, problems) {
   const up = members.filter((member) => member.state === "up").length;
   const figure = (name, number, tone, text = number.toLocaleString("en")) =>
     h("div", "", h("dt", "", name), h("dd", number ? tone : "", text));
-  const addresses = services.flatMap((service) => service.addresses).filter(({ drained }) => !drained);
-  const working = addresses.filter(({ state }) => ["working", "standby"].includes(state)).length;
+  const addresses = services.flatMap((service) => service.addresses);
+  const working = addresses.filter(({ state, drained }) => !drained && ["working", "standby"].includes(state)).length;
+  const cutOff = services.map((service) => service.cut_off?.count ?? 0);
   const worst = ["down", "degraded", "unknown", "working"].find((state) => services.some((one) => one.state === state));
   return [
-    worst && figure("addresses work", 1, TONES[worst], `${working} of ${addresses.length}`),
+    worst && figure(services.every(({ checked }) => checked) ? "addresses work" : "addresses seem to work", 1, TONES[worst], `${working} of ${addresses.length}`),
     figure("controllers up", 1, up < members.length ? "fail" : "ok", `${up} of ${members.length}`),
     figure("routers up to date", of("current"), fleet?.unreachable.length ? "warn" : "ok"),
     figure("behind", of("behind"), "warn"),
-    figure("routers failing", Math.max(of("refusing"), failing().reduce((most, group) => Math.max(most, group.count), 0)), "fail"),
+    figure("routers failing", Math.max(of("refusing"), ...cutOff, failing().reduce((most, group) => Math.max(most, group.count), 0)), "fail"),
     figure("disconnected", of("disconnected"), "warn"),
     figure(problems.length === 1 ? "problem" : "problems", problems.length, "fail"),
   ];
@@ -123,7 +124,8 @@ const failing = () => fleet?.by_condition.filter(({ name }) => name === "output_
 const withReporter = ({ message, subject, by }) => (subject.startsWith("service ") ? message : `${message} (reported by ${by})`);
 
 /** Each as severity, message, hint and code; the errors first. */
-function problemsOf({ members, leader }) {
+function problemsOf({ members, leader, services }) {
+  const drained = services.flatMap((service) => service.addresses).filter((one) => one.drained_for_ms !== null);
   const reported = members.flatMap((member) => member.conditions.map((one) => ({ ...one, by: member.name })));
   const isReported = ({ id }) => reported.some((one) => one.code === "member_down" && one.subject === `controller ${id}`);
   const silent = members.filter((member) => TONES[member.state] === "fail" && !isReported(member));
@@ -133,6 +135,7 @@ function problemsOf({ members, leader }) {
   return [
     ...silent.map(({ name }) => ["error", `${name} does not respond`, "start it, or repair the network to it"]),
     ...reported.filter((one) => one.severity !== "info" && (leader || !LEADERLESS.includes(one.code))).map((one) => [one.severity, withReporter(one), one.hint, one.code]),
+    ...[...new Set(drained.map((one) => one.address))].map((at) => ["warning", `${at} is drained`, `after the maintenance: pilothouse cluster services undrain ${at}`]),
     ...(fleet?.by_refusal ?? []).map((group) => ["error", some(group, `refusing the list (${group.name})`), "pilothouse events --router ID"]),
     ...fallbacks.map((group) => ["warning", some(group, `on a fallback (${group.name})`), "pilothouse routers show ID --live"]),
     ...groups("by_condition").map((group) => [failing().includes(group) ? "error" : "warning", some(group, `with ${group.name}`), "pilothouse routers show ID"]),
@@ -172,12 +175,15 @@ function showSummaries({ services, members }) {
     service.state === "down" && h("p", "", service.hint))));
 }
 
+/** Without a check, "working" rests on connections that may be old. */
+const stateTag = (state, { checked }) => tag(state === "working" && !checked ? "unchecked" : state);
+
 function showServices({ services, unreporting }) {
   $("applications").hidden = !services.length;
   show($("addresses"), services.map((service) => {
     const kind = service.primary ? "one primary" : service.checked ? "checked" : "no check: only the routers' connections tell";
     return h("div", "service",
-      h("h3", "", service.name, tag(service.state), service.unconfirmed && tag("unconfirmed", "warn"), h("span", "quiet", kind)),
+      h("h3", "", service.name, stateTag(service.state, service), service.unconfirmed && tag("unconfirmed", "warn"), h("span", "quiet", kind)),
       h("ul", "rows", service.addresses.map((one) => address(one, service))));
   }));
   show($("unreporting"), unreporting && `${count(unreporting.count, "router")} cannot report connections, among them ${unreporting.examples.join(", ")}.`);
@@ -191,10 +197,11 @@ function address(one, service) {
   const role = one.state === "standby" && (service.primary ? "standby" : "fallback");
   const since = one.verdict && `${role || one.verdict} for ${ago(one.verdict_age_ms).replace(" ago", "")}`;
   const drained = one.drained_for_ms !== null && `drained ${ago(one.drained_for_ms)}`;
-  const notes = [drained, !role && one.reason, since, one.routers_down && `down for ${one.routers_down} of ${count(one.routers, "router")}`];
+  const notes = [drained, !role && one.reason, since, one.routers_down && `down for ${one.routers_down} of ${count(one.routers, "router")}`,
+    one.routers_mute && `mute for ${one.routers_mute} of ${count(one.routers, "router")}`];
   return h("li", "",
     h("span", "", one.address),
-    h("span", "", tag(role || one.state), one.primary && tag("primary", TONES[one.state]), one.drained && tag("drained")),
+    h("span", "", stateTag(role || one.state, service), one.primary && tag("primary", TONES[one.state]), one.backup && tag("backup"), one.drained && tag("drained")),
     h("div", "bar", one.connections && bar),
     h("span", "", count(one.connections, "connection"), total && ` · ${percent} %`),
     h("span", "quiet", notes.filter(Boolean).join(" · ")));
@@ -357,7 +364,7 @@ function rows(router, draw) {
   const cells = [id, tag(stateOf(router)), router.held, router.controllers.join(", "), router.software_version];
   const row = h("tr", "", cells.map((cell) => h("td", "", cell || "-")));
   if (!isOpen) return [row];
-  const { labels, zone, conditions, certificate, applied, last_heard_ms } = router;
+  const { labels, zone, conditions, certificate, applied } = router;
   const all = (texts) => (texts.length ? texts.map((text) => h("div", "", text)) : "none");
   const details = h("dl", "facts", facts([
     ["labels", all(Object.entries(labels).sort().map((label) => label.join("=")))],
@@ -365,9 +372,15 @@ function rows(router, draw) {
     ["outputs", applied === null ? "use the held list" : `use ${applied ? `list ${applied}` : "no list yet"}`],
     ["conditions", all(conditions.map(({ code, severity }) => [tag(severity), code]))],
     ["certificate", certificate ? `${certificate.state}, ends ${time(certificate.not_after_s * 1000)}` : "unknown"],
-    ["last contact", last_heard_ms === null ? "no session" : time(Date.now() - last_heard_ms)],
+    ["last contact", lastContact(router)],
   ]));
   return [row, h("tr", "", Object.assign(h("td", "", details), { colSpan: 5 }))];
+}
+
+function lastContact({ last_heard_ms, silent_ms, silence_is_capped }) {
+  const ms = last_heard_ms ?? silent_ms ?? null;
+  if (ms === null) return "no session";
+  return (silence_is_capped ? "before " : "") + time(Date.now() - ms);
 }
 
 function stateOf(router) {

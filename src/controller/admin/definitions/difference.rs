@@ -68,6 +68,7 @@ fn lines(definition: &Definition, check: Option<Check>) -> Vec<Line> {
         .map(|at| Line::plain(format!("server {at}")))
         .collect();
     lines.extend(definition.primary.then(|| Line::plain("primary".to_owned())));
+    lines.extend(definition.backups.iter().map(|at| Line::plain(format!("backup {at}"))));
     let Some(Check {
         method,
         primary: _,
@@ -82,6 +83,7 @@ fn lines(definition: &Definition, check: Option<Check>) -> Vec<Line> {
     };
     let mut keys = Vec::new();
     match method {
+        Method::Tcp(url) => keys.push(format!("url = {url}")),
         Method::Command(_) => keys.push("command".to_owned()),
         Method::Http { url, tls } => {
             lines.push(Line::url("url", &url));

@@ -30,16 +30,31 @@ use pilothouse_rpc::errors::AdminError;
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The definitions as this controller has them.
+pub(crate) fn read(state: &ClusterState) -> Result<DefineServiceResponse, AdminError> {
+    state.require_level(FeatureLevel::EIGHT)?;
+    Ok(DefineServiceResponse {
+        definitions: Some(encode(&state.definitions)),
+        ..DefineServiceResponse::default()
+    })
+}
+
 pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result<DefineServiceResponse, AdminError> {
     let node = changes.leader.node();
-    // Two changes at once would each count on what the other takes away.
-    let turn = changes.turns.take_brief().await?;
+    // Two changes at once would each count on what the other takes away. Commands that wait repeat a dry run,
+    // which must not hold up the others.
+    let turn = if asked.dry_run {
+        None
+    } else {
+        Some(changes.turns.take_brief().await?)
+    };
     changes.leader.confirm().await?;
     changes.leader.await_first_answers().await;
     node.read(|state| state.require_level(FeatureLevel::EIGHT))?;
     let before = node.read(|state| state.definitions.clone());
     let survey = Survey::of(&changes.sessions).await;
     let next = asked.edit.apply(&before, &survey.overview, node.clock_ms())?;
+    node.read(|state| state.require_level(next.level()))?;
     let mut response = DefineServiceResponse {
         changed: next != *before,
         definitions: Some(encode(&next)),
@@ -63,9 +78,7 @@ pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result
         next: &next,
     };
     review.run(&mut response).await?;
-    if asked.dry_run || matches!(asked.edit, Edit::Read) {
-        return Ok(response);
-    }
+    let Some(turn) = turn else { return Ok(response) };
     if response.changed {
         // Another controller may have led during the review.
         changes.leader.confirm().await?;

@@ -1,5 +1,6 @@
 //! An operator's request about definitions: parsed, described for the audit trail, and applied. Pure.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::str::FromStr;
 
@@ -10,7 +11,7 @@ use pilothouse_domain::services::definitions::{Definition, Definitions, StoredCh
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, InvalidService, ServiceName};
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::admin::define_service_request::Change;
-use pilothouse_proto::admin::{DefineServiceRequest, SetService};
+use pilothouse_proto::admin::{DefineServiceRequest, Recheck, SetService};
 use pilothouse_raft::codec::definitions::decode_check;
 use pilothouse_rpc::errors::AdminError;
 
@@ -24,11 +25,11 @@ pub(crate) struct Request {
     pub(super) edit: Edit,
     pub(super) dry_run: bool,
     pub(super) accepts_risk: bool,
+    pub(super) recheck: Option<Recheck>,
 }
 
 #[derive(Clone)]
 pub(super) enum Edit {
-    Read,
     Set(ServiceName, Box<Given>),
     Unset(ServiceName),
     Drain(Address),
@@ -36,12 +37,16 @@ pub(super) enum Edit {
 }
 
 /// The parts of a definition that `set` replaces.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Given {
     addresses: Vec<Address>,
     check: Option<StoredCheck>,
     no_check: bool,
     primary: Option<bool>,
+    /// The addresses from which the caller has computed its own; empty if it replaces them all.
+    based_on: Vec<Address>,
+    backups: Vec<Address>,
+    no_backup: bool,
 }
 
 pub(super) fn invalid(reason: String, hint: &'static str) -> AdminError {
@@ -68,10 +73,10 @@ fn parse<T: FromStr<Err = InvalidService>>(text: &str) -> Result<T, AdminError> 
 
 fn parse_set(set: SetService) -> Result<Edit, AdminError> {
     let name = parse(&set.name)?;
-    if set.addresses.len() > ADDRESSES_PER_CONTROLLER_MAX {
+    let count = set.addresses.len().max(set.backups.len()).max(set.based_on.len());
+    if count > ADDRESSES_PER_CONTROLLER_MAX {
         return Err(too_large(format!(
-            "at least {} addresses, and the limit is {ADDRESSES_PER_CONTROLLER_MAX}",
-            set.addresses.len()
+            "at least {count} addresses, and the limit is {ADDRESSES_PER_CONTROLLER_MAX}"
         )));
     }
     let mut addresses = Vec::new();
@@ -93,30 +98,34 @@ fn parse_set(set: SetService) -> Result<Edit, AdminError> {
             check,
             no_check: set.no_check,
             primary: set.primary,
+            backups: set.backups.iter().map(|text| parse(text)).collect::<Result<_, _>>()?,
+            no_backup: set.no_backup,
+            based_on: set.based_on.iter().map(|text| parse(text)).collect::<Result<_, _>>()?,
         }),
     ))
 }
 
 impl Request {
-    pub(crate) fn parse(wire: DefineServiceRequest) -> Result<Self, AdminError> {
+    /// `None` if the request only reads.
+    pub(crate) fn parse(wire: DefineServiceRequest) -> Result<Option<Self>, AdminError> {
         let edit = match wire.change {
-            None => Edit::Read,
+            None => return Ok(None),
             Some(Change::Set(set)) => parse_set(set)?,
             Some(Change::Unset(name)) => Edit::Unset(parse(&name)?),
             Some(Change::Drain(address)) => Edit::Drain(parse(&address)?),
             Some(Change::Undrain(address)) => Edit::Undrain(parse(&address)?),
         };
-        Ok(Self {
+        Ok(Some(Self {
             edit,
             dry_run: wire.dry_run,
             accepts_risk: wire.accept_risk,
-        })
+            recheck: wire.recheck,
+        }))
     }
 
-    /// The entry for the audit trail; `None` if it only reads.
+    /// The entry for the audit trail; `None` for a dry run.
     pub(crate) fn action(&self) -> Option<Action> {
         let action = match &self.edit {
-            Edit::Read => return None,
             Edit::Set(name, given) => Action::new(
                 "set_service",
                 format!("service {name}"),
@@ -147,23 +156,67 @@ impl Given {
             self.primary
                 .map(|primary| if primary { "--primary" } else { "--no-primary" }.to_owned()),
         );
+        words.extend(self.backups.iter().map(|address| format!("--backup {address}")));
+        words.extend(self.no_backup.then(|| "--no-backup".to_owned()));
         words.join(" ")
     }
 
-    fn over(self, before: Definition) -> Definition {
-        Definition {
-            addresses: if self.addresses.is_empty() {
-                before.addresses
-            } else {
-                self.addresses
-            },
-            check: self.check.or(before.check).filter(|_| !self.no_check),
-            primary: self.primary.unwrap_or(before.primary),
+    fn addresses_over(&self, mut stored: Vec<Address>) -> Vec<Address> {
+        if self.based_on.is_empty() && !self.addresses.is_empty() {
+            return self.addresses.clone();
         }
+        stored.retain(|address| self.addresses.contains(address) || !self.based_on.contains(address));
+        for added in self.addresses.iter().filter(|address| !self.based_on.contains(address)) {
+            if !stored.contains(added) {
+                stored.push(added.clone());
+            }
+        }
+        stored
+    }
+
+    fn over(self, before: Definition) -> Result<Definition, AdminError> {
+        let primary = self.primary.unwrap_or(before.primary);
+        let mut addresses = self.addresses_over(before.addresses);
+        let replaces_backups = self.no_backup || !primary || !self.backups.is_empty() && self.based_on.is_empty();
+        let mut backups = if replaces_backups {
+            BTreeSet::new()
+        } else {
+            before.backups
+        };
+        backups.retain(|backup| addresses.contains(backup));
+        for backup in self.backups {
+            if !addresses.contains(&backup) {
+                addresses.push(backup.clone());
+            }
+            backups.insert(backup);
+        }
+        if !backups.is_empty() && !primary {
+            return Err(invalid(
+                "only a service with a primary can have a backup".to_owned(),
+                "add --primary",
+            ));
+        }
+        if !backups.is_empty() && backups.len() == addresses.len() {
+            return Err(invalid(
+                "all servers would be backups".to_owned(),
+                "give a regular server too, or add --no-backup",
+            ));
+        }
+        Ok(Definition {
+            addresses,
+            check: self.check.or(before.check).filter(|_| !self.no_check),
+            primary,
+            backups,
+        })
     }
 }
 
 impl Edit {
+    /// Whether it is a step of `cluster replace`.
+    pub(super) fn is_of_a_move(&self) -> bool {
+        matches!(self, Self::Set(_, given) if !given.based_on.is_empty())
+    }
+
     /// The definitions afterwards.
     pub(super) fn apply(
         &self,
@@ -173,7 +226,6 @@ impl Edit {
     ) -> Result<Definitions, AdminError> {
         let mut next = before.clone();
         match self {
-            Self::Read => {}
             Self::Set(name, given) => {
                 let current = before
                     .services
@@ -186,7 +238,7 @@ impl Edit {
                         SHOWN,
                     ));
                 }
-                next = before.with(name, Some(given.clone().over(current)));
+                next = before.with(name, Some(given.clone().over(current)?));
             }
             Self::Unset(name) => next = before.with(name, None),
             Self::Drain(address) => {
@@ -231,4 +283,26 @@ fn require_definitions(address: &Address, all: &Definitions, overview: &Overview
     all.has_address(address)
         .then_some(())
         .ok_or_else(|| invalid(format!("no service has the address {address}"), SHOWN))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_that_was_read_earlier_keeps_the_changes_of_others() {
+        let list = |hosts: &str| Vec::from_iter(hosts.chars().map(|host| format!("{host}:1").parse().unwrap()));
+        for (read, given, stored, expected) in [
+            ("abc", "abcd", "abce", "abced"),
+            ("abcd", "bcd", "acde", "cde"),
+            ("", "ab", "c", "ab"),
+        ] {
+            let set = Given {
+                addresses: list(given),
+                based_on: list(read),
+                ..Given::default()
+            };
+            assert_eq!(set.addresses_over(list(stored)), list(expected));
+        }
+    }
 }

@@ -8,6 +8,7 @@ use super::difference;
 use super::request::{Edit, Request, invalid};
 use crate::cluster::maintenance::membership;
 use crate::cluster::trials::{Survey, Tried};
+use crate::services::situation::before_drain;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::definitions::{Configured, Definition, Definitions, owner};
 use pilothouse_domain::services::guard::{EXAMPLES_MAX, Risk, Situation, risk};
@@ -34,8 +35,8 @@ impl Review<'_> {
         match &self.asked.edit {
             // Also without a change: commands that wait for a server ask this way.
             Edit::Undrain(address) => self.undrain(address, response).await,
+            Edit::Drain(address) if self.asked.recheck.is_some() => self.drain(address, response).await?,
             _ if !response.changed => {}
-            Edit::Read => {}
             Edit::Drain(address) => self.drain(address, response).await?,
             Edit::Set(name, _) => self.define(name, self.next.services[name].clone(), response).await?,
             Edit::Unset(name) => self.unset(name, response).await?,
@@ -60,9 +61,12 @@ impl Review<'_> {
     }
 
     async fn drain(&self, address: &Address, response: &mut DefineServiceResponse) -> Result<(), AdminError> {
-        for (name, before) in self.try_services(address).await {
-            let after = before.situation.draining(Drain::Address, |other| other == address);
-            if let Some(risk) = risk(&before.situation, &after, false) {
+        for (name, tried) in self.try_services(address).await {
+            let before = before_drain(tried.situation, self.asked.recheck, Drain::Address, |other| {
+                other == address
+            });
+            let after = before.draining(Drain::Address, |other| other == address);
+            if let Some(risk) = risk(&before, &after, false) {
                 self.refuse(name, &risk, &after, response)?;
             }
         }
@@ -133,12 +137,26 @@ impl Review<'_> {
 
         let mut after = tried.situation;
         after.has_primary = definition.primary;
+        let has_new_check = current.check != definition.check;
         for server in &mut after.servers {
+            // The verdicts of the former check say nothing about the new one.
+            if has_new_check {
+                server.evidence.checked = None;
+                // A check that every server fails is a mistake, even if readers could fall back.
+                server.evidence.is_fallback = false;
+            }
             let is_drained = self.next.drained.contains_key(&server.address);
             let of_host = self.drained_host(&server.address).map(|_| Drain::Host);
             server.evidence.drain = is_drained.then_some(Drain::Address).or(of_host);
         }
-        match risk(&before.situation, &after, current.check != definition.check) {
+        if current.addresses.is_empty() && definition.primary && after.passing().count() > 1 {
+            response.warnings.push(format!(
+                "several servers of {name} pass, so chance picks its primary; name the standby with --backup ADDRESS"
+            ));
+        }
+        match risk(&before.situation, &after, has_new_check) {
+            // Beside a backup, every healthy server passes, and so must the successor of the active one.
+            Some(Risk::SecondPrimary(_)) if self.asked.edit.is_of_a_move() && !definition.backups.is_empty() => {}
             Some(risk) if !self.is_retired(name) => self.refuse(name, &risk, &after, response)?,
             _ if !after.works_anywhere() => response
                 .warnings
@@ -163,6 +181,11 @@ impl Review<'_> {
         if file_has_check && definition.check.is_none() && before.is_none_or(|before| before.check.is_some()) {
             warnings.push(format!(
                 "its check is not stored: keep checks.{name} in each controller's file or flags, or add --check"
+            ));
+        }
+        if !file_has_check && definition.check.is_none() {
+            warnings.push(format!(
+                "the service {name} has no health check, so a dead server is noticed only when a client fails; add at least --check tcp"
             ));
         }
         if let Some(old) = self.survey.overview.outdated.as_ref().filter(|_| definition.primary) {

@@ -1,6 +1,6 @@
 //! Waits until a learner has caught up, and reports its progress.
 
-use super::MembershipChange;
+use super::{MembershipChange, Turn};
 use crate::cluster::leader::LIVE_WITHIN;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::{CAUGHT_UP_LAG_ENTRIES_MAX, Refusal};
@@ -17,6 +17,22 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 impl MembershipChange<'_> {
+    /// Waits for these learners without the turn, so that a dead one blocks no other change, and then takes it again.
+    pub(super) async fn await_learners(&self, ids: &[ControllerId], turn: &mut Option<Turn>) -> Result<(), AdminError> {
+        for id in ids {
+            *turn = None;
+            self.await_caught_up(*id).await?;
+        }
+        let deadline = Instant::now() + CATCH_UP_WITHIN;
+        while turn.is_none() {
+            match self.changes.turns.take().await {
+                Err(_) if Instant::now() < deadline => tokio::time::sleep(CHECK_EVERY).await,
+                taken => *turn = Some(taken?),
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until the member responds to the leader and lags by no more than a promotion allows.
     pub(super) async fn await_caught_up(&self, id: ControllerId) -> Result<(), AdminError> {
         let mut deadline = Instant::now() + CATCH_UP_WITHIN;

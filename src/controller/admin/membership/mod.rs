@@ -93,6 +93,7 @@ impl MembershipChanges {
             changes: self,
             reporter: ProgressReporter(mpsc::channel(1).0),
             wait: false,
+            voters_min: 0,
             may_strand,
         };
         if let RequestedChange::Change(Request::Demote(id)) = asked
@@ -123,6 +124,7 @@ impl MembershipChanges {
             changes: self,
             reporter: ProgressReporter(mpsc::channel(1).0),
             wait: false,
+            voters_min: 0,
             may_strand: false,
         };
         change.run_steps(change.plan(&request)?).await.map(drop)
@@ -142,6 +144,7 @@ impl MembershipChanges {
             changes: &self,
             reporter: reporter.clone(),
             wait: wire.wait,
+            voters_min: wire.voters_min as usize,
             may_strand: wire.accept_stranded_routers,
         };
         let (mut turn, action) = (Some(turn), Action::of(&asked));
@@ -192,6 +195,8 @@ struct MembershipChange<'a> {
     changes: &'a MembershipChanges,
     reporter: ProgressReporter,
     wait: bool,
+    /// A replacement sets it, because another one may have counted on the same new voter.
+    voters_min: usize,
     may_strand: bool,
 }
 
@@ -214,7 +219,7 @@ impl MembershipChange<'_> {
             return Ok(End::Done(id));
         }
         let deadline = Instant::now() + LEADER_WITHIN;
-        let request = match self.prepare_and_run(asked, origin).await {
+        let request = match self.prepare_and_run(asked, origin, turn).await {
             Ok((request, None)) => request,
             Ok((_, Some(next))) => return Ok(End::HandedOver(next)),
             // Nothing was changed, so the next leader can make the whole change.
@@ -251,7 +256,11 @@ impl MembershipChange<'_> {
         &self,
         asked: RequestedChange,
         origin: &Origin,
+        turn: &mut Option<Turn>,
     ) -> Result<(Request, Option<ControllerId>), AdminError> {
+        if let (RequestedChange::Change(request), true) = (&asked, self.wait) {
+            self.await_learners(&promoted(request), turn).await?;
+        }
         let action = Action::of(&asked);
         let (request, _) = self.prepare(asked).await?;
         // A change has several steps, and this controller may not live to see the last.
@@ -285,14 +294,22 @@ impl MembershipChange<'_> {
             }
             RequestedChange::Change(request) => request,
         };
-        if self.wait {
-            for id in promoted(&request) {
-                self.await_caught_up(id).await?;
-            }
-        }
         let plan = self.plan(&request)?;
+        if plan
+            .memberships
+            .last()
+            .is_some_and(|last| last.voters().len() < self.voters_min)
+        {
+            return Err(AdminError::StepFailed {
+                step: "the removal".to_owned(),
+                reason: format!(
+                    "another change has taken a voter, so fewer than {} would remain",
+                    self.voters_min
+                ),
+            });
+        }
         if let (Request::Remove(id), false) = (&request, self.may_strand) {
-            check_reach(&self.changes.sessions, *id, Drain::Address, None).await?;
+            check_reach(&self.changes.sessions, *id, Drain::Address, None, None).await?;
             keeps_checks(&self.changes.sessions, *id).await?;
         }
         Ok((request, plan))

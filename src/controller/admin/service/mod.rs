@@ -345,12 +345,13 @@ impl Admin for AdminService {
         };
         let action = Action::new(name, format!("controller {id}"), format!("{verb} controller {id}"));
         let drain = move |this: Self| async move {
+            if request.dry_run {
+                return maintenance::drain(&this.leader, &this.sessions, id, request).await;
+            }
             // Two drains at once would each count on the other's controller.
             let turn = this.membership.turns.take().await?;
             let plan = maintenance::drain(&this.leader, &this.sessions, id, request).await?;
-            if !request.dry_run {
-                services::publish(&this.membership, &turn, &[].into()).await?;
-            }
+            services::publish(&this.membership, &turn, &[].into()).await?;
             Ok(plan)
         };
         let there = move |mut leader: AdminClient| async move { leader.drain(request).await };
@@ -381,8 +382,14 @@ impl Admin for AdminService {
         let origin = origin(&request);
         let request = request.into_inner();
         let asked = definitions::Request::parse(request.clone())?;
-        let action = asked.action();
         let there = move |mut leader: AdminClient| async move { leader.define_service(request).await };
+        let Some(asked) = asked else {
+            let of_leader = self.read(origin.hops, SHOW_WITHIN, there).await?;
+            return Ok(Response::new(
+                of_leader.map_or_else(|| self.leader.node().read(definitions::read), Ok)?,
+            ));
+        };
+        let action = asked.action();
         let here = || {
             let changes = self.membership.clone();
             let asked = asked.clone();

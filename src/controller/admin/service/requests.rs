@@ -5,6 +5,7 @@ use tonic::Status;
 use crate::admin::fleet::RouterPage;
 use crate::events::audit::Action;
 use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::services::ADDRESSES_PER_CONTROLLER_MAX;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_proto::admin::{FindRoutersRequest, ListRoutersRequest, RetireServiceRequest, RouterFilter};
 use pilothouse_rpc::convert::InvalidRequest;
@@ -54,6 +55,16 @@ pub(super) fn router_ids(ids: &[String]) -> Result<Vec<RouterId>, Status> {
 }
 
 pub(super) fn checked(filter: RouterFilter) -> Result<RouterFilter, AdminError> {
+    if filter
+        .drain
+        .as_ref()
+        .is_some_and(|query| query.servers.len() > ADDRESSES_PER_CONTROLLER_MAX)
+    {
+        return Err(invalid(
+            "the drain",
+            format!("name at most {ADDRESSES_PER_CONTROLLER_MAX} servers"),
+        ));
+    }
     if filter.state.is_empty() || RouterState::NAMES.contains(&filter.state.as_str()) {
         return Ok(filter);
     }

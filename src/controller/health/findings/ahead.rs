@@ -28,11 +28,11 @@ impl Ahead {
         if list.sole_voter().is_some() && highest < list.version() {
             return (since.elapsed() >= OUTRANKED_FOR).then_some(Finding::SecondVoterNeeded { routers });
         }
-        let committed = newest.held().list.version().to_string();
+        let committed = publisher.history().first().map_or(list.version(), |one| one.version);
         let found = Finding::RoutersAhead {
             routers,
             highest: highest.to_string(),
-            committed,
+            committed: committed.to_string(),
         };
         (since.elapsed() >= AHEAD_FOR).then_some(found)
     }

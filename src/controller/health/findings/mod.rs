@@ -4,7 +4,9 @@
 //! do not last are reported as events on the way.
 
 mod ahead;
+mod census;
 mod clocks;
+mod commits;
 mod disk;
 mod health;
 mod leadership;
@@ -71,7 +73,7 @@ pub(crate) struct Checks {
     pub(crate) metrics: Metrics,
     pub(crate) addresses: AddressCheck,
     pub(crate) other_epochs: OtherEpochs,
-    /// Members that this controller had reported as down or behind before it restarted.
+    /// What this controller had reported about members and routers before it restarted.
     pub(crate) reported: Vec<EventRecord>,
     pub(crate) patience: Patience,
     pub(crate) arrivals: Arrivals,
@@ -84,7 +86,9 @@ impl Checks {
         let mut leadership = leadership::Leadership::default();
         let mut health = health::Health::resuming(&self.reported);
         let (mut publication, mut room) = (publication::LastPublication::default(), disk::Room::default());
-        let (mut limits, mut fleet) = (limits::NearLimits::default(), routers::FleetWatch::default());
+        let mut limits = limits::NearLimits::default();
+        let mut fleet = routers::FleetWatch::resuming(&self.reported);
+        let mut commits = commits::Commits::default();
         let mut again = tokio::time::interval(CHECK_EVERY);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut lasting, mut ahead) = (ActiveConditions::default(), ahead::Ahead::default());
@@ -101,6 +105,7 @@ impl Checks {
             found.extend(health.look(&self.serving, now, &self.patience).await);
             publication.look(node, publisher, &self.events, now).await;
             found.extend(ahead.look(publisher, &self.metrics));
+            found.extend(commits.look(&self.serving, now));
             found.extend(limits.look(&self.sessions));
             found.extend(fleet.look(&self.sessions, now, self.patience.router_lost).await);
             if let Some(backup) = self

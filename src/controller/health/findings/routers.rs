@@ -6,16 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::cluster::all_sessions::{Sessions, those};
+use super::census::{Census, Lost};
+use crate::cluster::all_sessions::Sessions;
+use crate::events::store::finding_about_routers;
 use crate::transport::peers::count_request;
-use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::certificates::{RouterNotes, Upkeep};
+use pilothouse_domain::command::{Change, REGISTRATIONS_PER_ENTRY_MAX};
+use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::placement::lacking_capacity;
-use pilothouse_domain::state::{ClusterState, RouterRecord};
+use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::timing::millis;
-use pilothouse_ops::events::{Event, Finding};
+use pilothouse_ops::events::{Event, EventRecord, Finding, Kind};
+use pilothouse_raft::Node;
 
 /// How often the sessions of all controllers are collected within the time after which a router is lost.
 const CHECKS_PER_PATIENCE: u32 = 3;
@@ -47,10 +52,24 @@ pub(super) struct FleetWatch {
     next: Duration,
     /// When each router was last found connected, within the patience.
     connected: Arc<HashMap<String, Duration>>,
-    found: Vec<Finding>,
+    /// The findings about single routers, which stay until a search can judge them.
+    of_routers: Vec<Finding>,
+    /// The hash of the ids of the lost routers.
+    lost_ids: u64,
+    of_capacity: Option<Finding>,
+    /// Writes the times of routers that are gone or back, so that a slow log delays no other check.
+    marking: Option<AbortOnDropHandle<()>>,
 }
 
 impl FleetWatch {
+    /// Resumes what this controller had reported before it restarted.
+    pub(super) fn resuming(reported: &[EventRecord]) -> Self {
+        Self {
+            of_routers: reported.iter().filter_map(finding_about_routers).collect(),
+            ..Self::default()
+        }
+    }
+
     pub(super) async fn look(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Vec<Finding> {
         let serving = &sessions.serving;
         let is_due = now >= self.next && serving.leader().leader.is_some();
@@ -58,44 +77,70 @@ impl FleetWatch {
             self.next = now + patience / CHECKS_PER_PATIENCE;
             note_what_they_know(sessions);
         }
-        if serving.is_removed() || !serving.node().status().leads() && self.found.is_empty() {
+        let has_findings = !self.of_routers.is_empty() || self.of_capacity.is_some();
+        if serving.is_removed() || !serving.node().status().leads() && !has_findings {
             *self = Self {
                 next: self.next,
                 ..Self::default()
             };
         } else if is_due || self.since.is_none() && serving.leader().leader.is_some() {
-            let (lost, capacity) = tokio::join!(self.lost(sessions, now, patience), capacity(sessions));
-            self.found = lost.into_iter().chain(capacity).collect();
+            ((), self.of_capacity) = tokio::join!(self.search(sessions, now, patience), capacity(sessions));
         }
-        self.found.clone()
+        self.of_routers.iter().chain(&self.of_capacity).cloned().collect()
     }
 
-    async fn lost(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Vec<Finding> {
-        let found = sessions.connected().await;
+    async fn search(&mut self, sessions: &Sessions, now: Duration, patience: Duration) {
+        let gathered = sessions.contacts().await;
         let connected = Arc::make_mut(&mut self.connected);
-        connected.extend(found.map(|id| (id, now)));
+        let found = gathered.routers.iter().filter(|(_, seen)| seen.is_connected());
+        connected.extend(found.map(|(id, _)| (id.to_string(), now)));
         connected.retain(|_, at| now < *at + patience);
-        if now < *self.since.get_or_insert(now) + patience {
-            return Vec::new();
-        }
-        let (node, policy) = (sessions.serving.node(), sessions.certificates.policy());
-        let (registered, connected) = (node.read(|state| state.routers.clone()), self.connected.clone());
-        let settled_ms = node.clock_ms().saturating_sub(millis(patience));
-        // There may be a million.
+        let node = sessions.serving.node();
+        let is_idle = self.marking.as_ref().is_none_or(|task| task.is_finished());
+        let takes_marks = node.read(|state| state.require_level(FeatureLevel::NINE)).is_ok();
+        let census = Census {
+            registered: node.read(|state| state.routers.clone()),
+            memory: sessions.memory(&gathered),
+            gathered,
+            connected: self.connected.clone(),
+            settled_ms: node.clock_ms().saturating_sub(millis(patience)),
+            policy: sessions.certificates.policy(),
+        };
+        let may_mark = takes_marks && is_idle && node.status().leads();
+        let may_judge = now >= *self.since.get_or_insert(now) + patience;
+        // There may be a million routers.
         let search = tokio::task::spawn_blocking(move || {
-            let is_connected = |record: &RouterRecord<'_>| connected.contains_key(record.router);
-            let lost = those(&registered, |record| {
-                record.history.registered_ms <= settled_ms && !is_connected(record)
-            });
-            let ending = those(&registered, |record| {
-                let standing = policy.standing(record, is_connected(record));
-                !matches!(standing, None | Some((Standing::Valid | Standing::Renewable, _)))
-            });
-            let lost = lost.map(|(routers, examples)| Finding::RoutersLost { routers, examples });
-            let ending = ending.map(|(routers, examples)| Finding::RouterCertificatesEnd { routers, examples });
-            lost.into_iter().chain(ending).collect()
+            let marks = may_mark.then(|| census.marks());
+            let findings = may_judge.then(|| (census.lost(), census.ending()));
+            (marks, findings)
         });
-        search.await.unwrap_or_default()
+        let (marks, findings) = search.await.unwrap_or_default();
+        if let Some(marks) = marks.filter(|marks| !marks.is_empty()) {
+            self.marking = Some(AbortOnDropHandle::new(tokio::spawn(write_marks(node.clone(), marks))));
+        }
+        if let Some((lost, ending)) = findings {
+            self.replace_findings(lost, ending);
+        }
+    }
+
+    /// While the same routers are lost, the examples stay: two that left together may swap places in each search.
+    fn replace_findings(&mut self, lost: Option<Lost>, ending: Option<Finding>) {
+        let before = self.of_routers.drain(..).find(|one| one.kind() == Kind::RoutersLost);
+        if let Some(lost) = lost {
+            let unchanged = before.filter(|_| lost.ids == self.lost_ids);
+            self.of_routers.push(unchanged.unwrap_or(lost.finding));
+            self.lost_ids = lost.ids;
+        }
+        self.of_routers.extend(ending);
+    }
+}
+
+/// Writes one entry after the other, so that other writes pass between them. The next search repeats what has failed.
+async fn write_marks(node: Node, marks: Vec<(RouterId, u64)>) {
+    for some in marks.chunks(REGISTRATIONS_PER_ENTRY_MAX) {
+        if let Err(error) = node.propose(Change::MarkGone(some.iter().cloned().collect())).await {
+            return tracing::debug!(%error, "cannot store yet which routers are gone");
+        }
     }
 }
 

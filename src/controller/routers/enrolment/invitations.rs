@@ -108,7 +108,7 @@ impl Enroller {
             self.audit.record(&origin, action, outcome(&opened)).await;
         }
         opened?;
-        self.rate_limits.enrolment_did_not_fail(id, true);
+        self.rate_limits.invitation_did_not_fail(id);
         Ok(AcceptResponse {
             opener: invitation.opener.0.into(),
         })

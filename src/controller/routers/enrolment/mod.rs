@@ -98,6 +98,7 @@ impl Enrolment for Enroller {
     async fn enroll(&self, request: Request<EnrollRequest>) -> Result<Response<EnrollResponse>, Status> {
         let application = checked(request.into_inner())?;
         let router = application.router.clone();
+        let token = application.token;
         let answer = self.apply(application).await;
         match &answer {
             Ok(_) => {
@@ -106,7 +107,7 @@ impl Enrolment for Enroller {
                 let action = Action::new(
                     "use_token",
                     &subject,
-                    format!("have a certificate issued for {subject}"),
+                    format!("have a certificate issued for {subject} with token {token}"),
                 );
                 self.audit
                     .record(&Origin::here("the holder of a join token"), action, "done".into())
@@ -114,7 +115,9 @@ impl Enrolment for Enroller {
             }
             Err(error) => {
                 self.metrics.enrolment(error.code());
-                self.report_failure(router, error);
+                if !matches!(error, EnrolmentError::Refused(_)) || self.rate_limits.reports_refusal(token, &router) {
+                    self.report_failure(router, error);
+                }
             }
         }
         Ok(Response::new(answer?))
@@ -210,17 +213,20 @@ impl Enroller {
             what: "too many attempts to enroll have failed",
             retry_after_ms: why.retry_after_ms,
         };
-        let known = self.node().read(|state| state.tokens.contains_key(&token));
-        self.rate_limits.enrolment(token, known).map_err(too_often)?;
+        let secret_sha256 = Sha256::digest(secret.bytes()).into();
+        let has_secret = self
+            .node()
+            .read(|state| Some(state.tokens.get(&token)?.has_secret(&secret_sha256)));
+        // Many hosts may share a token, so the refusals of one must not use up the attempts of the others.
+        if has_secret != Some(true) {
+            let is_known = has_secret.is_some();
+            self.rate_limits.enrolment(token, is_known).map_err(too_often)?;
+        }
         let invalid = |reason| EnrolmentError::Invalid {
             what: "the certificate request",
             reason,
         };
-        let key_sha256 = issuer.key_sha256(&request).map_err(|reason| {
-            self.rate_limits.enrolment_did_not_fail(token, known);
-            invalid(reason)
-        })?;
-        let secret_sha256 = Sha256::digest(secret.bytes()).into();
+        let key_sha256 = issuer.key_sha256(&request).map_err(invalid)?;
         let redemption = Redemption {
             id: token,
             secret_sha256,
@@ -231,9 +237,6 @@ impl Enroller {
             .leader
             .decide(REDEMPTION_WITHIN, || self.redeem(&redemption, 0))
             .await;
-        if !matches!(redeemed, Some(Err(_))) {
-            self.rate_limits.enrolment_did_not_fail(token, known);
-        }
         let redeemed = redeemed.ok_or(EnrolmentError::NoLeader {
             waited_s: REDEMPTION_WITHIN.as_secs(),
         })?;

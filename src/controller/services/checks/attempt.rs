@@ -1,4 +1,4 @@
-//! Runs a check once: an HTTP request or a command.
+//! Runs a check once: an HTTP request, a probe of a port, or a command.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -8,12 +8,12 @@ use tokio::time::{Instant, timeout};
 
 use super::response::Response;
 use super::{command, dial};
-use crate::config::checks::{Check, Method, request_of};
+use crate::config::checks::{Check, Method, request_of, tcp_target};
 use crate::transport::tasks::blocking;
 use pilothouse_domain::endpoint::Scheme;
 use pilothouse_domain::services::checks::{CheckResult, Outcome, TIMEOUTS_UNTIL_DEAD};
 use pilothouse_domain::services::{Address, ServiceName};
-use pilothouse_net::connect_to;
+use pilothouse_net::{connect_to, probe};
 use pilothouse_ops::descriptors;
 use pilothouse_ops::http::client;
 use pilothouse_tls::check_tls::CheckConnector;
@@ -65,9 +65,15 @@ impl Attempts {
         Ok(connector)
     }
 
-    /// Checks an address once, for an operator.
+    /// Checks an address for an operator. It asks a silent server twice.
     pub async fn run(&self, address: &Address) -> CheckResult {
-        match self.ask(address, self.check.timeout).await {
+        let mut response = self.ask(address, self.check.timeout).await;
+        // All controllers try all services of a server at once. That overflows a short listen queue, such as Patroni's
+        // five places. Only the dropped requests come again, so they find room.
+        if matches!(response, Response::Silence(_)) {
+            response = self.ask(address, self.check.timeout).await;
+        }
+        match response {
             Response::Result(result) => result,
             Response::Silence(reason) => CheckResult::new(Outcome::Unreachable, reason),
         }
@@ -82,13 +88,14 @@ impl Attempts {
     pub(super) async fn ask(&self, address: &Address, within: Duration) -> Response {
         let response = match &self.check.method {
             Method::Http { url, .. } => self.get(url, address, within).await,
+            Method::Tcp(url) => connect(url, address, within).await,
             Method::Command(line) => command::run(line, &self.service, address, self.check.timeout).await,
         };
         // Patroni and a command respond to a dead server as they do to a replica.
         let if_closed = match self.check.method {
             Method::Command(_) => Outcome::Unreachable,
             Method::Http { .. } if self.check.primary => Outcome::Stopped,
-            Method::Http { .. } => return response,
+            Method::Http { .. } | Method::Tcp(_) => return response,
         };
         match &response {
             Response::Result(CheckResult {
@@ -111,16 +118,10 @@ impl Attempts {
             // An error page may repeat the path, so the body is not part of the reason.
             Ok(Ok(status)) => return Response::of(Outcome::Rejected, format!("status {status}")),
             Ok(Err(error)) => error,
-            Err(_) => return Response::Silence(NO_RESPONSE.to_owned()),
+            Err(elapsed) => elapsed.into(),
         };
-        match error.kind() {
-            // A host that is off gives these and a timeout in turn.
-            ErrorKind::HostUnreachable | ErrorKind::TimedOut => Response::Silence(NO_RESPONSE.to_owned()),
-            ErrorKind::NetworkUnreachable => Response::Silence(error.kind().to_string()),
-            ErrorKind::ConnectionRefused => Response::of(Outcome::Unreachable, error.kind().to_string()),
-            _ if descriptors::is_exhausted(&error) => Response::of(Outcome::CannotRun, error.to_string()),
-            _ => Response::of(Outcome::Unreachable, error.to_string()),
-        }
+        let asked = request_of(url, address).map(|(server, ..)| server.port());
+        failure(&error, asked, address)
     }
 
     async fn status(&self, connector: CheckConnector, url: &str, address: &Address) -> io::Result<http::StatusCode> {
@@ -137,5 +138,33 @@ impl Attempts {
         let (status, body) = client::status(stream, name.unwrap_or(&host), &path).await?;
         tokio::spawn(timeout(self.check.timeout, body));
         Ok(status)
+    }
+}
+
+async fn connect(url: &str, address: &Address, within: Duration) -> Response {
+    let Some(target) = tcp_target(url, address) else {
+        return Response::of(Outcome::CannotRun, "the url is malformed with this address");
+    };
+    let error = match timeout(within, dial::first(target.endpoint(), |at| probe(at, within))).await {
+        Ok(Ok(())) => return Response::of(Outcome::Passed, ""),
+        Ok(Err(error)) => error,
+        Err(elapsed) => elapsed.into(),
+    };
+    failure(&error, Some(target.endpoint().port()), address)
+}
+
+/// The reason names the port that was `asked` if clients use another, because that one may still work.
+fn failure(error: &io::Error, asked: Option<u16>, address: &Address) -> Response {
+    let other_port = asked.filter(|port| *port != address.endpoint().port());
+    let place = other_port
+        .map(|port| format!("its check at port {port}: "))
+        .unwrap_or_default();
+    match error.kind() {
+        // A host that is off gives these and a timeout in turn.
+        ErrorKind::HostUnreachable | ErrorKind::TimedOut => Response::Silence(format!("{place}{NO_RESPONSE}")),
+        ErrorKind::NetworkUnreachable => Response::Silence(error.kind().to_string()),
+        ErrorKind::ConnectionRefused => Response::of(Outcome::Unreachable, format!("{place}{}", error.kind())),
+        _ if descriptors::is_exhausted(error) => Response::of(Outcome::CannotRun, error.to_string()),
+        _ => Response::of(Outcome::Unreachable, format!("{place}{error}")),
     }
 }

@@ -9,6 +9,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::attempt::Attempts;
 use super::monitor::Monitor;
+use super::names::UnresolvedNames;
+use super::ports::ProbeTasks;
 use super::{Checker, Checks, wire};
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
@@ -37,6 +39,7 @@ struct Deciding {
     scope: Scope,
     checks: Checks,
     monitors: BTreeMap<Key, Monitor>,
+    probes: ProbeTasks,
     reporters: BTreeMap<ControllerId, AbortOnDropHandle<()>>,
     reported: Option<Report>,
     sequence: u64,
@@ -55,6 +58,7 @@ pub(crate) async fn follow(checker: Arc<Checker>, publisher: Arc<ListPublisher>,
         scope: Scope::default(),
         checks: Checks::new(),
         monitors: BTreeMap::new(),
+        probes: ProbeTasks::new(),
         reporters: BTreeMap::new(),
         reported: None,
         dissenting_since_ms: BTreeMap::new(),
@@ -109,6 +113,7 @@ fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
         let addresses = scope.services.entry(name.clone()).or_default();
         addresses.retain(|listed| !definition.addresses.contains(listed));
         addresses.splice(..0, definition.addresses.iter().cloned());
+        scope.backups.insert(name.clone(), definition.backups.clone());
         scope.with_primary.extend(definition.primary.then(|| name.clone()));
     }
     scope.drained.extend(definitions.drained.keys().cloned());
@@ -130,6 +135,10 @@ impl Deciding {
                 self.monitors.insert(key, monitor);
             }
         }
+        let servers = self.scope.services.values().flatten().collect();
+        self.checker
+            .ports
+            .follow(&servers, &mut self.probes, || self.node.random());
         let mut others = &self.scope.voters | &self.scope.learners;
         others.retain(|id| Some(*id) != self.node.me().id);
         self.checker.sequences.lock().retain(|id, _| others.contains(id));
@@ -147,6 +156,9 @@ impl Deciding {
             return;
         };
         let mut own = self.own_results();
+        let names = UnresolvedNames::of(&self.scope);
+        names.fail_denied(&mut own, &self.scope);
+        *self.checker.unresolved.lock() = names.lasting(&self.scope);
         let checker = self.checker.clone();
         let mut panel = checker.panel.lock();
         let now_ms = checker.now_ms();

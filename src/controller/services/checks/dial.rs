@@ -21,7 +21,7 @@ const ADDRESSES: Schedule = Schedule {
 };
 
 /// Succeeds if the address accepts connections. The application does not see this. An unknown name is `ErrorKind::Other`.
-pub(super) async fn probe(address: &Address) -> io::Result<()> {
+pub(crate) async fn probe(address: &Address) -> io::Result<()> {
     let probing = first(address.endpoint(), |at| pilothouse_net::probe(at, PROBE_TIMEOUT));
     timeout(2 * PROBE_TIMEOUT, probing).await?
 }

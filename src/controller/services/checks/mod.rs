@@ -6,18 +6,22 @@
 //! | `monitor` | the attempts at one address |
 //! | `deciding` | the task that follows the list, and decides |
 //! | `exchange` | sends the results to the other controllers |
+//! | `names` | host names that no longer resolve |
+//! | `ports` | probes of the ports that clients use |
 //! | `trial` | tries a definition before it is stored |
 //! | `wire` | reports and saved primaries as messages |
 
 pub(crate) mod attempt;
 mod command;
 pub(crate) mod deciding;
-mod dial;
+pub(crate) mod dial;
 mod exchange;
 mod monitor;
+mod names;
+mod ports;
 mod response;
 mod trial;
-mod wire;
+pub(super) mod wire;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,6 +55,7 @@ const PAUSE_PER_SESSION: Duration = Duration::from_micros(30);
 pub(crate) type Checks = BTreeMap<ServiceName, Check>;
 
 pub(crate) struct Checker {
+    pub(crate) ports: ports::Ports,
     /// The checks of the configuration.
     pub(crate) configured: watch::Sender<Checks>,
     /// The definitions that the running checks follow.
@@ -70,6 +75,8 @@ pub(crate) struct Checker {
     view: watch::Sender<(u64, View)>,
     /// How this controller's results have differed from the decisions for a while.
     dissent: Mutex<Option<String>>,
+    /// Why the names of these servers do not resolve.
+    unresolved: Mutex<BTreeMap<String, String>>,
 }
 
 impl Checker {
@@ -81,6 +88,7 @@ impl Checker {
             tracing::warn!(%error, file = %file.path().display(), "cannot read the saved primaries; learning them again");
         });
         Self {
+            ports: ports::Ports::default(),
             configured: watch::Sender::default(),
             definitions: Mutex::default(),
             began: Instant::now(),
@@ -92,6 +100,7 @@ impl Checker {
             is_needed: watch::Sender::default(),
             view: watch::Sender::default(),
             dissent: Mutex::default(),
+            unresolved: Mutex::default(),
         }
     }
 
@@ -103,6 +112,11 @@ impl Checker {
             checks.extend(effective(name, definition, of_file.as_ref()).map(|check| (name.clone(), check)));
         }
         checks
+    }
+
+    /// The names of the services that have a primary.
+    pub(crate) fn with_primary(&self) -> Vec<String> {
+        self.panel.lock().primaries().keys().map(ToString::to_string).collect()
     }
 
     fn now_ms(&self) -> u64 {
@@ -122,6 +136,9 @@ impl Checker {
             .iter()
             .map(|(name, check)| (name.to_string(), check.hash()))
             .collect();
+        applications.ports = self.ports.to_wire();
+        applications.unresolved.clone_from(&self.unresolved.lock());
+        applications.sends_fallback = true;
         applications.dissent = self.dissent.lock().clone().unwrap_or_default();
         let verdicts = applications.verdicts.insert(Verdicts::default());
         for (name, decision) in self.panel.lock().decisions() {
@@ -132,6 +149,17 @@ impl Checker {
                 .decided
                 .extend(decision.is_confirmed().then(|| name.to_string()));
         }
+    }
+
+    /// How often each server has gone from passing to failing, by service and address.
+    pub(crate) fn failures(&self) -> Vec<([String; 2], u64)> {
+        let mut all = Vec::new();
+        for (name, decision) in self.panel.lock().decisions() {
+            for (address, judged) in &decision.addresses {
+                all.push(([name.to_string(), address.to_string()], judged.failures));
+            }
+        }
+        all
     }
 
     /// Lets the sessions send each change. Runs until the controller stops.

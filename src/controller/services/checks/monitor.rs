@@ -75,7 +75,7 @@ impl Shared {
             let began = Instant::now();
             let mut attempt = Box::pin(self.clone().attempt());
             let in_time = match check.method {
-                Method::Http { .. } => timeout(check.timeout, &mut attempt).await.ok(),
+                Method::Http { .. } | Method::Tcp(_) => timeout(check.timeout, &mut attempt).await.ok(),
                 Method::Command(_) => Some((&mut attempt).await),
             };
             let passed = in_time.as_ref().is_some_and(|response| response.is(Outcome::Passed));

@@ -88,7 +88,11 @@ pub(super) fn from_primaries(primaries: &BTreeMap<ServiceName, Primary>) -> stor
 }
 
 /// The verdicts for operators: with reasons, and with each address that passes, not only the primary.
-pub(super) fn from_decision(name: &ServiceName, decision: &Decision, now_ms: u64) -> router::ServiceVerdicts {
+pub(in crate::services) fn from_decision(
+    name: &ServiceName,
+    decision: &Decision,
+    now_ms: u64,
+) -> router::ServiceVerdicts {
     let verdicts = decision.addresses.iter().map(|(address, judged)| router::Verdict {
         address: address.to_string(),
         passing: judged.checked == Checked::Passes,

@@ -58,6 +58,8 @@ pub struct Observations {
     unanswered_attempts: u32,
     /// Checks since a new connection sent its first bytes, while no connection has received any.
     awaited_checks: u32,
+    /// Checks for which it is still reported as mute, although it gets connections again.
+    retrial_checks: u32,
 }
 
 impl Observations {
@@ -78,7 +80,11 @@ impl Observations {
         if has_received {
             self.has_answered = true;
             self.unanswered_attempts = 0;
-            self.awaited_checks = 0;
+            self.stop_waiting();
+        }
+        self.retrial_checks = self.retrial_checks.saturating_sub(1);
+        if self.awaited_checks + 1 == MUTE_CHECKS_MAX {
+            self.retrial_checks = MUTE_CHECKS_MAX;
         }
         // Some applications, such as those for logs, never answer.
         if self.has_answered && (is_awaited || self.awaited_checks > 0) {
@@ -101,6 +107,17 @@ impl Observations {
     #[doc(hidden)]
     pub const fn stop_waiting(&mut self) {
         self.awaited_checks = 0;
+        self.retrial_checks = 0;
+    }
+
+    /// The health for operators. That a mute address gets another chance does not show that it works.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn reported_health(&self) -> Health {
+        match self.health() {
+            Health::Up if self.retrial_checks > 0 => Health::Mute,
+            health => health,
+        }
     }
 
     /// The verdict on the address.
@@ -179,5 +196,24 @@ impl Standing {
             Self::Withdrawn => since >= grace,
             Self::Removed => true,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frozen_server_is_reported_as_mute_until_it_answers() {
+        let mut seen = Observations::default();
+        seen.attempted(Attempt::Connected);
+        seen.expect_answers();
+        for check in 1..=3 * MUTE_CHECKS_MAX {
+            seen.checked(false, true);
+            assert_eq!(seen.reported_health() == Health::Mute, check >= ANSWER_CHECKS_MAX);
+        }
+        assert_eq!(seen.health(), Health::Up);
+        seen.checked(true, false);
+        assert_eq!(seen.reported_health(), Health::Up);
     }
 }

@@ -17,6 +17,7 @@
 //! | `silence` | When is a connection lost? |
 //! | `judgement` | Would a new client be served, and if not, why? |
 //! | `guard` | Could a planned change take it down? |
+//! | `waiting` | Which routers hold up a drain? |
 
 mod address;
 #[doc(hidden)]
@@ -36,6 +37,8 @@ pub mod steering;
 mod tests;
 #[doc(hidden)]
 pub mod verdicts;
+#[doc(hidden)]
+pub mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,7 +14,7 @@ const TRACE_AFTER: Duration = Duration::from_secs(2);
 /// A forwarder looks at its connections about once a second, so it has to decide this much before a deadline.
 const MARGIN: Duration = Duration::from_secs(2);
 
-/// How long a failing server may leave bytes unacknowledged. The kernel of a busy or frozen one still acknowledges them.
+/// How long a server may leave bytes unacknowledged. The kernel of a busy or frozen one still acknowledges them.
 pub const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The kernel's attempts to send the oldest unacknowledged bytes of a connection again.
@@ -38,6 +38,29 @@ impl Retransmissions {
     pub fn are_overdue(self) -> bool {
         let earlier_pauses = self.timeout - self.first_timeout();
         self.count > 1 && earlier_pauses + self.since_last >= ACKNOWLEDGEMENT_TIMEOUT
+    }
+}
+
+/// Which passing server must connect before a router leaves a host that ignores its bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Witness {
+    Any,
+    /// Without a failing verdict, the fault may be the router's own link, of which a server on its host shows nothing.
+    OnAnotherHost,
+}
+
+impl Witness {
+    /// `None` if the router keeps its connections. `silence` is the time since the server sent it any bytes, and
+    /// `is_patient` says that the operator wants connections to outlast long breaks.
+    #[must_use]
+    pub fn needed(fails_check: bool, is_patient: bool, silence: Duration) -> Option<Self> {
+        if silence < ACKNOWLEDGEMENT_TIMEOUT {
+            None
+        } else if fails_check {
+            Some(Self::Any)
+        } else {
+            (!is_patient).then_some(Self::OnAnotherHost)
+        }
     }
 }
 
@@ -123,6 +146,21 @@ impl Stall {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_patient_router_needs_a_verdict_to_leave_a_silent_host() {
+        for (fails_check, is_patient, silence_ms, expected) in [
+            (true, false, 999, None),
+            (true, true, 1_000, Some(Witness::Any)),
+            (false, false, 1_000, Some(Witness::OnAnotherHost)),
+            (false, true, 9_000, None),
+        ] {
+            assert_eq!(
+                Witness::needed(fails_check, is_patient, Duration::from_millis(silence_ms)),
+                expected
+            );
+        }
+    }
 
     const fn seconds(count: u64) -> Duration {
         Duration::from_secs(count)

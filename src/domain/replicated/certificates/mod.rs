@@ -55,6 +55,9 @@ pub struct RouterNotes {
     pub upkeep: Upkeep,
     /// It knows the members up to this id; 0 if that is unknown.
     pub newest_controller: u64,
+    /// Since when it is gone, in milliseconds since 1970; 0 if the leader has not marked it as gone.
+    #[doc(hidden)]
+    pub gone_since_ms: u64,
 }
 
 impl RouterCertificate {
@@ -128,6 +131,7 @@ impl RouterNotes {
             certificate,
             upkeep,
             newest_controller,
+            gone_since_ms: 0,
         }
     }
 
@@ -143,6 +147,8 @@ impl RouterNotes {
                 (_, new) => new,
             },
             newest_controller: self.newest_controller.max(news.newest_controller),
+            // No single controller can observe this.
+            gone_since_ms: self.gone_since_ms,
         }
     }
 }

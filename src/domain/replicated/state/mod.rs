@@ -18,6 +18,7 @@ pub use self::builds::IncompatibleBuild;
 pub use self::router_record::{RouterHistory, RouterRecord};
 pub use self::router_table::RouterTable;
 use super::access::IdentityStatus;
+use super::certificates::RouterNotes;
 use super::command::{BANNED_ADMINS_MAX, BANNED_ROUTERS_MAX, Change, Command, CommandRefusal, Outcome};
 use super::feature::{Announcement, FeatureLevel};
 use super::invitation::Invitation;
@@ -132,6 +133,13 @@ impl ClusterState {
             Change::NoteRouters(routers) => {
                 for (router, news) in routers {
                     self.routers.note(router, |known| known.merged(*news));
+                }
+                Outcome::Done
+            }
+            Change::MarkGone(routers) => {
+                for (router, &gone_since_ms) in routers {
+                    self.routers
+                        .note(router, |known| RouterNotes { gone_since_ms, ..known });
                 }
                 Outcome::Done
             }

@@ -174,7 +174,9 @@ impl Packer {
                 .number(known.issuer_s),
             None => self.field(&[]),
         };
-        self.number(notes.upkeep.to_wire()).number(notes.newest_controller)
+        self.number(notes.upkeep.to_wire())
+            .number(notes.newest_controller)
+            .number(notes.gone_since_ms)
     }
 }
 
@@ -201,7 +203,9 @@ impl<'a> Unpacker<'a> {
     fn notes(&mut self) -> RouterNotes {
         let key = self.field().try_into().ok();
         let certificate = key.map(|key| RouterCertificate::new(key, self.number(), self.number(), self.number()));
-        RouterNotes::new(certificate, Upkeep::from_wire(self.number()), self.number())
+        let mut notes = RouterNotes::new(certificate, Upkeep::from_wire(self.number()), self.number());
+        notes.gone_since_ms = self.number();
+        notes
     }
 
     /// Reads elements until the bytes end.
@@ -246,7 +250,8 @@ mod tests {
             let superseded_boots = superseded.into_iter().map(BootId::from_u128).collect();
             let history = RouterHistory { registered_ms, updated_ms, superseded_boots };
             let certificate = (min % 2 == 0).then(|| RouterCertificate::new([7; 32], sequence, updated_ms, 0));
-            let notes = RouterNotes::new(certificate, Upkeep::from_wire(registered_ms), sequence);
+            let mut notes = RouterNotes::new(certificate, Upkeep::from_wire(registered_ms), sequence);
+            notes.gone_since_ms = updated_ms;
             let packed = pack(&registration, &history, &notes);
             let record = unpack(&packed);
             prop_assert_eq!(record.notes, notes);

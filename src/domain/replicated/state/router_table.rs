@@ -335,7 +335,7 @@ mod tests {
 
     /// Routers whose packed records have 1 KiB each.
     fn of_one_kib(count: usize) -> RouterTable {
-        table_of(&(0..count).map(|number| (format!("{number:04}"), 974)).collect())
+        table_of(&(0..count).map(|number| (format!("{number:04}"), 973)).collect())
     }
 
     fn entry(record: RouterRecord<'_>) -> (String, usize) {
@@ -443,7 +443,7 @@ mod tests {
     #[test]
     fn pushed_records_fill_their_chunks_and_must_be_sorted() {
         let mut table = RouterTable::default();
-        assert!((0..33).all(|number| push(&mut table, &format!("{number:04}"), 974)));
+        assert!((0..33).all(|number| push(&mut table, &format!("{number:04}"), 973)));
         assert!(!push(&mut table, "0032", 0) && !push(&mut table, "00310", 0));
         assert!(table.chunks.iter().map(|one| one.bytes.len()).eq([32 * 1024, 1024]));
     }

@@ -14,6 +14,7 @@ pub(super) fn one_of_each() -> Vec<Event> {
         member_findings(),
         other_findings(),
         service_events(),
+        server_events(),
         cluster_events(),
     ]
     .concat()
@@ -268,6 +269,10 @@ fn service_events() -> Vec<Event> {
             service: "api".into(),
             reason: "no working address: 10.0.0.1:6443: status 503".into(),
         },
+        Event::WritesStalled,
+        Event::CertificateUnsaved {
+            message: "cannot write certificate.pem: No space left on device".into(),
+        },
         Event::NoReplica {
             service: "db-ro".into(),
             address: "10.0.0.1:5432".into(),
@@ -319,6 +324,24 @@ fn service_events() -> Vec<Event> {
         },
         Event::NameUnresolved {
             message: "cannot resolve api.example".into(),
+        },
+    ]
+}
+
+fn server_events() -> Vec<Event> {
+    vec![
+        Event::ServerUnresolved {
+            address: "web2:80".into(),
+            controller: ControllerId::new(3).unwrap(),
+            reason: "no nameserver answered".into(),
+        },
+        Event::RoutersCutOff {
+            service: "api".into(),
+            routers: "the router edge-7".into(),
+        },
+        Event::AddressFlapping {
+            service: "api".into(),
+            address: "10.0.0.1:6443".into(),
         },
     ]
 }

@@ -18,13 +18,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use self::calls::Controllers;
+use self::calls::{Controllers, blocking};
 use self::trial::NotRenewed;
 use crate::candidates::KnownControllers;
 use crate::certificates::credentials::PendingCredentials;
 use crate::reporting::mailbox::Hints;
 use crate::reporting::status::SessionState;
-use crate::reporting::telemetry::Telemetry;
+use crate::reporting::telemetry::{Telemetry, chain};
 use pilothouse_domain::rate_limit::{Bucket, Rate};
 use pilothouse_domain::renewal::{clocks_differ, due, is_urgent, pause_if_clock_is_ahead, pause_max};
 use pilothouse_domain::retry::{Backoff, delay, spread};
@@ -40,6 +40,11 @@ const AGAIN: Backoff = Backoff {
     base: Duration::from_secs(60),
     cap: Duration::from_secs(60 * 60),
 };
+/// Delay between two attempts to write a renewed certificate.
+const SAVES: Backoff = Backoff {
+    base: Duration::from_secs(2),
+    cap: Duration::from_secs(30),
+};
 /// Delay between two surveys of a router that is cut off, or whose certificate is not valid by its clock.
 const SURVEYS: Backoff = Backoff {
     base: Duration::from_secs(4),
@@ -47,6 +52,8 @@ const SURVEYS: Backoff = Backoff {
 };
 /// A router counts as cut off after this time without a session: longer than a fleet takes to reconnect.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(30);
+/// Longer than the pause between two attempts of a banned router.
+const BAN_BELIEVED_FOR: Duration = Duration::from_secs(120);
 /// How often a router acts on the hints of controllers, one of which may be lying.
 const HINTS: Rate = Rate {
     burst: 12,
@@ -94,7 +101,8 @@ impl CertificateRenewer {
         };
         let (drawn, began, mut hinted) = ((self.random)(), Instant::now(), Bucket::default());
         let (mut surveys, mut renewals, mut served) = (Attempts::default(), Attempts::default(), began);
-        let (mut shown, mut is_refused) = (store.current().leaf().clone(), false);
+        let (mut shown, mut is_refused) = (in_use(&store), false);
+        let mut saves = Attempts::default();
         loop {
             let mut hints = self.take_hints(&store);
             hints.has_lapsed &= !is_refused;
@@ -105,12 +113,16 @@ impl CertificateRenewer {
                 hints = Hints::default();
             }
             // Controllers learn of a certificate only from a new connection.
-            let is_new = std::mem::replace(&mut shown, store.current().leaf().clone()) != shown;
+            let is_new = std::mem::replace(&mut shown, in_use(&store)) != shown;
+            if is_new {
+                self.telemetry.certificate_replaced.send_replace(());
+            }
             is_refused = (is_refused || hints.has_lapsed) && !is_new;
             if self.has_session() {
                 (served, is_refused) = (Instant::now(), false);
             }
-            let is_in_trouble = is_refused || !is_valid(&store) || served.elapsed() > CUT_OFF_AFTER;
+            let is_cut_off = served.elapsed() > CUT_OFF_AFTER && !self.is_banned();
+            let is_in_trouble = is_refused || !is_valid(&store) || is_cut_off;
             let is_due = is_in_trouble && surveys.is_due();
             if is_due || is_new || hints.anchors > 0 || hints.ahead_s.is_some() {
                 if self.survey(&store).await && is_due {
@@ -123,11 +135,34 @@ impl CertificateRenewer {
             }
             hints.has_lapsed = is_refused;
             if self.renews && self.renew_if_needed(&store, &hints, drawn, &mut renewals).await {
-                (shown, is_refused) = (store.current().leaf().clone(), false);
+                is_refused = false;
+                saves = Attempts::default();
                 self.telemetry.upkeep.lock().hints.has_lapsed = false;
+            }
+            if self.save_if_needed(&store, &mut saves).await {
+                continue;
             }
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    /// Writes a renewed certificate to the disk, and returns whether it has.
+    async fn save_if_needed(&self, store: &CredentialStore, attempts: &mut Attempts) -> bool {
+        let events = &self.telemetry.events;
+        if !store.has_unsaved() {
+            events.resolve(Kind::CertificateUnsaved, &Subject::Itself);
+            return false;
+        }
+        if !attempts.is_due() {
+            return false;
+        }
+        let saved = store.clone();
+        let Err(why) = blocking(move || saved.save()).await else {
+            return true;
+        };
+        attempts.postpone(SAVES, (self.random)());
+        events.raise(Event::CertificateUnsaved { message: chain(&why) });
+        false
     }
 
     /// The hints that are news to this router.
@@ -147,6 +182,12 @@ impl CertificateRenewer {
             has_lapsed: hints.has_lapsed && self.renews,
             spread: hints.spread,
         }
+    }
+
+    /// A router that is told so has reached a controller, so neither its clock nor its anchors keep it out.
+    fn is_banned(&self) -> bool {
+        let banned_at = self.telemetry.upkeep.lock().banned_at;
+        banned_at.is_some_and(|at| at.elapsed() < BAN_BELIEVED_FOR)
     }
 
     fn has_session(&self) -> bool {
@@ -214,9 +255,14 @@ impl CertificateRenewer {
         }
         self.telemetry.events.raise(Event::NotRenewed {
             urgent: is_urgent(not_before, not_after, now_s),
-            message: why.to_string(),
+            message: chain(why),
         });
     }
+}
+
+/// The certificate in use, and whether it is only in memory. Controllers ignore it until it is saved.
+fn in_use(store: &CredentialStore) -> (Leaf, bool) {
+    (store.current().leaf().clone(), store.has_unsaved())
 }
 
 /// Whether the certificate is valid by the corrected clock.

@@ -7,6 +7,7 @@ use futures::{StreamExt as _, stream};
 
 use super::calls::{self, Controllers, blocking};
 use crate::certificates::attempt::Attempt;
+use crate::reporting::telemetry::chain as with_causes;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::renewal::passes_trial;
 use pilothouse_tls::renewal::{RenewalError, StagedCertificate};
@@ -41,7 +42,7 @@ fn list_attempts(attempts: &[Attempt]) -> String {
     named.concat()
 }
 
-/// Replaces the certificate. With `issuer_after_s`, only by one whose issuer began later than that.
+/// Replaces the certificate in memory. With `issuer_after_s`, only by one whose issuer began later than that.
 pub(super) async fn renew(
     store: &CredentialStore,
     controllers: &Controllers,
@@ -64,7 +65,7 @@ pub(super) async fn renew(
         };
         match tried.await {
             Ok(successor) => {
-                blocking(move || successor.replace()).await?;
+                blocking(move || successor.use_from_memory()).await?;
                 tracing::info!(from = %at, "renewed the certificate");
                 return Ok(());
             }
@@ -78,7 +79,7 @@ async fn stage(store: &CredentialStore, at: &Endpoint, request: Vec<u8>) -> Resu
     let chain = calls::renew(Security::Tls(store.clone()), at, request.clone()).await?;
     let store = store.clone();
     let staged = blocking(move || store.stage_renewal(&chain, &request)).await;
-    staged.map_err(|why| why.to_string())
+    staged.map_err(|why| with_causes(&why))
 }
 
 async fn try_out(

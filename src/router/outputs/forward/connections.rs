@@ -34,6 +34,15 @@ pub(super) struct Connections {
     half_closed: Mutex<Option<(Instant, Vec<Slot>)>>,
 }
 
+/// The servers that leave bytes unacknowledged.
+#[derive(Default)]
+pub(super) struct Ignoring {
+    /// They have been silent for long enough to be traced.
+    pub(super) stalled: BTreeSet<SocketAddr>,
+    /// They have missed several retransmissions. Each has its target, and the longest round trip to expect.
+    pub(super) overdue: BTreeMap<SocketAddr, (Arc<Target>, Duration)>,
+}
+
 /// A slot is empty once its connection has ended.
 type Slot = Arc<Mutex<Option<Connection>>>;
 
@@ -214,8 +223,9 @@ impl Connections {
     }
 
     /// Resets the connections whose bytes have been ignored for `lost_after`. Returns the servers that ignore some.
-    pub(super) async fn inspect(&self, lost_after: Duration) -> BTreeSet<SocketAddr> {
-        let (keepalive, mut stalled) = (Keepalive::within(lost_after), BTreeSet::new());
+    pub(super) async fn inspect(&self, lost_after: Duration) -> Ignoring {
+        let keepalive = Keepalive::within(lost_after);
+        let mut found = Ignoring::default();
         for slot in self.slots() {
             tokio::task::consume_budget().await;
             reset_if(&slot, ResetReason::Lost, |connection| {
@@ -228,27 +238,20 @@ impl Connections {
                     return false;
                 };
                 if Stall::needs_trace(silence) {
-                    stalled.insert(connection.relay.link.peer);
+                    found.stalled.insert(connection.relay.link.peer);
+                }
+                if let Some(sent) = connection.overdue() {
+                    let link = &connection.relay.link;
+                    let (_, longest) = found
+                        .overdue
+                        .entry(link.peer)
+                        .or_insert((link.target.clone(), Duration::ZERO));
+                    *longest = sent.first_timeout().max(*longest);
                 }
                 connection.stall.is_lost(silence, lost_after)
             });
         }
-        stalled
-    }
-
-    /// The servers of a target that owe an acknowledgement, each with the longest round trip to expect.
-    pub(super) async fn overdue(&self, target: &Arc<Target>) -> BTreeMap<SocketAddr, Duration> {
-        let mut servers = BTreeMap::new();
-        for slot in self.to(target, |_| true) {
-            tokio::task::consume_budget().await;
-            if let Some(connection) = &*slot.lock()
-                && let Some(sent) = connection.overdue()
-            {
-                let longest = servers.entry(connection.relay.link.peer).or_default();
-                *longest = sent.first_timeout().max(*longest);
-            }
-        }
-        servers
+        found
     }
 
     pub(super) fn reset_overdue(&self, server: SocketAddr) {

@@ -1,4 +1,4 @@
-//! Leaves a failing server early if its host is off: it acknowledges no bytes, and answers no probe.
+//! Leaves a server early if its host is off: it acknowledges no bytes, and answers no probe.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,19 +10,34 @@ use super::connections::CLOSING_INTERVAL;
 use super::target::Target;
 use super::{Forwarder, sockets, trace};
 use pilothouse_domain::retry;
+use pilothouse_domain::services::silence::Witness;
 
 /// Enough that a lossy link carries one. The first answer ends them.
 const PROBES: u32 = 10;
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Forwarder {
-    pub(super) async fn leave_dead_host(self: Arc<Self>, suspect: Arc<Target>) {
-        for (server, round_trip) in self.connections.overdue(&suspect).await {
-            let patience = round_trip + retry::spread(CLOSING_INTERVAL, (self.tasks.random)());
-            // In this order, the router's own link works while the server is probed.
-            if self.reaches_passing().await && !answers_within(server, patience).await {
-                self.connections.reset_overdue(server);
+    pub(super) async fn leave_dead_host(
+        self: Arc<Self>,
+        suspect: Arc<Target>,
+        server: SocketAddr,
+        round_trip: Duration,
+    ) {
+        let Some(needed) = self.targets.lock().witness_against(&suspect, self.config.is_patient()) else {
+            return;
+        };
+        let mut witnesses = self.targets.lock().passing();
+        if needed == Witness::OnAnotherHost {
+            witnesses.retain(|target| !target.known().iter().any(|at| sockets::is_own(at.ip())));
+        }
+        let patience = round_trip + retry::spread(CLOSING_INTERVAL, (self.tasks.random)());
+        // In this order, the router's own link works while the server is probed.
+        if trace::any(witnesses.into_iter().map(Target::probe)).await && !answers_within(server, patience).await {
+            // The clients that reconnect need not wait for this host again.
+            if suspect.known() == [server] {
+                suspect.failed(&"its host answers nothing");
             }
+            self.connections.reset_overdue(server);
         }
     }
 }

@@ -73,6 +73,7 @@ impl Forwarders {
         }
         let stop = CancellationToken::new();
         let shared = Shared {
+            router: router.id.clone(),
             zone: router.zone.clone(),
             limit: Arc::new(Semaphore::new(room.min(Semaphore::MAX_PERMITS))),
             metrics,

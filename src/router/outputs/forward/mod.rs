@@ -7,7 +7,7 @@
 //! | `forwarders` | start, handover and stop of all |
 //! | `preflight`, `parked` | whether a successor can work, and what it gets |
 //! | `port` | when the forwarder listens |
-//! | `targets`, `target` | the addresses, their order, and attempts to connect |
+//! | `targets`, `target`, `affinity` | the addresses, their order, and attempts to connect |
 //! | `relay` | the bytes of one connection |
 //! | `connections` | all that ends a connection early |
 //! | `strays` | connections that the primary's name has led to another server |
@@ -15,6 +15,7 @@
 //! | `sockets` | options and probes |
 //! | `refusals`, `resets`, `metrics` | what the operator sees |
 
+mod affinity;
 mod connections;
 mod dead_host;
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
@@ -60,7 +61,7 @@ use crate::side_tasks::SideTasks;
 use crate::verdicts::Verdicts;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
-use pilothouse_domain::ids::Zone;
+use pilothouse_domain::ids::{RouterId, Zone};
 use pilothouse_domain::retry;
 use pilothouse_domain::services::silence::{Keepalive, Path};
 use pilothouse_domain::services::steering::{Mode, ResetReason, SUCCESSOR_TIMEOUT};
@@ -77,6 +78,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// What the forwarders of one agent have in common.
 struct Shared {
+    router: RouterId,
     zone: Option<Zone>,
     /// The connections that the limit of open files allows.
     limit: Arc<Semaphore>,
@@ -119,7 +121,13 @@ impl Forwarder {
     fn new(config: &Forward, shared: &Shared) -> Arc<Self> {
         let metrics = shared.metrics.of(config);
         let tasks = &shared.tasks;
-        let targets = Targets::new(config, shared.zone.clone(), metrics.clone(), (tasks.random)() as usize);
+        let targets = Targets::new(
+            config,
+            &shared.router,
+            shared.zone.clone(),
+            metrics.clone(),
+            (tasks.random)() as usize,
+        );
         let forwarder = Arc::new(Self {
             config: config.clone(),
             port: Port::new(config.listen, Keepalive::within(config.lost_after)).into(),
@@ -167,6 +175,7 @@ impl Forwarder {
         let mut port = self.port.lock().await;
         let (mut list, mut reported) = (None, None);
         let (mut verdicts, mut pause) = (self.verdicts.merged.subscribe(), Box::pin(self.pause()));
+        let mut is_starting = true;
         lists.mark_changed();
         while !self.tasks.stop.is_cancelled() {
             tokio::select! {
@@ -179,6 +188,7 @@ impl Forwarder {
                     reported = None;
                 }
                 _ = verdicts.changed() => {}
+                () = reporter.publish_after_start(), if is_starting => is_starting = false,
                 () = &mut pause => {
                     self.check();
                     pause.set(self.pause());
@@ -212,9 +222,6 @@ impl Forwarder {
         self.mode
             .send_if_modified(|before| std::mem::replace(before, mode) != *before);
         self.targets.lock().settle();
-        for suspect in self.targets.lock().suspects() {
-            tokio::spawn(self.clone().leave_dead_host(suspect));
-        }
         let ending = self.targets.lock().ending();
         for (target, reason) in ending {
             match reason {
@@ -300,7 +307,11 @@ impl Forwarder {
                     lost.for_each(|target| target.failed(&"its host answers nothing"));
                 }
             }
-            for server in self.connections.inspect(self.config.lost_after).await {
+            let ignoring = self.connections.inspect(self.config.lost_after).await;
+            for (server, (target, round_trip)) in ignoring.overdue {
+                tokio::spawn(self.clone().leave_dead_host(target, server, round_trip));
+            }
+            for server in ignoring.stalled {
                 if traced.insert(server) {
                     let listed = self.targets.lock().listed();
                     traces.spawn(async move { (server, trace::trace(server, listed).await) });

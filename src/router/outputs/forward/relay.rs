@@ -220,11 +220,14 @@ impl Pipe {
         ready!(Pin::new(&mut *from).poll_read(cx, &mut read))?;
         let bytes = read.filled();
         if !bytes.is_empty() {
-            if self.read_bytes > 0 || bytes.len() > SEGMENT_BYTES_MIN {
+            let are_first = self.read_bytes == 0;
+            if !are_first || bytes.len() > SEGMENT_BYTES_MIN {
                 self.turn_nagle_off(to);
             }
             self.read_bytes += bytes.len() as u64;
-            let write = match sockets::has_fin(from) {
+            // Sending the FIN with the bytes saves a short connection a packet. On a long connection, looking for a FIN
+            // at every read would cost more than that.
+            let write = match are_first && sockets::has_fin(from) {
                 true => Poll::Ready(sockets::write_before_fin(to, bytes)),
                 false => Pin::new(to).poll_write(cx, bytes),
             };

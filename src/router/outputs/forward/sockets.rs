@@ -6,6 +6,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -46,6 +47,23 @@ pub struct TcpInfo {
 }
 
 sockopt_impl!(Info, GetOnly, libc::IPPROTO_TCP, libc::TCP_INFO, TcpInfo);
+sockopt_impl!(
+    RepairWindow,
+    GetOnly,
+    libc::IPPROTO_TCP,
+    libc::TCP_REPAIR_WINDOW,
+    [u32; 5]
+);
+
+/// `None` under QEMU's user mode. It cuts every TCP option to four bytes, and nix panics at a short result.
+fn info(stream: &TcpStream) -> Option<TcpInfo> {
+    static IS_CUT: OnceLock<bool> = OnceLock::new();
+    // The kernel refuses this option either way, but it checks the length first.
+    if *IS_CUT.get_or_init(|| getsockopt(stream, RepairWindow) == Err(nix::Error::EINVAL)) {
+        return None;
+    }
+    getsockopt(stream, Info).ok()
+}
 
 fn socket(at: SocketAddr) -> io::Result<OwnedFd> {
     let family = if at.is_ipv4() {
@@ -155,7 +173,7 @@ pub(super) fn end_in_order(stream: &TcpStream) {
 /// The time since the peer's last packet, if bytes are waiting and it has ignored the kernel's attempts to send them. A
 /// peer that merely does not read answers the probes of its window.
 pub(super) fn stalled_for(stream: &TcpStream) -> Option<Duration> {
-    let info = getsockopt(stream, Info).ok()?;
+    let info = info(stream)?;
     // One probe may be on its way. Keepalives count as probes too, but have no backoff.
     let is_ignored = info.retransmits > 0 || info.probes > 1 && info.backoff > 0;
     let silence_ms = info.last_ack_recv_ms.min(info.last_data_recv_ms);
@@ -163,7 +181,7 @@ pub(super) fn stalled_for(stream: &TcpStream) -> Option<Duration> {
 }
 
 pub(super) fn retransmissions(stream: &TcpStream) -> Option<Retransmissions> {
-    let info = getsockopt(stream, Info).ok()?;
+    let info = info(stream)?;
     Some(Retransmissions {
         // Probes of a closed window have a backoff too, and an ICMP error takes one back.
         count: info.retransmits.min(info.backoff),
@@ -174,7 +192,7 @@ pub(super) fn retransmissions(stream: &TcpStream) -> Option<Retransmissions> {
 
 /// Whether either side has ended the connection, even if bytes before that end are still unread.
 pub(super) fn has_ended(stream: &TcpStream) -> bool {
-    getsockopt(stream, Info).is_ok_and(|info| info.state != ESTABLISHED)
+    info(stream).is_some_and(|info| info.state != ESTABLISHED)
 }
 
 /// The source address of packets to `to`. It sends none.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::affinity;
 use super::metrics::ForwardMetrics;
 use super::target::Target;
 use crate::config::Forward;
@@ -14,8 +15,9 @@ use crate::reporting::status::AddressStatus;
 use crate::verdicts::Verdicts;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{Backend, Catalog, Digest};
-use pilothouse_domain::ids::Zone;
+use pilothouse_domain::ids::{RouterId, Zone};
 use pilothouse_domain::services::forwarding::Standing;
+use pilothouse_domain::services::silence::Witness;
 use pilothouse_domain::services::steering::{Candidate, Failure, Mode, ResetReason};
 use pilothouse_domain::services::verdicts::{CheckStatus, Verdict};
 use pilothouse_domain::services::{Address, ServiceName};
@@ -32,6 +34,8 @@ pub(super) struct Targets {
     metrics: ForwardMetrics,
     /// The position in the round robin. It starts at random, because each router of a fleet may open only one connection.
     turn: usize,
+    /// The id by which a sticky forwarder chooses its server.
+    sticky_as: Option<RouterId>,
     pub(super) mode: Mode,
     /// The list that has the service; `None` while the router only keeps it.
     listed_in: Option<Digest>,
@@ -45,6 +49,7 @@ struct Entry {
     standing: Standing,
     status: Option<CheckStatus>,
     failure: Failure,
+    affinity: u64,
     /// When the address was last in service.
     since: Instant,
 }
@@ -56,7 +61,13 @@ impl Entry {
 }
 
 impl Targets {
-    pub(super) fn new(config: &Forward, zone: Option<Zone>, metrics: ForwardMetrics, turn: usize) -> Self {
+    pub(super) fn new(
+        config: &Forward,
+        router: &RouterId,
+        zone: Option<Zone>,
+        metrics: ForwardMetrics,
+        turn: usize,
+    ) -> Self {
         Self {
             entries: Vec::new(),
             listen: config.listen,
@@ -64,6 +75,7 @@ impl Targets {
             zone,
             metrics,
             turn,
+            sticky_as: config.is_sticky.then(|| router.clone()),
             mode: Mode::Balanced,
             listed_in: None,
             began: Instant::now(),
@@ -114,6 +126,10 @@ impl Targets {
                 standing: Standing::Serving,
                 status: None,
                 failure: Failure::default(),
+                affinity: self
+                    .sticky_as
+                    .as_ref()
+                    .map_or(0, |router| affinity::of(router, &backend.address)),
                 since: Instant::now(),
             });
         }
@@ -134,6 +150,7 @@ impl Targets {
         let listed = self.entries.iter().filter(|entry| entry.standing.is_listed());
         let candidates = listed.map(|entry| Candidate {
             backend: &entry.backend,
+            affinity: entry.affinity,
             health: entry.target.health(),
             verdict: entry.verdict(),
         });
@@ -202,14 +219,13 @@ impl Targets {
             .collect()
     }
 
-    /// The targets with open connections whose host may be off.
-    pub(super) fn suspects(&self) -> Vec<Arc<Target>> {
-        self.entries
+    /// What it takes to leave the host of a target early; `None` if nothing does.
+    pub(super) fn witness_against(&self, target: &Arc<Target>, is_patient: bool) -> Option<Witness> {
+        let entry = self
+            .entries
             .iter()
-            .filter(|entry| entry.target.connections() > 0 && !self.is_primary(entry))
-            .filter(|entry| entry.failure.suspects_host(entry.target.silence()))
-            .map(|entry| entry.target.clone())
-            .collect()
+            .find(|entry| Arc::ptr_eq(&entry.target, target) && !self.is_primary(entry))?;
+        Witness::needed(entry.verdict() == Some(Verdict::Failing), is_patient, target.silence())
     }
 
     fn reset_reason(&self, entry: &Entry) -> Option<ResetReason> {
@@ -289,7 +305,7 @@ impl Targets {
     /// Returns the status of each address, and sets its gauge.
     pub(super) fn status(&self) -> Vec<AddressStatus> {
         let status = |entry: &Entry| {
-            let health = entry.target.health();
+            let health = entry.target.observations.lock().reported_health();
             entry.target.metrics.up.set((!health.is_faulty()).into());
             AddressStatus {
                 address: entry.backend.address.clone(),

@@ -23,7 +23,7 @@ use self::own_chain::OwnChain;
 use self::pem_files::{anchors, key, read_key, store};
 use crate::authority::{Issuer, PrivateKey};
 use crate::certificate::{Leaf, read_leaf};
-use crate::trust::handshake::{HandshakeConfigs, ListenerKind, ServerConfigs};
+use crate::trust::handshake::{HandshakeConfigs, ListenerKind, ServerConfigs, UNSAVED_PROTOCOL};
 use crate::trust::router_issuers::RouterIssuers;
 use crate::trust::statement::{Statement, anchor_names, newest_s};
 use crate::trust::verify::TrustAnchors;
@@ -69,6 +69,8 @@ impl CredentialFiles {
 pub struct Credentials {
     leaf: Leaf,
     chain: Vec<CertificateDer<'static>>,
+    /// The same as PEM, if it is not on the disk yet.
+    pub(crate) unsaved: Option<String>,
     anchors: TrustAnchors,
     anchor_certificates: Vec<CertificateDer<'static>>,
     trusted: Vec<String>,
@@ -95,8 +97,27 @@ impl Credentials {
     /// Loads all files and checks that they fit together. Accepts an expired certificate: the peers decide whether it
     /// still counts.
     pub fn load(files: &CredentialFiles) -> Result<Self, CredentialsError> {
+        Self::load_with(files, certificates(&files.certificate)?)
+    }
+
+    /// Like [`Credentials::load`], with a renewed chain (PEM) in place of the one on disk.
+    pub(crate) fn load_unsaved(files: &CredentialFiles, pem: &str) -> Result<Self, CredentialsError> {
+        let chain = crate::pem::certificates(pem.as_bytes()).ok();
+        let chain = chain
+            .filter(|chain| !chain.is_empty())
+            .ok_or_else(|| CredentialsError::Content {
+                path: files.certificate.clone(),
+                reason: "cannot be replaced by a text without certificates".to_owned(),
+            })?;
+        let mut credentials = Self::load_with(files, chain)?;
+        let client = Arc::make_mut(&mut credentials.configs.client);
+        client.alpn_protocols.push(UNSAVED_PROTOCOL.to_vec());
+        credentials.unsaved = Some(pem.to_owned());
+        Ok(credentials)
+    }
+
+    fn load_with(files: &CredentialFiles, chain: Vec<CertificateDer<'static>>) -> Result<Self, CredentialsError> {
         let provider = crate::provider::ring();
-        let chain = certificates(&files.certificate)?;
         let at = || files.certificate.clone();
         let leaf = read_leaf(&chain[0]).map_err(|why| CredentialsError::InvalidLeaf { path: at(), why })?;
         let domain = files
@@ -140,6 +161,7 @@ impl Credentials {
         Ok(Self {
             leaf,
             chain,
+            unsaved: None,
             anchors,
             trusted: trusted(files)?,
             anchor_certificates: controllers,

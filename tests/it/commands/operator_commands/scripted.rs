@@ -212,6 +212,7 @@ impl Admin for Scripted {
         };
         let routers = ids.iter().map(|id| router(id)).collect();
         Ok(Response::new(ListRoutersResponse {
+            silence_known_ms: None,
             routers,
             more,
             unreachable: vec![2],

@@ -289,8 +289,9 @@ async fn guesses_of_a_token_are_rate_limited() {
             "token_refused"
         );
     }
-    // The right secret is rejected too, so that the delay does not reveal whether a guess is right.
-    let status = enroll(controller, &guessed, "key").await.unwrap_err();
+    let mut guess = enroll_request(&guessed, "key");
+    guess.secret = vec![99; 32];
+    let status = ask(controller, guess).await.unwrap_err();
     assert_eq!(
         (status.code(), reason_of(&status)),
         (Code::ResourceExhausted, Some("too_fast")),
@@ -301,6 +302,9 @@ async fn guesses_of_a_token_are_rate_limited() {
     enroll(controller, &other, "key")
         .await
         .expect("other tokens are not delayed");
+    enroll(controller, &guessed, "key")
+        .await
+        .expect("nor is the holder of the secret");
     assert_eq!(
         reported_reasons(controller).len(),
         FAILED_ENROLMENTS_PER_TOKEN.burst as usize

@@ -136,3 +136,93 @@ async fn a_router_is_reported_when_it_registers_and_while_it_is_lost() {
     let _session = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
     cluster.shows(0, "events", "resolved: registered routers without").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lost_routers_are_named_newest_first_and_stay_lost_over_a_restart() {
+    let mut cluster = Cluster::with(1, fast_reports()).await;
+    let port = cluster.controllers[0].router;
+    for id in ["old-1", "old-2", "old-3", "recent"] {
+        register(port, registration(id, 1, 1)).await.unwrap();
+    }
+    let (mut session, _) = Session::welcomed(port, hello("recent", 1)).await;
+    cluster.shows(0, "events", "session: 3, among them old-").await;
+    session.adopt().await;
+    drop(session);
+    cluster.shows(0, "check", "session: 4, among them recent, old-").await;
+
+    cluster.restart_with(0, |_| {}).await;
+    cluster.shows(0, "check", "session: 4, among them recent, old-").await;
+    let events = cluster.run(0, "events").await;
+    assert!(!events.out.contains("resolved: registered"), "{events:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn filters_select_by_prefix_and_say_what_they_cannot_know() {
+    let mut cluster = Cluster::of(1).await;
+    for id in ["web-1", "web-2", "no-web-1"] {
+        register(cluster.controllers[0].router, registration(id, 1, 1))
+            .await
+            .unwrap();
+    }
+    cluster
+        .run(0, "routers forget --prefix web-* --yes")
+        .await
+        .is(2, "--prefix");
+    assert_eq!(ids(&cluster, 0, "list --prefix web- --limit 1").await, ["web-1"]);
+    cluster
+        .run(0, "routers forget --prefix web- --yes")
+        .await
+        .is(0, "2 routers forgotten");
+    cluster.shows(0, "routers list --silent-for 1s", "no-web-1").await;
+
+    cluster.restart_with(0, |_| {}).await;
+    let selected = cluster.run(0, "routers forget --silent-for 1h --yes").await;
+    selected.is(0, "cannot know for how long they have been silent");
+    cluster.run(0, "routers show no-web-1").await.is(0, "over ");
+    cluster
+        .run(0, "routers ban --prefix no- --yes")
+        .await
+        .is(0, "1 router banned");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_routers_text_stays_text_in_every_command() {
+    const TEXT: &str = "0.9\x1b[2J\nOWN LINE";
+    let cluster = Cluster::of(1).await;
+    let port = cluster.controllers[0].router;
+    let mut odd = registration("odd", 1, 1);
+    odd.software_version = TEXT.into();
+    odd.labels.insert(TEXT.into(), TEXT.into());
+    register(port, odd).await.unwrap();
+    let mut greeting = hello("odd", 1);
+    greeting.software_version = TEXT.into();
+    let (mut session, _) = Session::welcomed(port, greeting).await;
+    let nack = Nack {
+        nonce: session.update().await.nonce,
+        reason: TEXT.into(),
+        message: TEXT.into(),
+        ..Nack::default()
+    };
+    session.say(Says::Nack(nack)).await;
+    cluster.shows(0, "routers list --state refusing", "odd").await;
+    for command in [
+        "routers list -o wide",
+        "routers list --summary",
+        "routers show odd",
+        "routers convergence",
+        "routers convergence --wait 100% --timeout 1s",
+        "routers forget --prefix odd --dry-run",
+        "cluster status",
+        "cluster upgrade status",
+        "cluster upgrade plan",
+        "check --routers",
+        "events",
+    ] {
+        let answer = cluster.run(0, command).await;
+        let printed = answer.out + &answer.err;
+        assert!(
+            !printed.contains('\x1b') && !printed.contains("\nOWN"),
+            "{command}: {printed}"
+        );
+    }
+}

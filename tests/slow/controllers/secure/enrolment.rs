@@ -193,7 +193,8 @@ async fn connects_and_restarts_without_controllers(cluster: &mut Cluster, follow
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_works_again_after_a_lost_answer_but_for_no_other_host() {
     let cluster = Cluster::secure(1).await;
-    let token = token(&cluster, 0, "edge-7").await;
+    // The hint differs if a router with this id runs on the machine, as `edge-7` does in other tests.
+    let token = token(&cluster, 0, "edge-lost-answer").await;
     let first = Host::new();
     assert_eq!(first.enroll(&token, &[]).await.code, 0);
     let key = fs::read_to_string(first.at("tls/key.pem")).unwrap();
@@ -226,7 +227,9 @@ async fn token_works_again_after_a_lost_answer_but_for_no_other_host() {
     let answer = first.enroll(&other, &[]).await;
     assert_eq!(answer.code, 1);
     assert!(
-        answer.err.contains("certificate.pem exists and belongs to spiffe://"),
+        answer
+            .err
+            .contains("certificate.pem belongs to router edge-lost-answer, not to edge-8"),
         "{}",
         answer.err
     );

@@ -161,3 +161,36 @@ async fn removal_names_disconnected_routers_that_know_no_other_controller() {
     let other = cluster.run(0, &format!("cluster remove 2 {flags}")).await.is(0, "");
     assert!(!format!("{other:?}").contains("among them"), "{other:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn router_that_cannot_save_its_certificate_returns_and_is_judged_by_the_one_on_disk() {
+    let (cluster, data) = (Cluster::secure(1).await, TempDir::new().unwrap());
+    expired(&cluster, &data, "edge-1", 360).await;
+    let folder = cluster.pki.as_ref().unwrap().directory("router/edge-1");
+    let on_disk = || fs::read_to_string(folder.join("certificate.pem")).unwrap();
+    let noted = || {
+        let node = cluster.controllers[0].running().node();
+        node.read(|state| state.routers.get("edge-1").unwrap().notes.certificate)
+    };
+    let (file_before, noted_before) = (on_disk(), noted());
+    // Folders take all names of its temporary file, which stops root too.
+    let obstacles =
+        Vec::from_iter((0..64).map(|number| folder.join(format!(".certificate.pem.{number}.pilothouse-part"))));
+    obstacles.iter().for_each(|path| fs::create_dir(path).unwrap());
+
+    // Each start finds the expired certificate again.
+    connected(&cluster, &data, "edge-1", true).await.stop().await;
+    let agent = connected(&cluster, &data, "edge-1", true).await;
+    let cause = "other processes write it";
+    cluster.shows(0, "routers show edge-1", cause).await;
+    cluster.shows(0, "check --routers", "certificate_unsaved").await;
+    assert_eq!((on_disk(), noted()), (file_before.clone(), noted_before));
+
+    obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
+    eventually("the certificate is saved and noted", async || {
+        (on_disk() != file_before && noted() != noted_before).then_some(())
+    })
+    .await;
+    cluster.shows(0, "events", "resolved: the renewed certificate").await;
+    agent.stop().await;
+}

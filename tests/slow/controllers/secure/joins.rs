@@ -98,6 +98,7 @@ async fn change(cluster: &Cluster, change: Change) -> Result<ChangeProgress, Cli
         change: Some(change),
         wait: false,
         accept_stranded_routers: false,
+        voters_min: 0,
     };
     let mut progress = cluster.admin_of(0).await.change(request).await?;
     let mut last = ChangeProgress::default();

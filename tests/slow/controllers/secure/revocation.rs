@@ -134,6 +134,7 @@ async fn controller_removed_through_itself_still_reports_the_outcome() {
         change: Some(Change::Remove(id.get())),
         wait: true,
         accept_stranded_routers: false,
+        voters_min: 0,
     };
     let mut progress = operator.change(change).await.unwrap();
     let mut last = ChangeProgress::default();

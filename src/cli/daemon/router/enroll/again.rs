@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::{refused, token};
 use crate::daemon::enrolment_arguments::RouterEnroll;
+use crate::shell::authority_dir::in_use::share_an_issuer;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::endpoint::Endpoint;
@@ -12,7 +13,7 @@ use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::principal::{Principal, Role};
 use pilothouse_router::enrolling::{enroll, principal};
 use pilothouse_rpc::join_token::JoinToken;
-use pilothouse_tls::authority::{describe, read_certificates};
+use pilothouse_tls::authority::read_certificates;
 use pilothouse_tls::config::file_names::CA_CONTROLLERS;
 use pilothouse_tls::identity::Replacement;
 
@@ -39,7 +40,8 @@ pub(super) async fn replace(
     let granted = enroll(token, next.request_der(), within, rand::random)
         .await
         .map_err(refused)?;
-    let keeps_an_issuer = shares_an_issuer(tls_dir, &granted.ca_controllers);
+    let trusted = read_certificates(&tls_dir.join(CA_CONTROLLERS)).unwrap_or_default();
+    let keeps_an_issuer = share_an_issuer(&trusted, &granted.ca_controllers);
     next.complete(&granted.certificate, &granted.ca_controllers)
         .map_err(Failure::of)?;
     console.note(&format!(
@@ -53,16 +55,6 @@ pub(super) async fn replace(
         );
     }
     Ok(granted.controllers)
-}
-
-/// Whether `tls_dir` trusts one of these issuers. Two clusters with the same trust domain differ only in them.
-fn shares_an_issuer(tls_dir: &Path, issuers_pem: &str) -> bool {
-    let trusted_pem = read_certificates(&tls_dir.join(CA_CONTROLLERS)).unwrap_or_default();
-    let trusted = describe(&trusted_pem).unwrap_or_default();
-    let issuers = describe(issuers_pem).unwrap_or_default();
-    issuers
-        .iter()
-        .any(|issuer| trusted.iter().any(|known| known.sha256 == issuer.sha256))
 }
 
 /// The same for `--if-needed`. A stdin that never ends must not hold up the router's start either.

@@ -3,6 +3,7 @@
 
 mod again;
 pub(super) mod locations;
+pub(super) mod second;
 mod settings;
 
 use std::fs::File;
@@ -13,6 +14,7 @@ use std::time::{Duration, SystemTime};
 use serde::Serialize;
 
 use self::locations::{RouterPaths, places};
+use self::second::Attempt;
 pub(crate) use self::settings::{before_run, foreign_token};
 use crate::daemon::enrolment_arguments::{RouterEnroll, SecretText};
 use crate::daemon::first_start;
@@ -25,6 +27,7 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::text::instant;
 use crate::shell::output::text::json;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
+use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::principal::{Principal, RoleKind};
 use pilothouse_domain::text::counted;
 use pilothouse_router::agent::AgentError;
@@ -103,6 +106,15 @@ async fn write_files(
     if owner.is_none() {
         locations::check_first(asked, &places, &principal)?;
     }
+    // An operator who names the directory of the certificate has chosen the other paths too.
+    let uses_a_home = asked.tls_dir.is_none() || asked.home.is_some();
+    if let Some(taken) = owner.iter().flatten().find_map(again::router_of)
+        && *taken != token.router
+        && uses_a_home
+        && !asked.again
+    {
+        return Err(taken_directory(asked, &places.tls_dir, taken, &token.router));
+    }
     // Find configuration errors before the token is used up.
     router_file(&token, &places, &[]).validate().map_err(Failure::of)?;
     let more = toml_lines(&settings::values(asked, &places.data_dir)?);
@@ -122,7 +134,7 @@ async fn write_files(
                     .then(|| token_for(asked, None).ok())
                     .flatten()
                     .unwrap_or_else(|| token.clone());
-                let seeds = certified(&latest, &places, &made.key, within, console).await?;
+                let seeds = certified(asked, &latest, &places, &made.key, console).await?;
                 Ok((latest, seeds))
             };
             let (used, seeds) = match start {
@@ -155,6 +167,24 @@ async fn write_files(
     Ok((token, places, file.validate().map_err(Failure::of)?))
 }
 
+fn attempt_of(asked: &RouterEnroll) -> Attempt<'_> {
+    Attempt {
+        data_dir: &asked.data_dir,
+        token_file: asked.token_file.as_deref(),
+        id: asked.id.as_ref(),
+    }
+}
+
+fn taken_directory(asked: &RouterEnroll, tls_dir: &Path, taken: &RouterId, wanted: &RouterId) -> Failure {
+    let certificate = identity::certificate(tls_dir);
+    let hint = attempt_of(asked).hint_for_taken_home(taken.as_str());
+    Failure::new(format!(
+        "{} belongs to router {taken}, not to {wanted}",
+        certificate.display()
+    ))
+    .hint(format!("{hint}; do the same if this disk is a clone"))
+}
+
 /// Reads the token, and sets the id that it is used for. `enrolled` owns the router's certificate.
 fn token_for(asked: &RouterEnroll, enrolled: Option<Principal>) -> Result<JoinToken, Failure> {
     let mut token = token(asked.token.clone(), asked.token_file.clone())?;
@@ -182,9 +212,10 @@ async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool,
             .hint("choose another directory with --tls-dir"));
         }
     };
-    if let Some(id) = asked.id.as_ref().filter(|id| again::router_of(&owner) != Some(id)) {
-        return Err(Failure::new(format!("{} belongs to {owner}, not to {id}", path.display()))
-            .hint("if this disk is a clone, delete the router's certificate, key, configuration and data; then repeat this"));
+    if let Some(taken) = again::router_of(&owner)
+        && let Some(id) = asked.id.as_ref().filter(|id| *id != taken)
+    {
+        return Err(taken_directory(asked, &tls_dir, taken, id));
     }
     let until = until(&path)?;
     if until > now() {
@@ -213,16 +244,17 @@ async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool,
 
 /// Gets a certificate and writes it next to its key. Returns the router addresses of the cluster.
 async fn certified(
+    asked: &RouterEnroll,
     token: &JoinToken,
     places: &RouterPaths,
     key: &PrivateKey,
-    within: Duration,
     console: Console,
 ) -> Result<Vec<Endpoint>, Failure> {
+    let within = Duration::from_secs(asked.timeout.get().into());
     let made = make_request_with_key(&principal(token).map_err(Failure::of)?, key).map_err(Failure::of)?;
     let granted = ask(token, &made.request_der, within, rand::random)
         .await
-        .map_err(refused)?;
+        .map_err(|error| attempt_of(asked).explain(error, token))?;
     identity::complete(&places.tls_dir, &granted.certificate, &granted.ca_controllers).map_err(Failure::of)?;
     console.note(&format!(
         "{} issued a certificate to router {}",
@@ -379,10 +411,16 @@ fn refused(error: EnrollError) -> Failure {
         } => Failure::new(format!("{at} refused: {message} ({reason})")).hint(hint),
         EnrollError::NotIssued(attempts) => {
             let attempts: String = attempts.iter().map(|attempt| format!("\n  {attempt}")).collect();
-            Failure::new(format!("no controller issued a certificate{attempts}")).passing().hint(
-                "check this host's clock, and that a controller runs and is reachable; the key is kept, so the same token can be used again, \
-                 unless all controllers or their issuer were replaced since: then create a new token",
-            )
+            let suspect = if attempts.contains("MTU") {
+                "the MTU of the path, as in a tunnel"
+            } else {
+                "this host's clock"
+            };
+            let failure = Failure::new(format!("no controller issued a certificate{attempts}"));
+            failure.passing().hint(format!(
+                "check {suspect}, and that a controller runs and is reachable; the key is kept, so the same token can be \
+                 used again, unless all controllers or their issuer were replaced since: then create a new token"
+            ))
         }
         other => Failure::of(other),
     }

@@ -11,9 +11,11 @@ use clap::ValueEnum;
 
 use super::layout::RouterChoice;
 use super::running::RunningDemo;
+use super::summary;
 use super::tour::checks;
 use super::view::{ClusterView, Routers};
 use super::wait::until;
+use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use rolling_upgrade::Binaries;
 
@@ -87,7 +89,7 @@ impl PreparedScenario {
             Self::RollingUpgrade(binaries) => rolling_upgrade::play(demo, binaries).await,
             Self::Disaster => disaster::play(demo).await,
         };
-        Ok(format!("verdict: {}\n", verdict?))
+        Ok(summary::wrap(Console::detect().style(), "verdict: ", &verdict?))
     }
 }
 

@@ -2,7 +2,6 @@
 //! observed state whether it succeeded.
 
 pub(crate) mod checks;
-mod negotiation;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -48,11 +47,12 @@ pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<String> {
         router_runs: 0,
     };
     for (number, (name, step)) in (1..).zip(STEPS) {
-        tour.demo.println(&format!("{number:>2}/{} {name}", STEPS.len()))?;
+        tour.demo
+            .println_after(&format!("{number:>2}/{} ", STEPS.len()), name)?;
         let saw = step(tour)
             .await
             .with_context(|| format!("step {number} failed: {name}"))?;
-        tour.demo.println(&format!("      {saw}"))?;
+        tour.demo.println_after("      ", &saw)?;
         let ended: Vec<String> = tour
             .demo
             .exit_reports()

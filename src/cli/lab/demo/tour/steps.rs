@@ -8,13 +8,13 @@ use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
 
 use super::checks::{RefusalObservations, Restart};
-use super::{REPLACEMENTS, Tour, checks, negotiation};
+use super::{REPLACEMENTS, Tour, checks};
 use crate::lab::demo::imposter::{Claim, Imposter};
 use crate::lab::demo::layout::{Entry, RouterChoice, Unit};
 use crate::lab::demo::prober::Prober;
 use crate::lab::demo::view::ClusterView;
 use crate::lab::demo::wait::{STEP_DEADLINE, until};
-use crate::lab::demo::{credentials, observe};
+use crate::lab::demo::{credentials, negotiation, observe};
 
 /// The file that holds the newest list.
 const NEWEST_LIST: &str = "list.current";

@@ -8,6 +8,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Address, Excess, ServiceAddresses, ServiceName, Services};
+use crate::feature::FeatureLevel;
 use crate::ids::ControllerId;
 use crate::membership::Membership;
 
@@ -27,6 +28,8 @@ pub struct Definition {
     /// Without one, the check of each controller's file applies.
     pub check: Option<StoredCheck>,
     pub primary: bool,
+    /// Those of the addresses that are the primary only while no regular server passes.
+    pub backups: BTreeSet<Address>,
 }
 
 /// A health check without a command, a path or a key. Otherwise an admin, or one stolen controller, could run code on all.
@@ -43,7 +46,24 @@ pub struct StoredCheck {
     pub resets: bool,
 }
 
+/// Whether the URL of a check asks only for a connection.
+#[must_use]
+pub fn is_tcp(url: &str) -> bool {
+    url.trim().split("://").next() == Some("tcp")
+}
+
 impl Definitions {
+    /// The feature level from which every controller understands these definitions.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        let mut checks = self.services.values().flat_map(|service| &service.check);
+        if checks.any(|check| is_tcp(&check.url)) || self.services.values().any(|service| !service.backups.is_empty()) {
+            FeatureLevel::NINE
+        } else {
+            FeatureLevel::EIGHT
+        }
+    }
+
     #[must_use]
     pub fn has_address(&self, address: &Address) -> bool {
         self.services

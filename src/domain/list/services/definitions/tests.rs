@@ -65,6 +65,7 @@ fn batches(ports: &str) -> Result<String, String> {
             addresses: vec![old.clone(), second, third],
             check: None,
             primary: index + 1 == ports.len(),
+            backups: Default::default(),
         };
         all = all.with(&name.to_string().parse().unwrap(), Some(definition));
         moves.0.insert(old, new);

@@ -1,13 +1,15 @@
 //! Whether a planned change could take a service down. It serves `set`, `unset`, both drains, `remove` and `replace`.
 //!
 //! It errs on the safe side: a server worked before if its verdict or a fresh trial says so, and works afterwards only if
-//! the trial does.
+//! the trial does and no other evidence casts doubt on it.
 
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use super::Address;
-use super::judgement::{Checked, Drain, Evidence, ServiceState, judge};
+use super::judgement::{Checked, Drain, Evidence, Problem, judge};
 
 /// Most servers that a refusal names as examples.
 pub const EXAMPLES_MAX: usize = 3;
@@ -19,8 +21,13 @@ pub struct Server {
     /// What most controllers have just found. Without a check, a server that accepts connections passes.
     pub trial: Checked,
     pub connects: bool,
-    /// Some routers reach no other host in service.
-    pub has_dependents: bool,
+}
+
+/// The servers that some router cannot use.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Viewpoint {
+    pub down: BTreeSet<Address>,
+    pub mute: BTreeSet<Address>,
 }
 
 /// A service before or after a change.
@@ -28,6 +35,7 @@ pub struct Server {
 pub struct Situation {
     pub servers: Vec<Server>,
     pub has_primary: bool,
+    pub viewpoints: BTreeSet<Viewpoint>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -38,10 +46,12 @@ pub enum Risk {
     TakesPrimary(Address),
     #[error("its primary {0} fails this check")]
     PrimaryFails(Address),
-    #[error("{0} would be a second primary")]
+    #[error("{0} would be a second primary, unless you name it with --backup")]
     SecondPrimary(Address),
     #[error("{0} addresses pass this check, so it does not tell the primary from the others")]
     SeveralPass(usize),
+    #[error("the backup {0} would become a second primary: give the servers without it")]
+    BackupEnds(Address),
     #[error("none of its addresses would accept connections and pass the check")]
     NoneWorks,
     #[error("{0} is the last of its servers that takes clients")]
@@ -59,28 +69,59 @@ pub enum Shortfall {
     Connection,
     #[error("is down for the routers")]
     Routers,
+    #[error("does not answer the routers")]
+    Answer,
     #[error("does not pass its check")]
     Check,
 }
 
 impl Server {
-    fn now(&self) -> Evidence {
+    /// The evidence for a server that is taken. One router's success keeps it protected, whatever the probes say.
+    fn at_best(&self) -> Evidence {
+        let is_down = self.evidence.is_down_for_all() && self.evidence.up + self.evidence.mute == 0;
+        self.reduced(is_down)
+    }
+
+    /// The evidence for a server that remains. Routers that have not tried it do not speak for it.
+    fn at_worst(&self) -> Evidence {
+        let is_down = self.evidence.is_down_for_all() || self.evidence.down > 0 && self.evidence.up == 0;
+        let mut evidence = self.reduced(is_down);
+        if self.evidence.is_mute() {
+            evidence.mute = 1;
+            evidence.down = 0;
+            evidence.is_primary_elsewhere = false;
+            evidence.is_fallback = false;
+        }
+        evidence
+    }
+
+    fn reduced(&self, is_down: bool) -> Evidence {
         Evidence {
             checked: Some(self.trial),
-            ..self.evidence
+            drain: self.evidence.drain,
+            is_primary: self.evidence.is_primary,
+            is_primary_elsewhere: self.evidence.is_primary_elsewhere,
+            is_fallback: self.evidence.is_fallback,
+            is_backup: self.evidence.is_backup,
+            down: is_down.into(),
+            ..Evidence::default()
         }
     }
 
     fn works(&self) -> bool {
-        !self.now().is_lost()
+        self.at_worst().takes_clients()
     }
 
     fn has_worked(&self) -> bool {
-        self.works() || self.evidence.passes() && !self.evidence.is_down_for_all()
+        (self.trial == Checked::Passes || self.evidence.passes()) && !self.at_best().is_down_for_all()
     }
 
     fn is_reached(&self) -> bool {
-        self.connects && !self.evidence.is_down_for_all()
+        self.connects && !self.at_worst().is_down_for_all() && !self.evidence.is_mute()
+    }
+
+    fn may_be_reached(&self) -> bool {
+        self.connects && !self.at_best().is_down_for_all()
     }
 }
 
@@ -104,7 +145,8 @@ impl Situation {
     /// Whether the server fails its trial as it should: as a replica, or as the primary of another service.
     #[must_use]
     pub fn is_standby(&self, server: &Server) -> bool {
-        let is_replica = self.has_primary && self.passing().next().is_some();
+        let has_backup = self.servers.iter().any(|server| server.evidence.is_backup);
+        let is_replica = self.has_primary && !has_backup && self.passing().next().is_some();
         server.trial == Checked::BadStatus && (is_replica || server.evidence.is_primary_elsewhere)
     }
 
@@ -116,6 +158,11 @@ impl Situation {
             .filter_map(|server| Some(format!("; {} {}", server.address, self.shortfall(server)?)));
         match risk {
             Risk::LastServer(_) => risk.to_string() + &lacking.take(EXAMPLES_MAX).collect::<String>(),
+            Risk::TakesPrimary(primary)
+                if self.server(primary).is_none() && self.in_service().any(|server| server.evidence.is_backup) =>
+            {
+                format!("{primary} is its primary: drain it first, so that the backup takes over")
+            }
             _ => risk.to_string(),
         }
     }
@@ -125,10 +172,12 @@ impl Situation {
     pub fn shortfall(&self, server: &Server) -> Option<Shortfall> {
         if !server.connects {
             Some(Shortfall::Connection)
+        } else if server.evidence.is_mute() {
+            Some(Shortfall::Answer)
         } else if !server.is_reached() {
             Some(Shortfall::Routers)
         } else {
-            (!server.works() && !self.is_standby(server)).then_some(Shortfall::Check)
+            (!self.remaining(server).takes_clients() && !self.is_standby(server)).then_some(Shortfall::Check)
         }
     }
 
@@ -148,22 +197,63 @@ impl Situation {
         self.servers.iter().filter(|server| server.evidence.drain.is_none())
     }
 
-    fn passing(&self) -> impl Iterator<Item = &Server> {
-        self.servers.iter().filter(|server| server.trial == Checked::Passes)
+    /// The regular servers that pass their trial.
+    pub fn passing(&self) -> impl Iterator<Item = &Server> {
+        self.servers
+            .iter()
+            .filter(|server| server.trial == Checked::Passes && !server.evidence.is_backup)
     }
 
-    /// Whether clients are served by these servers, once the verdicts have caught up with the trial.
+    /// The service as one router has it.
+    fn seen_from(&self, router: &Viewpoint) -> Self {
+        let mut servers = self.servers.clone();
+        for Server { address, evidence, .. } in &mut servers {
+            if router.down.contains(address) || router.mute.contains(address) {
+                evidence.up = 0;
+                evidence.untried = 0;
+                evidence.down = router.down.contains(address).into();
+                evidence.mute = router.mute.contains(address).into();
+            }
+        }
+        Self {
+            servers,
+            has_primary: self.has_primary,
+            viewpoints: BTreeSet::new(),
+        }
+    }
+
+    /// Routers balance by the verdicts, so a server that has only just recovered does not count yet. A primary keeps its
+    /// clients until the verdicts have named its successor.
+    fn remaining(&self, server: &Server) -> Evidence {
+        let mut evidence = server.at_worst();
+        if !self.has_primary && evidence.passes() {
+            evidence.checked = server.evidence.checked.or(evidence.checked);
+        }
+        evidence
+    }
+
+    fn may_be_served(&self) -> bool {
+        self.serves(&Vec::from_iter(self.listed().map(Server::at_best)))
+    }
+
     fn is_served_by<'a>(&self, servers: impl Iterator<Item = &'a Server>) -> bool {
-        let all: Vec<_> = servers.map(Server::now).collect();
+        self.serves(&Vec::from_iter(servers.map(|server| self.remaining(server))))
+    }
+
+    /// Whether clients are served, once the verdicts have caught up with the trial.
+    fn serves(&self, all: &[Evidence]) -> bool {
         if !self.has_primary {
-            return matches!(judge(&all, false).state, ServiceState::Working | ServiceState::Degraded);
+            return all.iter().any(Evidence::takes_clients)
+                || matches!(judge(all, false).problems[..], [Problem::OnlyPrimary(_), ..]);
         }
         // The controllers keep a primary that passes, and otherwise may name any server that does.
         let mut choices: Vec<_> = all.iter().filter(|server| server.passes()).collect();
         if choices.iter().any(|server| server.is_primary) {
             choices.retain(|server| server.is_primary);
+        } else if choices.iter().any(|server| !server.is_backup) {
+            choices.retain(|server| !server.is_backup);
         }
-        !choices.is_empty() && choices.iter().all(|server| !server.is_lost())
+        !choices.is_empty() && choices.iter().all(|server| server.takes_clients())
     }
 }
 
@@ -173,10 +263,36 @@ pub fn risk(before: &Situation, after: &Situation, has_new_check: bool) -> Optio
     if before.has_primary && !after.has_primary && before.servers.iter().any(|server| server.connects) {
         return Some(Risk::PrimaryEnds);
     }
+    let mut backups = before.servers.iter().filter(|server| server.evidence.is_backup);
+    let former_backup = backups.find(|backup| {
+        after
+            .server(&backup.address)
+            .is_some_and(|left| !left.evidence.is_backup)
+    });
     let is_rejudged = has_new_check || before.has_primary != after.has_primary;
     let risk = before.listed().find_map(|server| of_taking(server, before, after));
     let risk = risk.or_else(|| if is_rejudged { of_new_check(before, after) } else { None });
-    risk.or_else(|| of_adding(before, after))
+    let adds_primary = after.has_primary && after.passing().count() > before.passing().count().max(1);
+    let risk = risk.or(former_backup
+        .filter(|_| adds_primary)
+        .map(|backup| Risk::BackupEnds(backup.address.clone())));
+    let risk = risk.or_else(|| of_adding(before, after));
+    risk.or_else(|| {
+        before
+            .viewpoints
+            .iter()
+            .find_map(|router| for_router(router, before, after))
+    })
+}
+
+/// The rules for the whole fleet hold for each single router too.
+fn for_router(router: &Viewpoint, before: &Situation, after: &Situation) -> Option<Risk> {
+    let before = before.seen_from(router);
+    let after = after.seen_from(router);
+    let needed = before
+        .listed()
+        .find(|server| of_taking(server, &before, &after).is_some())?;
+    Some(Risk::DependentRouters(needed.address.clone()))
 }
 
 /// The risk of a change that drains or drops this server.
@@ -187,18 +303,25 @@ fn of_taking(taken: &Server, before: &Situation, after: &Situation) -> Option<Ri
     }
     let address = taken.address.clone();
     let is_served = after.is_served_by(after.in_service());
-    let is_fallback = taken.evidence.is_primary_elsewhere && taken.is_reached() && before.is_served_by(before.listed());
+    let is_fallback = taken.evidence.is_primary_elsewhere && taken.may_be_reached() && before.may_be_served();
     // Checks fail open, so a server that merely connects may still have clients.
-    let is_last_reached = taken.is_reached() && !after.in_service().any(Server::is_reached) && !after.works_anywhere();
+    let is_last_reached =
+        taken.may_be_reached() && !after.in_service().any(Server::is_reached) && !after.listed().any(Server::works);
     let drops_primary = taken.evidence.is_primary && left.is_none();
     // Routers that know no primary try every server, so even a dead one keeps writers from the replicas.
-    let exposes_replicas = drops_primary && !is_served && after.servers.iter().any(Server::is_reached);
-    if before.has_primary && (exposes_replicas || taken.has_worked() && (!is_served || drops_primary)) {
+    let exposes_replicas = drops_primary && !is_served && after.servers.iter().any(Server::may_be_reached);
+    // Routers stay with a primary whose check fails or cannot run.
+    let has_writers = taken.evidence.is_primary && taken.may_be_reached() && !is_served;
+    let stands_by = taken.evidence.is_backup && !taken.evidence.is_primary;
+    if before.has_primary
+        && !stands_by
+        && (exposes_replicas || has_writers || taken.has_worked() && (!is_served || drops_primary))
+    {
         Some(Risk::TakesPrimary(address))
     } else if (taken.has_worked() || is_fallback) && !is_served || is_last_reached {
         Some(Risk::LastServer(address))
     } else {
-        taken.has_dependents.then_some(Risk::DependentRouters(address))
+        None
     }
 }
 
@@ -213,7 +336,7 @@ fn of_new_check(before: &Situation, after: &Situation) -> Option<Risk> {
     {
         return Some(Risk::PrimaryFails(failing.address.clone()));
     }
-    let has_worked = before.listed().any(Server::has_worked) || before.is_served_by(before.listed());
+    let has_worked = before.listed().any(Server::has_worked) || before.may_be_served();
     if has_worked && !after.is_served_by(after.listed()) {
         return Some(Risk::NoneWorks);
     }
@@ -237,17 +360,17 @@ fn of_adding(before: &Situation, after: &Situation) -> Option<Risk> {
         .partition(|server| before.server(&server.address).is_some());
     let primaries = kept
         .iter()
-        .filter(|server| after.has_primary && server.trial == Checked::Passes)
+        .filter(|server| after.has_primary && server.trial == Checked::Passes && !server.evidence.is_backup)
         .count();
     if let Some(second) = added
         .iter()
-        .find(|server| primaries == 1 && server.trial == Checked::Passes)
+        .find(|server| primaries == 1 && server.trial == Checked::Passes && !server.evidence.is_backup)
     {
         return Some(Risk::SecondPrimary(second.address.clone()));
     }
     let dropped = before
         .in_service()
-        .find(|server| server.is_reached() && after.server(&server.address).is_none())?;
+        .find(|server| server.may_be_reached() && after.server(&server.address).is_none())?;
     let added = added.iter().find(|server| !server.connects)?;
     Some(Risk::Exchange {
         dropped: dropped.address.clone(),

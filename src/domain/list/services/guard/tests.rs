@@ -3,6 +3,7 @@
 use super::*;
 use crate::services::checks::Outcome;
 use crate::services::checks::tests::address;
+use crate::services::judgement::ServiceState;
 use crate::services::judgement::tests::{World, for_each_world};
 
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +44,7 @@ impl Command {
                     .enumerate()
                     .filter(|(_, server)| server.connects)
                 {
+                    server.evidence.checked = None;
                     server.trial = if at == passing {
                         Checked::Passes
                     } else {
@@ -61,13 +63,12 @@ fn server(address: Address, evidence: Evidence, trial: Checked) -> Server {
         evidence,
         trial,
         connects: trial != Checked::NoResponse,
-        has_dependents: false,
     }
 }
 
 /// Whether clients are served once the controllers have decided on the trials, whichever server they may name.
 fn is_served(situation: &Situation, with_drained: bool) -> bool {
-    let mut all: Vec<_> = situation.servers.iter().map(Server::now).collect();
+    let mut all: Vec<_> = situation.servers.iter().map(Server::at_best).collect();
     let has_choice = situation.has_primary && all.iter().any(|server| server.passes() && server.drain.is_none());
     all.retain(|server| server.drain.is_none() || with_drained && !has_choice);
     if situation.has_primary && !all.iter().any(|server| server.is_primary && server.passes()) {
@@ -110,6 +111,7 @@ fn situation_in(world: &World<'_>, addresses: &[Address]) -> Situation {
     Situation {
         servers,
         has_primary: world.kind.has_primary(),
+        viewpoints: BTreeSet::new(),
     }
 }
 
@@ -142,29 +144,32 @@ fn no_accepted_change_takes_a_working_service_down() {
     assert!(outcomes.iter().all(|count| *count > 100_000), "{outcomes:?}");
 }
 
-/// A letter for each server: the primary (P), passing, with dependent routers (d), failing, closed (x), or absent (-). With
-/// `!` the service has a primary.
+/// A letter for each server: the primary (P), passing, with dependent routers (d), a backup, failing, closed (x), or
+/// absent (-). With `!` the service has a primary.
 fn situation(letters: &str) -> Situation {
     let mut servers = Vec::new();
     for (at, letter) in letters.char_indices() {
         let trial = match letter {
-            'P' | 'p' | 'd' => Checked::Passes,
+            'P' | 'p' | 'd' | 'b' => Checked::Passes,
             'f' => Checked::BadStatus,
             'x' => Checked::NoResponse,
             _ => continue,
         };
         let evidence = Evidence {
             is_primary: letter == 'P',
+            is_backup: letter == 'b',
             ..Evidence::default()
         };
-        servers.push(Server {
-            has_dependents: letter == 'd',
-            ..server(address(at), evidence, trial)
-        });
+        servers.push(server(address(at), evidence, trial));
     }
+    let dependent = letters.find('d').map(|needed| Viewpoint {
+        down: (0..3).filter(|at| *at != needed).map(address).collect(),
+        mute: BTreeSet::new(),
+    });
     Situation {
         servers,
         has_primary: letters.ends_with('!'),
+        viewpoints: dependent.into_iter().collect(),
     }
 }
 
@@ -184,6 +189,13 @@ fn a_mistake_cannot_take_a_working_service_down() {
         ("pp-", "p-x", false, Some(exchange)),
         ("ppp", "fff", true, Some(Risk::NoneWorks)),
         ("Pp-!", "Ppp!", false, None),
+        ("P--!", "Pb-!", false, None),
+        ("-P-!", "pb-!", false, None),
+        ("xb-!", "xbp!", false, None),
+        ("Pb-!", "Pbp!", false, Some(Risk::SecondPrimary(address(2)))),
+        ("pp-", "pb-!", true, None),
+        ("Pb-!", "Pp-!", false, Some(Risk::BackupEnds(address(1)))),
+        ("xb-!", "x--!", false, Some(Risk::LastServer(address(1)))),
         ("Pf-!", "Pfp!", false, Some(Risk::SecondPrimary(address(2)))),
         ("Pff!", "pff", false, Some(Risk::PrimaryEnds)),
         ("Ppp!", "-pp!", false, Some(Risk::TakesPrimary(address(0)))),

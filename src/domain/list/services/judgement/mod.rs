@@ -28,6 +28,16 @@ pub enum Drain {
     Address,
 }
 
+/// What most controllers have last found at the port that clients use. A firewall may always keep a controller out, so
+/// only those count that have reached the port before.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Port {
+    Open,
+    Closed,
+    #[default]
+    Unknown,
+}
+
 /// What is known about a server. The numbers count routers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Evidence {
@@ -38,8 +48,17 @@ pub struct Evidence {
     pub is_primary: bool,
     /// It is the working primary of another service, so a port for replicas rightly fails it.
     pub is_primary_elsewhere: bool,
+    /// As such a primary, all controllers send it the clients while no server in service passes.
+    pub is_fallback: bool,
+    pub is_backup: bool,
+    pub port: Port,
+    /// Their last client got through, however long ago.
     pub up: u64,
     pub down: u64,
+    /// They connect, but their clients get no answer.
+    pub mute: u64,
+    /// They forward the service, but have had no client for this server.
+    pub untried: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, strum::IntoStaticStr, strum::EnumString)]
@@ -49,6 +68,8 @@ pub enum ServerState {
     Failing,
     /// Routers cannot connect to it.
     Unreachable,
+    /// It accepts connections, but answers none of the routers that have tried it.
+    Mute,
     /// It fails, as it should, because of its role.
     Standby,
     #[default]
@@ -61,7 +82,7 @@ pub enum ServiceState {
     Working,
     /// Clients are served, but something needs repair.
     Degraded,
-    /// Each server that a new client could get fails its check, or is down for all routers that have tried it.
+    /// Each server that a new client could get fails its check, or is down for all routers.
     Down,
     #[default]
     Unknown,
@@ -78,6 +99,8 @@ pub enum Problem {
     SeveralPrimaries,
     /// The clients of a port for replicas reach nothing but this primary.
     OnlyPrimary(usize),
+    /// Some routers can use no healthy server.
+    RoutersCutOff,
     /// A server in service has a fault that is not part of an outage.
     Faulty(usize),
 }
@@ -95,7 +118,22 @@ pub struct Judgement {
 impl ServerState {
     #[must_use]
     pub const fn is_faulty(self) -> bool {
-        matches!(self, Self::Failing | Self::Unreachable)
+        matches!(self, Self::Failing | Self::Unreachable | Self::Mute)
+    }
+}
+
+impl Judgement {
+    /// Adds that some routers can use no healthy server, unless that follows from a problem that all routers have.
+    pub fn add_cut_off_routers(&mut self) {
+        if matches!(
+            self.problems.first(),
+            Some(Problem::Down { .. } | Problem::OnlyPrimary(_))
+        ) {
+            return;
+        }
+        let graver = usize::from(self.problems.contains(&Problem::SeveralPrimaries));
+        self.problems.insert(graver, Problem::RoutersCutOff);
+        self.state = ServiceState::Degraded;
     }
 }
 
@@ -105,8 +143,26 @@ impl Evidence {
         self.checked == Some(Checked::Passes)
     }
 
-    pub(super) const fn is_down_for_all(&self) -> bool {
-        self.down > 0 && self.up == 0
+    /// An idle router's success may be old, and a busy router's failure may be its own. The port decides between them.
+    #[must_use]
+    pub const fn is_down_for_all(&self) -> bool {
+        let vouching = match self.port {
+            Port::Closed => 0,
+            Port::Unknown => self.up + self.mute,
+            Port::Open => self.up + self.mute + self.untried,
+        };
+        self.down > 0 && vouching == 0
+    }
+
+    /// A mute server may only be slow, so it neither counts as working nor makes an outage.
+    pub(super) const fn is_mute(&self) -> bool {
+        self.mute > 0 && self.up == 0
+    }
+
+    /// Whether the server is known to take the clients of most routers.
+    #[must_use]
+    pub fn takes_clients(&self) -> bool {
+        !self.is_lost() && !self.is_mute() && (self.passes() || self.up > 0)
     }
 
     /// Whether a client would fail there.
@@ -119,15 +175,18 @@ impl Evidence {
         self.checked != Some(Checked::NoResponse) && !self.is_down_for_all()
     }
 
-    /// `knows_primary`: the service has had a primary, so its check can pass.
-    fn state(&self, knows_primary: bool) -> ServerState {
-        let is_unreachable = self.down > 0 && self.down * UNREACHABLE_ONE_IN >= self.up + self.down;
+    /// `checks_roles`: the check is known to tell a primary from its replicas.
+    fn state(&self, checks_roles: bool) -> ServerState {
+        let tried = self.up + self.mute + self.down;
+        let is_unreachable = self.is_down_for_all() || self.down > 0 && self.down * UNREACHABLE_ONE_IN >= tried;
         match self.checked {
             Some(Checked::BadStatus) if self.is_primary => ServerState::Failing,
-            Some(Checked::BadStatus) if knows_primary => ServerState::Standby,
+            Some(Checked::BadStatus) if checks_roles => ServerState::Standby,
             Some(Checked::BadStatus) if self.is_primary_elsewhere && is_unreachable => ServerState::Unreachable,
+            Some(Checked::BadStatus) if self.is_primary_elsewhere && self.is_mute() => ServerState::Mute,
             Some(Checked::BadStatus) if self.is_primary_elsewhere => ServerState::Standby,
             Some(Checked::BadStatus | Checked::NoResponse) => ServerState::Failing,
+            _ if self.is_mute() && !self.is_down_for_all() => ServerState::Mute,
             _ if is_unreachable => ServerState::Unreachable,
             _ if self.passes() || self.up > 0 => ServerState::Working,
             _ => ServerState::Unknown,
@@ -139,18 +198,29 @@ impl Evidence {
 #[must_use]
 pub fn judge(all: &[Evidence], has_primary: bool) -> Judgement {
     let primary = primary_of(all).filter(|_| has_primary);
-    let servers: Vec<_> = all.iter().map(|server| server.state(primary.is_some())).collect();
+    // Where there is a backup, every healthy server passes.
+    let has_backup = all.iter().any(|server| server.is_backup);
+    let checks_roles = primary.is_some() && !has_backup;
+    let servers: Vec<_> = all.iter().map(|server| server.state(checks_roles)).collect();
     let usable: Vec<_> = match primary {
         Some(primary) => vec![primary],
         None => (0..all.len())
             .filter(|at| has_primary || all[*at].drain != Some(Drain::Address))
             .collect(),
     };
-    let outage = outage(all, &servers, &usable, has_primary);
+    let outage = fallback(all)
+        .map(Problem::OnlyPrimary)
+        .or_else(|| outage(all, &servers, &usable, has_primary));
     let is_down = matches!(outage, Some(Problem::Down { .. }));
 
     let mut problems = Vec::from_iter(outage);
-    if has_primary && all.iter().filter(|server| server.passes()).count() > 1 {
+    if has_primary
+        && all
+            .iter()
+            .filter(|server| server.passes() && !server.is_backup && !(has_backup && server.drain.is_some()))
+            .count()
+            > 1
+    {
         problems.push(Problem::SeveralPrimaries);
     }
     for (at, server) in all.iter().enumerate() {
@@ -161,9 +231,14 @@ pub fn judge(all: &[Evidence], has_primary: bool) -> Judgement {
 
     // That routers connect to a server does not show that it is the primary.
     let mut working: Vec<_> = usable.iter().map(|at| &all[*at]).collect();
-    working.retain(|server| !server.is_lost() && (server.passes() || server.up > 0 && !has_primary));
+    working.retain(|server| server.takes_clients() && (server.passes() || !has_primary));
     let state = if is_down {
         ServiceState::Down
+    } else if usable
+        .iter()
+        .any(|at| servers[*at] == ServerState::Mute && all[*at].drain.is_none())
+    {
+        ServiceState::Degraded
     } else if outage.is_none() && working.is_empty() {
         ServiceState::Unknown
     } else if problems.iter().all(|problem| *problem == Problem::SeveralPrimaries) {
@@ -183,6 +258,20 @@ pub fn judge(all: &[Evidence], has_primary: bool) -> Judgement {
 fn primary_of(all: &[Evidence]) -> Option<usize> {
     let named = all.iter().position(|server| server.is_primary);
     named.or_else(|| all.iter().position(Evidence::passes))
+}
+
+/// The primary that the verdicts prefer to failing and drained replicas.
+fn fallback(all: &[Evidence]) -> Option<usize> {
+    let mut in_service = all.iter().filter(|server| server.drain.is_none());
+    if !in_service.all(|server| server.checked.is_some() && !server.passes()) {
+        return None;
+    }
+    all.iter().position(|server| {
+        server.is_fallback
+            && server.checked == Some(Checked::BadStatus)
+            && server.drain != Some(Drain::Address)
+            && server.may_connect()
+    })
 }
 
 /// The problem of a service whose usable servers are all lost.

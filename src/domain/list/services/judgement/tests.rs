@@ -94,6 +94,7 @@ fn listed(kind: Kind, addresses: &[Address], drains: &[Option<Drain>]) -> Vec<Ad
         addresses: addresses.to_vec(),
         check: None,
         primary: kind.has_primary(),
+        backups: Default::default(),
     };
     let drained = addresses
         .iter()
@@ -176,6 +177,7 @@ impl World<'_> {
     /// The servers that a new client tries, in order.
     fn tried(&self, turn: usize) -> Vec<usize> {
         let candidates = self.listed.iter().map(|(at, backend, verdict)| Candidate {
+            affinity: 0,
             backend,
             health: self.healths[*at],
             verdict: *verdict,

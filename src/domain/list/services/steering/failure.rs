@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use crate::services::silence::ACKNOWLEDGEMENT_TIMEOUT;
 use crate::services::verdicts::CheckStatus;
 
 /// How long another address must keep passing after a failed liveness check. A common dependency fails them all, but
@@ -47,12 +46,6 @@ impl Failure {
         self.is_shared |= !any_passes;
         self.since = any_passes.then(|| self.since.unwrap_or(now));
         self.not_live_since = (status == Some(CheckStatus::NotLive)).then(|| self.not_live_since.unwrap_or(now));
-    }
-
-    /// Whether its host may be off. `silence` is the time since it sent this router bytes.
-    #[must_use]
-    pub fn suspects_host(&self, silence: Duration) -> bool {
-        self.since.is_some() && !self.is_shared && silence >= ACKNOWLEDGEMENT_TIMEOUT
     }
 
     /// Why its connections end now, if a passing address connects. `silence` is the time since it sent this router bytes.

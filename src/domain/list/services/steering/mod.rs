@@ -20,6 +20,8 @@ pub struct Candidate<'a> {
     pub backend: &'a Backend,
     pub health: Health,
     pub verdict: Option<Verdict>,
+    /// Orders servers that are otherwise alike. Those with the same number take turns.
+    pub affinity: u64,
 }
 
 impl Candidate<'_> {
@@ -37,6 +39,7 @@ impl Candidate<'_> {
             self.verdict.is_none(),
             is_mute,
             self.backend.rank(zone),
+            self.affinity,
         )
     }
 }

@@ -45,6 +45,7 @@ fn for_all(check: impl Fn(&[Candidate<'_>; 3])) {
         let states = [number % 24, number / 24 % 24, number / 576];
         let backends = [0, 1, 2].map(|place| backend(place, states[place] >= 12));
         check(&[0, 1, 2].map(|place| Candidate {
+            affinity: 0,
             backend: &backends[place],
             health: HEALTHS[states[place] % 4],
             verdict: VERDICTS[states[place] / 4 % 3],
@@ -112,6 +113,7 @@ fn a_drained_or_failing_address_waits_for_better_ones_that_are_not_down() {
             .map(|(place, one)| backend(place, one.2))
             .collect();
         let candidate = |(backend, &(health, verdict, _))| Candidate {
+            affinity: 0,
             backend,
             health,
             verdict,
@@ -179,23 +181,5 @@ fn a_failing_server_keeps_its_connections_for_the_grace() {
             ))
         });
         assert_eq!(first_reset, expected, "{status:?}, {silence_s}, {none_passes_s:?}");
-    }
-}
-
-#[test]
-fn a_host_is_suspected_only_while_its_server_fails_alone_and_is_silent() {
-    use crate::services::verdicts::CheckStatus::{Failing, Passing};
-    let mut failure = Failure::default();
-    for (status, any_passes, silence_ms, expected) in [
-        (None, true, 1_000, false),
-        (Some(Failing), true, 999, false),
-        (Some(Failing), true, 1_000, true),
-        (Some(Failing), false, 1_000, false),
-        (Some(Failing), true, 1_000, false),
-        (Some(Passing), true, 1_000, false),
-    ] {
-        failure.follow(status, any_passes, Duration::ZERO);
-        let silence = Duration::from_millis(silence_ms);
-        assert_eq!(failure.suspects_host(silence), expected, "{failure:?} {silence:?}");
     }
 }

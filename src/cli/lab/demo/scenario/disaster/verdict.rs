@@ -50,15 +50,11 @@ pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
     let epochs: Vec<String> = epochs.iter().map(u32::to_string).collect();
     Ok(format!(
         "all routers always had a list, and never an older one than before;\n\
-         {:9}the lists had the epochs {};\n\
-         {:9}two of three controllers lost: {majority};\n\
-         {:9}all controllers lost: {all};\n\
-         {:9}{agreed}",
-        "",
+         the lists had the epochs {};\n\
+         two of three controllers lost: {majority};\n\
+         all controllers lost: {all};\n\
+         {agreed}",
         epochs.join(", "),
-        "",
-        "",
-        "",
     ))
 }
 

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use anyhow::Context as _;
 
-use self::columns::{Entry, Side};
+use self::columns::{Columns, Entry, Side};
 use self::unguarded::{Configuration, UnguardedRouter, UnguardedState};
 use self::verdict::{Observations, Ours, Start, Theirs};
 use super::CONTROLLERS;
@@ -23,15 +23,20 @@ use crate::lab::demo::imposter::{Claim, Imposter};
 use crate::lab::demo::layout;
 use crate::lab::demo::layout::{RouterChoice, Unit};
 use crate::lab::demo::running::RunningDemo;
+use crate::lab::demo::summary::wrap;
 use crate::lab::demo::tour::checks;
 use crate::lab::demo::view::{ClusterView, RouterSelf};
 use crate::lab::demo::wait::{STEP_DEADLINE, until};
 use crate::lab::demo::{credentials, observe};
+use crate::shell::output::console::Console;
 
 /// Number of our affected router.
 const OURS: u16 = 1;
 /// Name of the other router.
 const THEIRS: &str = layout::names::UNGUARDED;
+
+const INTRODUCTION: &str = "In 2025, an upgrade of OpenZiti to 1.3.1 sent its routers an empty list of controllers. \
+    A Pilothouse controller cannot send such a list, so an imposter sends it here.";
 
 /// Router settings with sessions to all controllers, so that each router also connects to the imposter.
 pub(crate) fn choice() -> RouterChoice {
@@ -42,15 +47,16 @@ pub(crate) fn choice() -> RouterChoice {
 }
 
 pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<String> {
-    demo.print(&format!(
-        "\n{}",
-        columns::heading(
-            "THE ROUTER OF 1.3.1 (reconstructed)",
-            &format!("OURS ({})", Unit::Router(OURS))
-        )
-    ))?;
+    let style = Console::detect().style();
+    let columns = Columns::within(style.columns);
+    let heading = columns.heading(
+        "ROUTER OF 1.3.1 (reconstructed)",
+        &format!("OURS ({})", Unit::Router(OURS)),
+    );
+    demo.print(&format!("\n{}\n{heading}", wrap(style, "", INTRODUCTION)))?;
     let mut scenario = Scenario {
         demo,
+        columns,
         lines_printed: 0,
         entries: Vec::new(),
     };
@@ -62,6 +68,7 @@ pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<String> {
 
 struct Scenario<'a> {
     demo: &'a mut RunningDemo,
+    columns: Columns,
     /// Number of log lines of the other router that were printed.
     lines_printed: usize,
     /// Events of this step that are not printed yet.
@@ -89,7 +96,7 @@ impl Scenario<'_> {
         let router = UnguardedRouter::start(&configuration).map_err(anyhow::Error::msg)?;
         let served = self.served(&router).await?;
         let mut upgraded = self.upgrade().await?;
-        self.begin("3/4  it sends an empty list with a high index to its routers")?;
+        self.begin("3/4  the imposter sends both routers an empty list with a high version")?;
         let (stranded, nack, kept) = self.empty_list(&served, &router, &mut upgraded).await?;
         self.begin("4/4  both routers are restarted")?;
         drop(router);
@@ -160,7 +167,9 @@ impl Scenario<'_> {
             .find(|number| u64::from(*number) != status.leader);
         let number = follower.context("there is no follower")?;
         let unit = Unit::Controller(number);
-        self.begin(&format!("2/4  {unit} is upgraded"))?;
+        self.begin(&format!(
+            "2/4  an imposter takes the port and the certificate of {unit}"
+        ))?;
         self.demo.avoid(number);
         self.demo.children.stop(unit).await?;
         // The imposter has a valid certificate, so routers must refuse the list because of its content.
@@ -241,7 +250,7 @@ impl Scenario<'_> {
     ) -> anyhow::Result<(ClusterView, RouterSelf)> {
         let joins = CONTROLLERS + 1;
         self.begin(&format!(
-            "     then {} is repaired, and {} joins",
+            "     then the real {} returns, and {} joins",
             Unit::Controller(number),
             Unit::Controller(joins)
         ))?;
@@ -265,7 +274,7 @@ impl Scenario<'_> {
     }
 
     fn begin(&self, step: &str) -> anyhow::Result<()> {
-        Ok(self.demo.print(&format!("     {step}\n"))?)
+        Ok(self.demo.print(&wrap(Console::detect().style(), "     ", step))?)
     }
 
     fn record(&mut self, side: Side, what: &str) {
@@ -288,6 +297,6 @@ impl Scenario<'_> {
         }
         self.lines_printed = log.len();
         let entries = std::mem::take(&mut self.entries);
-        Ok(self.demo.print(&columns::rows(entries))?)
+        Ok(self.demo.print(&self.columns.rows(entries))?)
     }
 }

@@ -71,9 +71,8 @@ pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
     moved_on(&ours.served, after, &ours.end).with_context(our("at the end"))?;
     Ok(format!(
         "the router of 1.3.1 is disconnected, although all {} controllers respond;\n\
-         {:9}ours kept its list, is connected, and has adopted list {}",
+         ours kept its list, is connected, and has adopted list {}",
         after.members.len(),
-        "",
         ours.end.version(),
     ))
 }
@@ -163,17 +162,11 @@ pub(super) fn back(before: &RouterSelf, upgraded: u64, router: &RouterSelf) -> a
         "its list comes from {:?} instead of its newest file",
         router.source
     );
-    let real: Vec<String> = router
-        .reached()
-        .iter()
-        .filter(|id| **id != upgraded)
-        .map(u64::to_string)
-        .collect();
-    ensure!(!real.is_empty(), "it has no session with a real controller");
+    let has_real_session = router.reached().iter().any(|id| *id != upgraded);
+    ensure!(has_real_session, "it has no session with a real controller");
     Ok(format!(
-        "starts with its saved list {}; connected to controllers {}",
-        router.version(),
-        real.join(", ")
+        "starts with its saved list {}, and is connected again",
+        router.version()
     ))
 }
 

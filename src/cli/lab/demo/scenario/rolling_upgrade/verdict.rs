@@ -54,10 +54,8 @@ pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
     let (writes, count) = (seen.acks_ms.len(), units.len());
     Ok(format!(
         "{count} processes were upgraded from {older} to {newer}; all routers always had a list;\n\
-         {:9}the longest gap between {writes} writes was {} ms;\n{:9}{agreed}",
-        "",
+         the longest gap between {writes} writes was {} ms;\n{agreed}",
         gap.as_millis(),
-        "",
     ))
 }
 

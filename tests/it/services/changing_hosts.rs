@@ -4,16 +4,10 @@ use std::path::Path;
 
 use super::checks::{Faults, router_has, shows};
 use super::forwarder::{answering, application, connected_to, echoes, forward, is_reset, until_answering};
-use super::{applied, cli, published, serving};
-use support::fleet::{Fleet, steady};
+use super::{applied, cli, published, quiet_raft, serving};
+use support::fleet::Fleet;
 use support::ports::free_port;
 use support::process::binary;
-
-/// Each controller of a router counts a share of its connections. While a drain moves a session, the shares are from
-/// different moments, and may add up to two.
-fn counts_one_connection(text: &str) -> bool {
-    text.contains("1 connection") || text.contains("2 connections")
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_waits_until_the_new_application_works() {
@@ -55,7 +49,7 @@ async fn a_replacement_waits_neither_beyond_its_grace_nor_for_a_dead_host() {
     shows(&fleet, "connections", [1, 0, 0].into()).await;
     let replace = format!("cluster replace 1 --peer {} --yes --grace 1s", fleet.newcomer().await);
     let replaced = cli(&fleet, &replace).await.is(0, "the grace is over; cutting");
-    assert!(counts_one_connection(&replaced.err), "{replaced:?}");
+    assert!(replaced.err.contains("cutting 1 connection"), "{replaced:?}");
     assert!(is_reset(&mut watch).await);
 
     let _left = connected_to(3, port).await;
@@ -84,7 +78,7 @@ async fn the_last_working_address_stays_and_a_mistyped_service_blocks_nothing() 
     let _open = connected_to(2, port).await;
     shows(&fleet, "connections", [0, 1, 0].into()).await;
     let drained = cli(&fleet, "cluster drain 2 --yes").await.is(0, "still open");
-    assert!(counts_one_connection(&drained.out), "{drained:?}");
+    assert!(drained.out.contains("1 connection "), "{drained:?}");
     shows(&fleet, "connections", [0, 1, 0].into()).await;
 }
 
@@ -93,7 +87,7 @@ async fn applications_on_other_hosts_are_checked_and_outlive_drains_and_replacem
     let (at, faults) = (free_port(), Faults::of(&[]));
     let _applications = [8, 9].map(|number| application(number, at));
     let services = format!("[services]\napi = ['127.0.0.8:{at}', '127.0.0.9:{at}']\n");
-    let tables = format!("{}{}{services}", steady(), faults.table(", on_failure = 'reset'"));
+    let tables = format!("{}{}{services}", quiet_raft(), faults.table(", on_failure = 'reset'"));
     let mut fleet = Fleet::found_by(Path::new(binary()), &tables, 3).await;
     published(&fleet, 6).await;
     let port = forward(&mut fleet, "", "").await;

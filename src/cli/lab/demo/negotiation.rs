@@ -3,14 +3,17 @@
 use anyhow::{Context as _, ensure};
 use prost::Message as _;
 
-use crate::lab::demo::credentials;
-use crate::lab::demo::layout::Layout;
-use crate::lab::demo::prober::channel;
+use super::credentials;
+use super::layout::Layout;
+use super::prober::channel;
+use super::wait::STEP_DEADLINE;
+use pilothouse_proto::router::listed_controller::Role;
 use pilothouse_proto::router::router_control_client::RouterControlClient;
 use pilothouse_proto::router::{ControllerList, FlatList, WatchRequest};
 
 const ROUTER: &str = "old-router";
 
+/// Asks controller 1 for the list in both protocols, and describes the two decoded responses.
 pub(super) async fn compare(layout: &Layout) -> anyhow::Result<String> {
     let flat = FlatList::decode(&*first_list(layout, 1).await?)?;
     let structured = ControllerList::decode(&*first_list(layout, 2).await?)?;
@@ -19,10 +22,24 @@ pub(super) async fn compare(layout: &Layout) -> anyhow::Result<String> {
         !flat.addresses.is_empty() && addresses.eq(&flat.addresses),
         "the encodings differ: {flat:?}, {structured:?}"
     );
-    Ok(format!(
-        "it offers protocol 1 and gets a flat list of {} addresses; an offer of 1 to 2 gets protocol 2, with ids and roles",
+    let mut text = format!(
+        "the old router offers protocol 1 and gets a flat list of {} addresses:",
         flat.addresses.len()
-    ))
+    );
+    for address in &flat.addresses {
+        text += &format!("\n  {address}");
+    }
+    text += "\na new router offers 1 to 2 and gets protocol 2, with ids and roles:";
+    for listed in &structured.controllers {
+        let role = if listed.role() == Role::Voter {
+            "voter"
+        } else {
+            "learner"
+        };
+        let endpoints = listed.endpoints.join(", ");
+        text += &format!("\n  {}  {}  {role}  {endpoints}", listed.id, listed.name);
+    }
+    Ok(text)
 }
 
 /// Offers the protocols from 1 to `newest`, and fails unless the controller chooses the newest.
@@ -34,8 +51,10 @@ async fn first_list(layout: &Layout, newest: u32) -> anyhow::Result<Vec<u8>> {
         protocol_min: 1,
         protocol_max: newest,
     };
-    let mut updates = client.watch(request).await?.into_inner();
-    let update = updates.message().await?.context("the controller sent no list")?;
+    let watching = async { client.watch(request).await?.into_inner().message().await };
+    let update = tokio::time::timeout(STEP_DEADLINE, watching).await;
+    let update = update.context("no list arrived in time")??;
+    let update = update.context("the controller sent no list")?;
     ensure!(
         update.protocol == newest,
         "an offer of 1 to {newest} got protocol {}",

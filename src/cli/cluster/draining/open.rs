@@ -1,0 +1,81 @@
+//! What the routers still have to do with drained servers.
+
+use std::fmt;
+
+use serde_json::{Value, json};
+
+use crate::routers::render_fleet::some_routers;
+use crate::shell::output::console::Console;
+use pilothouse_domain::services::waiting::AWAY_AFTER_MS;
+use pilothouse_domain::text::{counted, is_unprintable};
+use pilothouse_proto::admin::{AddressStatus, RouterGroup, RouterSummary, StatusResponse};
+
+#[derive(Default)]
+pub(crate) struct Open {
+    pub(crate) connections: u64,
+    pub(crate) unreporting: Option<RouterGroup>,
+    /// The routers that may still send new connections there, in words.
+    pub(super) awaited: Option<String>,
+    away: Option<RouterGroup>,
+}
+
+impl Open {
+    /// By the controllers' sums, which leave out routers without a session, and may count one that moves twice.
+    pub(super) fn estimated(cluster: &StatusResponse, servers: &[&AddressStatus]) -> Self {
+        Self {
+            connections: servers.iter().map(|server| server.connections).sum(),
+            unreporting: cluster.unreporting.clone().filter(|_| !servers.is_empty()),
+            ..Self::default()
+        }
+    }
+
+    /// Takes the exact numbers, as far as the controllers are new enough to have them.
+    pub(super) fn corrected(self, summary: RouterSummary) -> Self {
+        let Some(exact) = summary.drain else {
+            let lagging = summary.using_older.unwrap_or(summary.unapplied);
+            return Self {
+                awaited: (lagging > 0).then(|| counted(lagging, "router")),
+                ..self
+            };
+        };
+        let estimate = if exact.uncounted.is_some() { self.connections } else { 0 };
+        Self {
+            connections: exact.connections.max(estimate),
+            unreporting: exact.uncounted,
+            awaited: exact.awaited.as_ref().map(some_routers),
+            away: exact.away,
+        }
+    }
+
+    pub(super) fn warn_of_away(&self, console: Console) {
+        if let Some(away) = &self.away {
+            console.note(&format!(
+                "warning: not waiting for {}, silent for at least {} s; a router that still runs keeps its old list",
+                some_routers(away),
+                AWAY_AFTER_MS / 1_000
+            ));
+        }
+    }
+
+    /// Adds its fields to the result of a command.
+    pub(crate) fn added_to(&self, mut object: Value) -> Value {
+        let away = self.away.clone().unwrap_or_default();
+        object["connections"] = json!(self.connections);
+        object["unreporting"] = json!(self.unreporting.clone().unwrap_or_default().examples);
+        object["away"] = json!({ "count": away.count, "examples": away.examples });
+        object
+    }
+}
+
+impl fmt::Display for Open {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} still open", counted(self.connections, "connection"))?;
+        self.unreporting.iter().try_for_each(|group| {
+            let examples = group.examples.join(", ").replace(is_unprintable, " ");
+            write!(
+                f,
+                ", and perhaps more at routers that cannot report theirs ({examples})"
+            )
+        })
+    }
+}

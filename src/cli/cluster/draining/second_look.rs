@@ -1,0 +1,94 @@
+//! Repeats the test that allowed a drain, because the other servers may have died during its wait.
+
+use std::time::Duration;
+
+use super::{Drained, Draining};
+use crate::cluster::services::define::call;
+use crate::cluster::status;
+use crate::cluster::waiting::{Wait, in_turn, patient};
+use crate::shell::output::failure::Failure;
+use pilothouse_proto::admin::define_service_request::Change;
+use pilothouse_proto::admin::{DefineServiceRequest, DrainRequest, Recheck};
+
+/// One slow response, or an election, does not fail a drain.
+const DOUBT_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Draining<'_> {
+    pub(crate) async fn look_again(&self) -> Result<(), Failure> {
+        let mut wait = Wait::new(DOUBT_TIMEOUT, self.console);
+        while let Err(failure) = self.try_again().await {
+            let message = format!(
+                "it is not safe to stop {}: {}",
+                self.drained.name(),
+                failure.into_texts().0
+            );
+            if self.accepts_risk {
+                self.console.note(&format!("warning: {message}"));
+                break;
+            }
+            let hint = format!(
+                "it stays drained: run {} to put it back, or mend the cause and repeat the command",
+                self.undrain()
+            );
+            wait.because(Failure::new(message).hint(hint)).await?;
+        }
+        self.drained
+            .require_in_effect(&status::of_leader(&patient(self.reach)).await?)
+    }
+
+    async fn try_again(&self) -> Result<(), Failure> {
+        let reach = patient(self.reach);
+        let recheck = Some(Recheck {
+            ignore_single_routers: self.had_cut_off_routers(),
+        });
+        match &self.drained {
+            Drained::Host(request) => {
+                let again = DrainRequest {
+                    dry_run: true,
+                    accept_stranded_routers: false,
+                    recheck,
+                    ..*request
+                };
+                in_turn(&reach, async |mut client| client.drain(again).await)
+                    .await?
+                    .or_fail()?;
+            }
+            Drained::Servers(addresses) => {
+                for address in addresses {
+                    let again = DefineServiceRequest {
+                        change: Some(Change::Drain(address.clone())),
+                        dry_run: true,
+                        accept_risk: false,
+                        recheck,
+                    };
+                    call(&again, &reach).await?.or_fail()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Routers forget a drained server, so one that could not reach it either would now seem to depend on it. They do
+    /// remember the servers of a drained host.
+    fn had_cut_off_routers(&self) -> bool {
+        let Drained::Servers(addresses) = &self.drained else {
+            return false;
+        };
+        let troubled = self.before.services.iter().filter(|service| service.cut_off.is_some());
+        troubled
+            .flat_map(|service| &service.addresses)
+            .any(|server| addresses.contains(&server.address) && server.drained_for_ms.is_none())
+    }
+
+    pub(crate) fn undrain(&self) -> String {
+        match &self.drained {
+            Drained::Host(request) => format!("`pilothouse cluster undrain {}`", request.controller),
+            Drained::Servers(addresses) => {
+                let each = addresses
+                    .iter()
+                    .map(|address| format!("`pilothouse cluster services undrain {address}`"));
+                Vec::from_iter(each).join(" and ")
+            }
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! This controller's part of the progress of a drain. The leader joins the parts in `draining`.
+
+use std::time::Duration;
+
+use pilothouse_domain::services::verdicts::Verdict;
+use pilothouse_proto::relay::DrainedUse;
+use pilothouse_rpc::convert::verdicts;
+use pilothouse_rpc::session::LiveSession;
+
+/// A router that has sent no report within this time of its session is too old to send any.
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What the router of a session has last reported about these servers.
+pub(super) fn drained_use(session: &LiveSession, servers: &[String], with_primary: &[String]) -> Option<DrainedUse> {
+    let mut used = DrainedUse::default();
+    // A session begins with an empty report, which has no copies.
+    let Some(report) = session
+        .read(|facts| facts.forwarding.clone())
+        .filter(|report| report.copies > 0)
+    else {
+        used.pending = true;
+        return (session.opened.elapsed() < FIRST_REPORT_TIMEOUT).then_some(used);
+    };
+    used.partial = report.partial;
+    for server in report.addresses.iter().filter(|one| servers.contains(&one.address)) {
+        used.connections += server.connections;
+        // A drain does not change the list of such a service, and routers see only its primary pass.
+        used.pending |=
+            with_primary.contains(&server.service) && verdicts::named(&server.verdict) == Some(Verdict::Passing);
+    }
+    Some(used)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pilothouse_domain::negotiation::ProtocolVersion;
+    use pilothouse_proto::router::Forwarding;
+
+    #[test]
+    fn only_a_real_report_says_that_no_connection_is_open() {
+        let session = LiveSession::new("edge".parse().unwrap(), None, "", ProtocolVersion::FLAT, None);
+        for copies in [0, 1] {
+            session.hear(|facts| {
+                facts.forwarding = Some(
+                    Forwarding {
+                        copies,
+                        ..Forwarding::default()
+                    }
+                    .into(),
+                )
+            });
+            assert_eq!(
+                drained_use(&session, &[], &[]) == Some(DrainedUse::default()),
+                copies == 1
+            );
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! How far the routers have followed a drain. `domain::services::waiting` has the rule.
+
+use std::time::Instant;
+
+use super::all_sessions::Sessions;
+use super::presence::{ClusterSessions, RouterPresence, traces};
+use crate::services::usage::join;
+use pilothouse_domain::absence::Memory;
+use pilothouse_domain::acceptance::HeldVersion;
+use pilothouse_domain::controller_list::ListVersion;
+use pilothouse_domain::services::waiting::{LastReport, Progress, progress};
+use pilothouse_domain::state::RouterTable;
+use pilothouse_domain::timing::millis;
+use pilothouse_proto::admin::{DrainProgress, DrainQuery};
+use pilothouse_proto::relay::DrainedUse;
+use pilothouse_rpc::convert::status;
+
+/// One look at all routers.
+pub(crate) struct DrainCount {
+    memory: Memory,
+    /// The first list with the drain.
+    since: ListVersion,
+    has_servers: bool,
+}
+
+impl DrainCount {
+    /// A member that does not report has served no router since the leader last heard it. If the leader never has, the
+    /// time counts from `term_seen`.
+    pub(crate) fn new(
+        query: &DrainQuery,
+        sessions: &Sessions,
+        gathered: &ClusterSessions,
+        term_seen: Instant,
+    ) -> Option<Self> {
+        let raft = sessions.serving.node().status();
+        let mut members_ms = gathered.remembers_ms.clone();
+        for id in &gathered.unreachable {
+            let contact = raft.members.get(id).and_then(|progress| progress.contact);
+            members_ms.insert(
+                *id,
+                Some(millis(contact.map_or(term_seen.elapsed(), |at| at.elapsed()))),
+            );
+        }
+        let mut since = sessions.serving.committed()?;
+        if query.list_index != 0 {
+            since.index = query.list_index;
+        }
+        Some(Self {
+            memory: sessions.memory_of(&Vec::from_iter(members_ms.into_values())),
+            since,
+            has_servers: !query.servers.is_empty(),
+        })
+    }
+
+    pub(crate) fn run(
+        &self,
+        registered: &RouterTable,
+        gathered: &ClusterSessions,
+        is_current: impl Fn(&HeldVersion) -> bool,
+    ) -> DrainProgress {
+        let mut all = DrainProgress {
+            list_index: self.since.index,
+            ..DrainProgress::default()
+        };
+        for (id, seen) in gathered.routers.iter().filter(|(_, seen)| seen.has_session()) {
+            add(&mut all, id.as_str(), self.last_report(seen, &is_current), 0);
+        }
+        for record in registered.iter().filter(|_| self.has_servers) {
+            let seen = gathered.routers.get(record.router);
+            if seen.is_some_and(RouterPresence::is_connected) {
+                continue;
+            }
+            let last = seen.map(|seen| self.last_report(seen, |held| held.version >= self.since));
+            let mut known = traces(Some(&record), seen);
+            // A router that was gone may have just returned, to the member that does not report.
+            if !gathered.unreachable.is_empty() {
+                known.gone_since_ms = 0;
+            }
+            add(
+                &mut all,
+                record.router,
+                last.unwrap_or_default(),
+                self.memory.silence(known).ms,
+            );
+        }
+        all
+    }
+
+    fn last_report(&self, seen: &RouterPresence, has_drain: impl Fn(&HeldVersion) -> bool) -> LastReport {
+        let Some(session) = seen.latest().filter(|session| session.outputs.is_some()) else {
+            return LastReport {
+                has_followed: true,
+                ..LastReport::default()
+            };
+        };
+        let used = session.drained.unwrap_or(DrainedUse {
+            partial: self.has_servers,
+            ..DrainedUse::default()
+        });
+        LastReport {
+            has_followed: !status::uses_older(session, has_drain) && !used.pending,
+            connections: used.connections,
+            is_partial: used.partial,
+        }
+    }
+}
+
+fn add(all: &mut DrainProgress, id: &str, last: LastReport, silent_ms: u64) {
+    match progress(last, silent_ms) {
+        Progress::Away => return join(&mut all.away, 1, [id]),
+        Progress::Awaited => join(&mut all.awaited, 1, [id]),
+        Progress::Followed if last.is_partial => join(&mut all.uncounted, 1, [id]),
+        Progress::Followed => {}
+    }
+    all.connections = all.connections.saturating_add(last.connections);
+}

@@ -1,0 +1,102 @@
+//! One search through all registered routers: which are lost, which cannot return, and which to mark as gone. Pure.
+
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::cluster::all_sessions::those;
+use crate::cluster::presence::{ClusterSessions, RouterPresence, traces};
+use pilothouse_domain::absence::{Memory, Traces};
+use pilothouse_domain::certificates::grace::{Policy, Standing};
+use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::state::{RouterRecord, RouterTable};
+use pilothouse_ops::events::Finding;
+use pilothouse_rpc::fleet::EXAMPLES;
+
+/// Most routers that one search marks. The next search finds the others.
+const MARKS_PER_SEARCH_MAX: usize = 64 * 1024;
+
+pub(super) struct Census {
+    pub(super) registered: RouterTable,
+    pub(super) gathered: ClusterSessions,
+    pub(super) memory: Memory,
+    /// The routers that this search or a recent one has found connected.
+    pub(super) connected: Arc<HashMap<String, Duration>>,
+    /// A router that first registered after this time may still be opening its first session.
+    pub(super) settled_ms: u64,
+    pub(super) policy: Policy,
+}
+
+/// The routers that are lost.
+pub(super) struct Lost {
+    pub(super) finding: Finding,
+    /// The hash of their ids.
+    pub(super) ids: u64,
+}
+
+impl Census {
+    /// The routers whose stored time is missing or wrong, each with the right one.
+    pub(super) fn marks(&self) -> Vec<(RouterId, u64)> {
+        let mark = |record: RouterRecord<'_>| {
+            let since_ms = self.memory.next_mark(self.traces(&record))?;
+            Some((record.router.parse().ok()?, since_ms))
+        };
+        let marks = self.registered.iter().filter_map(mark);
+        marks.take(MARKS_PER_SEARCH_MAX).collect()
+    }
+
+    /// Names the most recent losses, because routers that left long ago would hide them.
+    pub(super) fn lost(&self) -> Option<Lost> {
+        let mut routers = 0;
+        let mut ids = DefaultHasher::new();
+        let mut newest = BTreeSet::new();
+        for record in self.registered.iter() {
+            if record.history.registered_ms > self.settled_ms || self.is_connected(&record) {
+                continue;
+            }
+            routers += 1;
+            record.router.hash(&mut ids);
+            let traces = self.traces(&record);
+            // A remembered contact orders the losses even while the cluster cannot vouch for it.
+            let remembered_ms = traces.heard_ms.unwrap_or(u64::MAX);
+            let silence = self.memory.silence(traces);
+            let silent_ms = if silence.is_stored { silence.ms } else { remembered_ms };
+            newest.insert((silent_ms, record.router));
+            if newest.len() > EXAMPLES {
+                newest.pop_last();
+            }
+        }
+        let examples = Vec::from_iter(newest.into_iter().map(|(_, router)| router)).join(", ");
+        let finding = Finding::RoutersLost { routers, examples };
+        let ids = ids.finish();
+        (routers > 0).then_some(Lost { finding, ids })
+    }
+
+    /// The routers that cannot connect with the certificates on their disks, or soon cannot.
+    pub(super) fn ending(&self) -> Option<Finding> {
+        let (routers, examples) = those(&self.registered, |record| {
+            let is_unsaved = self.seen(record).is_some_and(RouterPresence::has_unsaved_certificate);
+            let standing = self.policy.standing(record, self.is_connected(record) && !is_unsaved);
+            !matches!(standing, None | Some((Standing::Valid | Standing::Renewable, _)))
+        })?;
+        Some(Finding::RouterCertificatesEnd { routers, examples })
+    }
+
+    fn traces(&self, record: &RouterRecord<'_>) -> Traces {
+        let mut traces = traces(Some(record), self.seen(record));
+        // Controllers do not remember the end of a watch, so an earlier search may be the only witness.
+        if self.is_connected(record) && traces.heard_ms.is_none() {
+            traces.heard_ms = Some(0);
+        }
+        traces
+    }
+
+    fn seen(&self, record: &RouterRecord<'_>) -> Option<&RouterPresence> {
+        self.gathered.routers.get(record.router)
+    }
+
+    fn is_connected(&self, record: &RouterRecord<'_>) -> bool {
+        self.connected.contains_key(record.router)
+    }
+}

@@ -1,0 +1,57 @@
+//! Servers whose host names no longer resolve. Their last IP addresses may lead to a stranger by now.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pilothouse_domain::services::Address;
+use pilothouse_domain::services::checks::{CheckResult, Outcome, Report, Scope};
+use pilothouse_net::ServerName;
+use pilothouse_net::resolver::Unresolved;
+
+/// How long a name may fail to resolve without any effect. A container restarts within less.
+const UNRESOLVED_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct UnresolvedNames(BTreeMap<Address, Unresolved>);
+
+impl UnresolvedNames {
+    pub(super) fn of(scope: &Scope) -> Self {
+        let servers = scope.services.values().flatten();
+        Self(
+            servers
+                .filter_map(|address| Some((address.clone(), ServerName::of(address.endpoint())?.unresolved()?)))
+                .collect(),
+        )
+    }
+
+    /// The reason for each server in service whose name has not resolved for a while.
+    pub(super) fn lasting(&self, scope: &Scope) -> BTreeMap<String, String> {
+        let in_service = self.0.iter().filter(|(address, _)| !scope.drained.contains(address));
+        let lasting = in_service.filter(|(_, name)| name.since.elapsed() >= UNRESOLVED_TIMEOUT);
+        lasting
+            .map(|(address, name)| (address.to_string(), name.reason.clone()))
+            .collect()
+    }
+
+    /// Fails the servers whose names the nameservers deny. A faulty resolver must neither stop a switchover nor fail a whole
+    /// service, so this needs a balanced service in which another server passes.
+    pub(super) fn fail_denied(&self, own: &mut Report, scope: &Scope) {
+        for service in own.services.values_mut().filter(|service| !service.policy.primary) {
+            let mut passing = service
+                .results
+                .iter()
+                .filter(|(_, result)| result.outcome == Outcome::Passed);
+            if !passing.any(|(address, _)| self.denied_for(address).is_none() && !scope.drained.contains(address)) {
+                continue;
+            }
+            for (address, result) in &mut service.results {
+                if result.outcome == Outcome::Passed && self.denied_for(address) >= Some(UNRESOLVED_TIMEOUT) {
+                    *result = CheckResult::new(Outcome::Unreachable, "its name is not in DNS");
+                }
+            }
+        }
+    }
+
+    fn denied_for(&self, address: &Address) -> Option<Duration> {
+        Some(self.0.get(address)?.denied_since?.elapsed())
+    }
+}

@@ -1,0 +1,91 @@
+//! Probes the ports that clients use, as a second witness beside the routers. The results change no verdict.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::dial;
+use pilothouse_domain::retry::spread;
+use pilothouse_domain::services::Address;
+use pilothouse_domain::timing::millis;
+use pilothouse_ops::descriptors;
+use pilothouse_proto::relay::PortProbe;
+
+/// Shortest time between two probes of a port, however many controllers ask for them.
+const PROBE_PAUSE: Duration = Duration::from_millis(500);
+/// Time after which a port that did not connect is probed again without a request. Up to as much is added.
+const RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+pub(crate) struct Ports(Mutex<BTreeMap<Address, Arc<Probed>>>);
+
+#[derive(Default)]
+struct Probed {
+    /// Whether the last probe connected, and when it began; `None` until one has connected.
+    last: Mutex<Option<(bool, Instant)>>,
+    requested: Notify,
+}
+
+/// Dropping a task ends the probes of its port.
+pub(super) type ProbeTasks = BTreeMap<Address, AbortOnDropHandle<()>>;
+
+impl Ports {
+    /// Probes the new servers among these, and forgets all others.
+    pub(super) fn follow(&self, servers: &BTreeSet<&Address>, tasks: &mut ProbeTasks, random: impl Fn() -> u32) {
+        let mut all = self.0.lock();
+        all.retain(|address, _| servers.contains(address));
+        tasks.retain(|address, _| servers.contains(address));
+        for &address in servers {
+            if !tasks.contains_key(address) {
+                let probed = all.entry(address.clone()).or_default().clone();
+                let probing = probed.run(address.clone(), RETRY_INTERVAL + spread(RETRY_INTERVAL, random()));
+                tasks.insert(address.clone(), AbortOnDropHandle::new(tokio::spawn(probing)));
+            }
+        }
+    }
+
+    /// An address that belongs to no service is ignored, so a peer cannot aim the probes elsewhere.
+    pub(crate) fn probe_again(&self, addresses: &[String]) {
+        let all = self.0.lock();
+        for probed in addresses.iter().filter_map(|text| all.get(&text.parse().ok()?)) {
+            probed.requested.notify_one();
+        }
+    }
+
+    pub(super) fn to_wire(&self) -> Vec<PortProbe> {
+        let mut results = Vec::new();
+        for (address, probed) in self.0.lock().iter() {
+            results.extend(probed.last.lock().map(|(connects, began)| PortProbe {
+                address: address.to_string(),
+                connects,
+                age_ms: millis(began.elapsed()),
+            }));
+        }
+        results
+    }
+}
+
+impl Probed {
+    async fn run(self: Arc<Self>, address: Address, retry_interval: Duration) {
+        loop {
+            let began = Instant::now();
+            let result = dial::probe(&address).await;
+            let has_connected = self.last.lock().is_some();
+            match &result {
+                Err(error) if !has_connected || descriptors::is_exhausted(error) => {}
+                _ => *self.last.lock() = Some((result.is_ok(), began)),
+            }
+            sleep(PROBE_PAUSE).await;
+            if result.is_ok() {
+                self.requested.notified().await;
+            } else {
+                let _ = timeout(retry_interval, self.requested.notified()).await;
+            }
+        }
+    }
+}

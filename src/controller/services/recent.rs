@@ -1,0 +1,94 @@
+//! What has lately happened to each server, so that a switchover or a flapping server does not flood the events.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::overview::Overview;
+use pilothouse_domain::services::judgement::ServerState;
+use pilothouse_ops::events::Event;
+
+/// A server flaps if it has failed and recovered this often, each time within the interval of the time before.
+const RECOVERIES_MIN: u32 = 3;
+const FLAP_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a former primary may take to restart as a replica before it is reported.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Default)]
+pub(super) struct Recent {
+    /// By service and address.
+    courses: BTreeMap<(String, String), Course>,
+    /// When each address last passed as a primary.
+    primaries: BTreeMap<String, Instant>,
+}
+
+#[derive(Default)]
+struct Course {
+    state: ServerState,
+    recoveries: u32,
+    recovered_at: Option<Instant>,
+}
+
+impl Recent {
+    pub(super) fn follow(&mut self, overview: &Overview) {
+        self.primaries.retain(|_, at| at.elapsed() < DEMOTION_TIMEOUT);
+        for address in overview.primaries() {
+            self.primaries.insert(address.to_string(), Instant::now());
+        }
+        let mut before = std::mem::take(&mut self.courses);
+        for service in &overview.services {
+            for listed in service
+                .addresses
+                .iter()
+                .filter(|listed| listed.evidence.drain.is_none())
+            {
+                let key = (service.name.to_string(), listed.address.to_string());
+                let mut course = before.remove(&key).unwrap_or_default();
+                course.follow(listed.state);
+                self.courses.insert(key, course);
+            }
+        }
+    }
+
+    pub(super) fn flapping(&self) -> impl Iterator<Item = Event> {
+        let flapping = self
+            .courses
+            .iter()
+            .filter(|(_, course)| course.recoveries >= RECOVERIES_MIN);
+        flapping.map(|((service, address), _)| Event::AddressFlapping {
+            service: service.clone(),
+            address: address.clone(),
+        })
+    }
+
+    /// Whether the server fails its check, and was a primary a moment ago.
+    pub(super) fn is_being_demoted(&self, service: &str, address: &str) -> bool {
+        let fails = self
+            .course(service, address)
+            .is_some_and(|course| course.state == ServerState::Failing);
+        fails && self.primaries.contains_key(address)
+    }
+
+    pub(super) fn has_just_recovered(&self, service: &str, address: &str) -> bool {
+        self.course(service, address)
+            .is_some_and(|course| course.recoveries > 0)
+    }
+
+    fn course(&self, service: &str, address: &str) -> Option<&Course> {
+        self.courses.get(&(service.to_owned(), address.to_owned()))
+    }
+}
+
+impl Course {
+    fn follow(&mut self, state: ServerState) {
+        if self.recovered_at.is_some_and(|at| at.elapsed() >= FLAP_INTERVAL) {
+            self.recoveries = 0;
+        }
+        if self.state == ServerState::Failing && state == ServerState::Working {
+            self.recoveries += 1;
+            self.recovered_at = Some(Instant::now());
+        }
+        self.state = state;
+    }
+}

@@ -1,0 +1,66 @@
+//! Builds the input of the guard, for every command. Pure.
+
+use super::overview::Overview;
+use pilothouse_domain::services::definitions::Definition;
+use pilothouse_domain::services::guard::{Server, Situation};
+use pilothouse_domain::services::judgement::{Checked, Drain, Evidence, Port};
+use pilothouse_domain::services::{Address, ServiceName};
+use pilothouse_proto::admin::{AddressTrial, Recheck};
+
+impl Overview {
+    /// `trials` are in the order of the definition's addresses.
+    pub(crate) fn situation(&self, name: &ServiceName, definition: &Definition, trials: &[AddressTrial]) -> Situation {
+        let primaries = self.primaries();
+        let service = self.service(name);
+        let is_balanced = !definition.primary && service.is_none_or(|service| !service.primary);
+        let none_connects = trials.iter().all(|trial| !trial.connects);
+        let mut servers = Vec::new();
+        for (address, trial) in definition.addresses.iter().zip(trials) {
+            let listed = service.and_then(|service| service.address(address));
+            let evidence = Evidence {
+                is_primary_elsewhere: is_balanced && primaries.contains(address),
+                is_backup: definition.backups.contains(address),
+                ..listed.map(|listed| listed.evidence).unwrap_or_default()
+            };
+            // Where a firewall keeps the controllers from all servers, only routers know which of them connect.
+            let has_clients = listed.is_some_and(|listed| listed.connections > 0);
+            let is_walled_off = none_connects && (evidence.port == Port::Unknown || has_clients);
+            servers.push(Server {
+                address: address.clone(),
+                evidence,
+                trial: checked(trial),
+                connects: trial.connects || is_walled_off && evidence.up + evidence.mute > 0,
+            });
+        }
+        Situation {
+            servers,
+            has_primary: definition.primary,
+            viewpoints: service.map(|service| service.viewpoints.clone()).unwrap_or_default(),
+        }
+    }
+}
+
+/// For a second look after a wait, takes back the drain of these servers.
+pub(crate) fn before_drain(
+    mut now: Situation,
+    recheck: Option<Recheck>,
+    drain: Drain,
+    is_taken: impl Fn(&Address) -> bool,
+) -> Situation {
+    let Some(recheck) = recheck else { return now };
+    for server in now.servers.iter_mut().filter(|server| is_taken(&server.address)) {
+        server.evidence.drain.take_if(|own| *own == drain);
+    }
+    if recheck.ignore_single_routers {
+        now.viewpoints.clear();
+    }
+    now
+}
+
+const fn checked(trial: &AddressTrial) -> Checked {
+    match trial {
+        AddressTrial { connects: false, .. } | AddressTrial { silent: true, .. } => Checked::NoResponse,
+        AddressTrial { passes: true, .. } => Checked::Passes,
+        _ => Checked::BadStatus,
+    }
+}

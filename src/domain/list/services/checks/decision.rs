@@ -1,0 +1,165 @@
+//! Turns the votes on one service into verdicts: those for operators, and those that routers follow.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::succession::Succession;
+use super::votes::{Rank, Votes};
+use super::{Outcome, Policy};
+use crate::services::Address;
+use crate::services::judgement::Checked;
+use crate::services::verdicts::{CheckStatus, Primary, ServiceView};
+
+/// The time of a status that must lose against that of any other controller.
+const LONG_AGO_MS: i64 = i64::MIN / 2;
+
+/// The decision on one service.
+#[derive(Debug, Clone, Default)]
+pub struct Decision {
+    pub policy: Policy,
+    pub addresses: BTreeMap<Address, Judged>,
+    has_majority: bool,
+    /// It is balanced, and all its servers in service fail.
+    needs_fallback: bool,
+    pub(super) succession: Succession,
+    /// As routers get it: only the primary passes.
+    pub(super) view: ServiceView,
+}
+
+/// The decision on one address.
+#[derive(Debug, Clone)]
+pub struct Judged {
+    /// What most controllers that are heard find now, for operators.
+    pub checked: Checked,
+    pub since_ms: u64,
+    pub reason: String,
+    /// How often it has gone from passing to failing.
+    pub failures: u64,
+    /// Its failure, if too few find it unreachable to rule out that they are the ones cut off.
+    unconfirmed: Option<CheckStatus>,
+    /// The last status that was sure enough for routers.
+    status: Option<CheckStatus>,
+}
+
+impl Decision {
+    #[must_use]
+    pub const fn primary(&self) -> Option<&Primary> {
+        self.succession.primary.as_ref()
+    }
+
+    /// Whether all its verdicts rest on a majority of the voters.
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
+        self.has_majority && !self.addresses.values().any(|judged| judged.unconfirmed.is_some())
+    }
+
+    pub(super) fn follow(&mut self, all: &[(&Address, Votes<'_>)], now_ms: u64) {
+        self.has_majority = all.iter().all(|(_, votes)| votes.has_majority);
+        let mut before = std::mem::take(&mut self.addresses);
+        // An address that no controller checks is unknown.
+        for (address, votes) in all.iter().filter(|(_, votes)| votes.heard > 0) {
+            let judged = self.judge(before.remove(*address), votes, now_ms);
+            self.addresses.extend(judged.map(|judged| ((*address).clone(), judged)));
+        }
+        if self.policy.primary {
+            self.succession.decide(all, self.policy, now_ms);
+        } else {
+            self.succession = Succession::default();
+        }
+        let mut in_service = all.iter().filter(|(_, votes)| votes.rank != Rank::Drained);
+        self.needs_fallback = !self.policy.primary
+            && in_service.all(|(address, _)| {
+                self.addresses
+                    .get(*address)
+                    .is_some_and(|judged| judged.checked != Checked::Passes)
+            });
+    }
+
+    pub(super) fn working_primary(&self) -> Option<Address> {
+        let address = &self.primary()?.address;
+        (self.addresses.get(address)?.checked == Checked::Passes).then(|| address.clone())
+    }
+
+    /// Renews what routers get. While no replica works, the working primary of another service passes for them.
+    pub(super) fn publish(&mut self, primaries: &BTreeSet<Address>, now_ms: i64) {
+        let mut view = self.next_view(now_ms);
+        for (address, judged) in self.addresses.iter().filter(|_| self.needs_fallback) {
+            if judged.checked != Checked::BadStatus || !primaries.contains(address) {
+                continue;
+            }
+            let changed_ms = match self.view.verdicts.get(address) {
+                Some((CheckStatus::Passing, changed_ms)) if *changed_ms != LONG_AGO_MS => *changed_ms,
+                _ if self.is_confirmed() => now_ms,
+                // A controller that is cut off beside the primary must not draw the readers there (P15).
+                _ => LONG_AGO_MS,
+            };
+            view.verdicts
+                .insert(address.clone(), (CheckStatus::Passing, changed_ms));
+        }
+        self.view = view;
+    }
+
+    fn judge(&self, before: Option<Judged>, votes: &Votes<'_>, now_ms: u64) -> Option<Judged> {
+        let status = votes.status(self.policy);
+        if status.is_none() && !votes.most(Outcome::is_failure) {
+            return before;
+        }
+        let failure = votes.failure().filter(|_| status != Some(CheckStatus::Passing));
+        let checked = match failure.map(|failure| failure.outcome) {
+            None => Checked::Passes,
+            Some(Outcome::Rejected) => Checked::BadStatus,
+            Some(_) => Checked::NoResponse,
+        };
+        let same = before.as_ref().filter(|before| before.checked == checked);
+        let has_passed = before.as_ref().is_some_and(|before| before.checked == Checked::Passes);
+        let earlier_failures = before.as_ref().map_or(0, |before| before.failures);
+        Some(Judged {
+            failures: earlier_failures + u64::from(has_passed && checked != Checked::Passes),
+            checked,
+            since_ms: same.map_or(now_ms, |before| before.since_ms),
+            reason: failure.map(|failure| failure.reason.clone()).unwrap_or_default(),
+            unconfirmed: status.is_none().then(|| votes.failing_or_dead(self.policy)),
+            status: status.or(before.and_then(|before| before.status)),
+        })
+    }
+
+    /// A router follows the status that changed last, so these times decide between its sessions.
+    fn next_view(&self, now_ms: i64) -> ServiceView {
+        let named = self.primary().map(|primary| &primary.address);
+        let has_moved = self
+            .view
+            .named
+            .as_ref()
+            .is_some_and(|before| Some(&before.address) != named);
+        let mut verdicts = BTreeMap::new();
+        for (address, judged) in &self.addresses {
+            // A failure that is already known keeps its time, or a lingering session would undo it.
+            let is_news = matches!(judged.status, None | Some(CheckStatus::Passing));
+            if let Some(failure) = judged.unconfirmed.filter(|_| is_news && !self.policy.primary) {
+                verdicts.insert(address.clone(), (failure, LONG_AGO_MS));
+                continue;
+            }
+            let Some(mut status) = judged.status else { continue };
+            if self.policy.primary && named != Some(address) {
+                status = CheckStatus::Failing;
+            }
+            let changed_ms = match self.view.verdicts.get(address) {
+                // The majority has confirmed it.
+                Some((CheckStatus::Failing | CheckStatus::Dead { .. }, LONG_AGO_MS))
+                    if self.has_majority && !self.policy.primary =>
+                {
+                    now_ms
+                }
+                _ if has_moved => now_ms,
+                Some((before, changed_ms)) if *before == status => *changed_ms,
+                None if !self.has_majority => LONG_AGO_MS,
+                _ => now_ms,
+            };
+            verdicts.insert(address.clone(), (status, changed_ms));
+        }
+        ServiceView {
+            primary: self.policy.primary,
+            named: self.primary().cloned(),
+            verdicts,
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Which routers hold up a drain. A router without a session keeps its list, so no wait can prove anything about it, and
+//! the rule needs a horizon.
+
+/// The longest way of a running router to another controller: 30 s of silence, 10 s of spread, 5 s of backoff, and
+/// 7 s for dial and hello.
+pub const AWAY_AFTER_MS: u64 = 55_000;
+
+/// The last report of a router, even if its session has ended since.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LastReport {
+    /// It sends no new clients to the drained servers.
+    pub has_followed: bool,
+    pub connections: u64,
+    /// It may have further connections, as behind a template.
+    pub is_partial: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    Awaited,
+    /// It no longer holds up the wait, and neither do its connections.
+    Away,
+    Followed,
+}
+
+/// `silent_ms` is the time for which the router has certainly been silent.
+#[must_use]
+pub const fn progress(last: LastReport, silent_ms: u64) -> Progress {
+    let has_left = last.has_followed && last.connections == 0 && !last.is_partial;
+    if silent_ms >= AWAY_AFTER_MS && !has_left {
+        Progress::Away
+    } else if last.has_followed {
+        Progress::Followed
+    } else {
+        Progress::Awaited
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Progress::{Awaited, Away, Followed};
+    use super::*;
+
+    #[test]
+    fn a_router_is_awaited_until_it_follows_or_is_away() {
+        for (has_followed, connections, expected) in [
+            (false, 0, [Awaited, Away]),
+            (true, 1, [Followed, Away]),
+            (true, 0, [Followed; 2]),
+        ] {
+            let last = LastReport {
+                has_followed,
+                connections,
+                is_partial: false,
+            };
+            assert_eq!([54_999, 55_000].map(|silent_ms| progress(last, silent_ms)), expected);
+        }
+    }
+}
