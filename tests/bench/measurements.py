@@ -22,6 +22,7 @@ FAULTS = HEALTHY, DOWN, PAUSED, SLOW = "healthy", "down", "paused", f"with {SLOW
 READS = {"read": "linearizable reads", "local-read": "local reads"}
 CHANGES = 7
 CHANGE = "change until the last follower has it"
+KEPT_ALIVE = "processor time at rest with heartbeats or leases, of one core"
 REST_S_MIN = 3
 IDLE_PERCENT_MAX = 20
 # How long the probe continues after a change of the leader.
@@ -231,6 +232,8 @@ def followers(cluster, only, count, kind="session", per_connection=1):
         time.sleep(3 * heartbeat_s + SETTLE_S)
         at_rest = processor_percent(pid, max(heartbeat_s, REST_S_MIN))
         yield result("processor time at rest, of one core", at_rest, "%", count, "followers", heartbeat_s=heartbeat_s)
+        if heartbeat_s:
+            yield result(KEPT_ALIVE, at_rest, "%", count, "followers", heartbeat_s=heartbeat_s)
         yield result("memory per follower", (memory_kib(pid) - before_kib) / count, "KiB", count, "followers")
     if "fanout" in only:
         measured = client.proceed()
@@ -240,6 +243,19 @@ def followers(cluster, only, count, kind="session", per_connection=1):
         yield result(how + CHANGE, last, "ms", count, "followers", **measured)
         if not isinstance(cluster, Floor):
             yield result(how + "change until its acknowledgement", acknowledged, "ms", count, "followers")
+
+
+def leases(cluster, count):
+    """Each of etcd's watchers renews a lease as often as a controller with that many sessions asks for a heartbeat."""
+    interval_s = min(max(count // 1000, 1), 10)
+    leader = cluster.launch()
+    client = Client(cluster, "leases", cluster.followed(leader), count, cluster.authority, interval_s)
+    client.read()
+    time.sleep(3 * interval_s + SETTLE_S)
+    at_rest = processor_percent(cluster.processes[leader].pid, max(interval_s, REST_S_MIN))
+    # It fails if a lease has expired.
+    client.proceed()
+    yield result(KEPT_ALIVE, at_rest, "%", count, "followers", heartbeat_s=interval_s)
 
 
 def followers_sharing_connections(cluster, count):

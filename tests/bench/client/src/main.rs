@@ -11,6 +11,7 @@ mod first;
 mod fleet;
 mod followers;
 mod http2;
+mod leases;
 mod load;
 mod messages;
 mod own_records;
@@ -35,6 +36,7 @@ const USAGE: &str = "usage:
   bench-client probe CALL MEMBERS RECORD
   bench-client fan-out KIND MEMBER COUNT PER_CONNECTION AUTHORITY ADMIN ID CHANGES
   bench-client verdicts MEMBER COUNT AUTHORITY ADDRESSES CHANGES
+  bench-client leases MEMBER COUNT AUTHORITY INTERVAL_S
   bench-client storm KIND MEMBERS COUNT AUTHORITY
   bench-client fleet MEMBERS RECORD COUNT AUTHORITY
   bench-client readdress ADMIN MEMBER ID TURN AUTHORITY
@@ -95,6 +97,10 @@ async fn run(arguments: &[&str]) -> Result<(), Box<dyn Error>> {
         ["verdicts", member, count, authority, forwarded, changes] => {
             let routers = authority.parse::<Authority>()?.routers(0..count.parse()?)?;
             Followers::verdicts(member.parse()?, routers, addresses(forwarded)?, changes.parse()?).await?;
+        }
+        ["leases", member, count, authority, interval_s] => {
+            let clients = authority.parse::<Authority>()?.routers(0..count.parse()?)?;
+            leases::run(member.parse()?, clients, time(interval_s)?).await?;
         }
         ["storm", kind, members, count, authority] => {
             let routers = authority.parse::<Authority>()?.routers(0..count.parse()?)?;
