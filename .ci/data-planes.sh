@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# data-planes.sh [SCRIPT BINARY [ARGUMENT…]]: runs tests/python/SCRIPT.py with Debian's nginx, HAProxy and etcd. Without
-# arguments, it only fetches them. They are unpacked and not installed, so that no service starts on this machine.
+# data-planes.sh COMMAND…: runs a command with Debian's nginx, HAProxy and etcd. They are unpacked and not installed, so
+# that no service starts on this machine.
 
 source "$(dirname "$0")/stages.sh"
 
@@ -16,7 +16,5 @@ if [[ ! -d $root ]]; then
     (cd "$root.new" && apt-get download -qq "${wanted[@]}" "${missing[@]}" && for deb in *.deb; do dpkg --extract "$deb" .; done)
     mv "$root.new" "$root"
 fi
-(($#)) || exit 0
 machine=$(gcc -dumpmachine)
-PATH=$root/usr/sbin:$root/usr/bin:$PATH LD_LIBRARY_PATH=$root/usr/lib/$machine:$root/lib/$machine:$root/usr/lib \
-    python3 "tests/python/$1.py" "${@:2}"
+PATH=$root/usr/sbin:$root/usr/bin:$PATH LD_LIBRARY_PATH=$root/usr/lib/$machine:$root/lib/$machine:$root/usr/lib "$@"

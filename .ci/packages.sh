@@ -282,6 +282,11 @@ for start in '' exec; do
     [[ $(inside pilothouse router upgrade 2>&1) == *"lacks Type=notify"* ]] || fail "an upgrade ends a plain unit"
     inside systemctl stop plain
 done
+inside systemd-run --quiet --unit forking --service-type forking \
+    sh -c "runuser -u pilothouse-router -- pilothouse router run --home /var/lib/pilothouse/router &"
+until_so "the router runs below a wrapper" inside pilothouse router reload
+[[ $(inside pilothouse router upgrade 2>&1) == *"lacks Type=notify"* ]] || fail "an upgrade ends a forking unit"
+inside systemctl stop forking
 inside systemctl start pilothouse-router
 inside systemctl kill --kill-who main pilothouse-router
 until_so "the unit restarts a router that has exited with 0" restarted router 1

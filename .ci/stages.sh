@@ -18,9 +18,14 @@ export CI=true CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=never RUST_BACKTR
 TIMINGS=()
 NOT_RUN=()
 BEGAN=$SECONDS
+# If it names any stages, the others are left out.
+SELECTED=()
+
+is_selected() { ((${#SELECTED[@]} == 0)) || [[ " ${SELECTED[*]} " == *" $1 "* ]]; }
 
 # stage NAME MINUTES COMMAND...: runs the command; ends the whole run if it fails or exceeds the limit.
 stage() {
+    is_selected "$1" || return 0
     local name=$1 minutes=$2 began=$SECONDS status=0
     shift 2
     printf '\n==> %s: %s\n' "$name" "$*"
@@ -37,6 +42,7 @@ stage() {
 # beside NAME MINUTES COMMAND...: starts a stage that mostly waits. `together` shows its output and its result.
 BESIDE=()
 beside() {
+    is_selected "$1" || return 0
     local output
     output=$(mktemp)
     # The subshell has its own timings; the line for the summary is the last one of its output.

@@ -13,5 +13,6 @@ need setpriv util-linux
 need prlimit util-linux
 need setfacl acl
 need openssl openssl
+need curl curl
 need pkill procps
-.ci/data-planes.sh
+.ci/pytest --version

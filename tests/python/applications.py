@@ -13,7 +13,8 @@ import sys
 import time
 
 import hosts
-from fronts import ROUTER, Cluster, Router, connections, done, peer, start_haproxies
+from cluster import Cluster
+from fronts import ROUTER, Router, connections, done, start_haproxies
 from hosts import sh, start, until
 from loads import Load, fetch, plain
 from servers import NUMBERS, get, host, start_etcd, web_servers
@@ -34,7 +35,7 @@ def start_cluster(port, check):
     def flags(number):
         return ["--check", f"app={check}", "--service", f"app={host(number)}:{port}", "--service", f"web={host(number)}:81"]
 
-    cluster = Cluster(flags)
+    cluster = Cluster(flags=flags)
     until("the services", lambda: hosts.pilothouse("cluster", "services").stdout.count(f":{port} ") >= 3)
     router = Router(flags=["--forward", "app=127.0.0.1:7100", "--forward", "web=127.0.0.1:7101"])
     router.wait_for("app", passing=NUMBERS)
@@ -121,11 +122,10 @@ def replaced_hosts_lose_no_request(network):
     load = Load({ROUTER: 7100}, plain, put, RATE, timeout_s=ELECTION_TIMEOUT_S).start()
     pool = concurrent.futures.ThreadPoolExecutor(4)
     for number in old:
-        pathlib.Path("new").write_text(done("cluster", "invite", peer(number + 3)))
-        cluster.start_controller(number + 3, "new")
+        cluster.add_controller(number + 3)
         # More than there are addresses, so that one comes from the old host.
         downloads = [pool.submit(fetch, plain(7101, TIMEOUT_S), f"/{response_s}") for _ in range(4)]
-        done("cluster", "replace", str(number), "--peer", f"https://{peer(number + 3)}", "--yes", "--grace", grace)
+        done("cluster", "replace", str(number), "--peer", f"https://{cluster.peer(number + 3)}", "--yes", "--grace", grace)
         assert [len(one.result()) for one in downloads] == [10 * response_s] * 4
         # Routers end the remaining connections within two seconds.
         time.sleep(3)

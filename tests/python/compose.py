@@ -69,6 +69,39 @@ def add_fleet():
     assert "/tls" not in sh(f"docker inspect --format '{{{{.Mounts}}}}' $({COMPOSE} ps -q router)")
 
 
+def routers_start_after(damage):
+    """Damages the cluster, and expects that `down` and `up` bring back each router with its list, and the dashboard."""
+    with cluster():
+        until("a write", lambda: inside("controller-1", "token create --role router --id before"))
+        damage()
+        sh(f"{COMPOSE} down")
+        if damage is lose_majority:
+            sh(f"docker volume rm {PROJECT}_controller-2 {PROJECT}_controller-3")
+        sh(f"{COMPOSE} up --detach --no-build")
+        for router in "router-1", "router-2", "router-3":
+            until(router, lambda router=router: re.search(r"list +1\.\d+ ", inside(router, "status")))
+        url = until("the dashboard", lambda: re.findall(r"http://\S+/", sh(f"{COMPOSE} logs dashboard")))[-1]
+        until("its page", lambda: sh(f"curl --fail --silent {url}"))
+        until("the forwarder", lambda: sh(f"curl --fail --silent --insecure https://$({COMPOSE} port router-1 7000)/livez"))
+        if damage is not lose_majority:
+            sh(f"{COMPOSE} up --detach --scale router=1 router")
+            until("a new router", lambda: "\nedge-" in inside("controller-1", "routers list"))
+    print(f"routers start after {damage.__name__}", flush=True)
+
+
+def drain_one():
+    until("the drain", lambda: inside("controller-1", "cluster drain 3 --yes"))
+
+
+def remove_one():
+    until("the removal", lambda: inside("controller-1", "cluster remove 3 --yes"))
+
+
+def lose_majority():
+    """Their volumes can only be deleted after `down`."""
+    sh(f"{COMPOSE} kill controller-2 controller-3")
+
+
 def takes_over(older_image):
     with tempfile.TemporaryDirectory() as folder:
         sh(f"git archive {RELEASE_0_8} docker | tar -xC {folder}")
@@ -88,6 +121,8 @@ if __name__ == "__main__":
     with cluster() as address:
         use_dashboard(address)
         add_fleet()
+    for harm in drain_one, remove_one, lose_majority:
+        routers_start_after(harm)
     if image := os.environ.get("PILOTHOUSE_OLDER_IMAGE"):
         takes_over(image)
     print("ok")

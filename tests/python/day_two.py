@@ -11,6 +11,7 @@ import time
 
 import hosts
 import servers
+from cluster import Cluster
 from fronts import ROUTER, Router, done, report
 from hosts import BINARY, beside, pilothouse, sh, start, until
 from loads import Load, Postgres, fetch, plain
@@ -27,23 +28,14 @@ GRACE_S = 2
 MARGIN_S = 3
 
 
-class Site:
+class Datacenter(Cluster):
     """Hosts with a controller, an etcd member and a Patroni node each."""
 
     def __init__(self, network):
-        self.network = network
-        self.controllers = {}
         self.switchovers = {service: [] for service in PORTS}
         self.etcds = {number: servers.start_etcd(network, number, NUMBERS) for number in NUMBERS}
         self.patroni = servers.Patroni(network)
-        for number, invitation in zip(NUMBERS, done("cluster", "init", *map(peer, NUMBERS)).split()):
-            self.start_controller(number, invitation)
-        until("the controllers", lambda: report("cluster", "status")["failure_tolerance"] == 1)
-
-    def start_controller(self, number, invitation):
-        command = [BINARY, "controller", "run", "--home", f"c{number}", "--invitation", invitation]
-        command += [f"--set=zone={zone(number)}"]
-        self.controllers[number] = self.network.on(number).far(start, f"controller-{number}", *command)
+        super().__init__(network, peer=peer, flags=lambda number: [f"--set=zone={zone(number)}"])
 
     def addresses(self, service):
         return [f"{host(number)}:{ALL_PORTS[service]}" for number in self.controllers]
@@ -84,8 +76,7 @@ class Site:
         until("a new etcd member", lambda: etcdctl(old, f"member add e{new} --peer-urls http://{host(new)}:2380"))
         self.etcds[new] = servers.start_etcd(self.network, new, [*self.etcds, new], "existing")
         self.patroni.nodes[new] = servers.start_patroni(self.network, new, **tags)
-        pathlib.Path(f"{new}.invitation").write_text(until("an invitation", lambda: pilothouse("cluster", "invite", peer(new)).stdout))
-        self.start_controller(new, f"{new}.invitation")
+        self.add_controller(new, until("an invitation", lambda: pilothouse("cluster", "invite", peer(new)).stdout))
 
     def remove_host(self, old, new):
         _, member, _, _, leads, *_ = etcdctl(old, "endpoint status").split(", ")
@@ -150,7 +141,7 @@ def start_clients():
 
 
 def day_two(network):
-    site = Site(network)
+    site = Datacenter(network)
     site.patroni.primary()
     until("etcd", lambda: get(f"http://{host(1)}:2379/health")["health"] == "true")
     done("cluster", "services", "set", "db", *site.addresses("db"), "--check", "http://{host}:8008/primary", "--primary")

@@ -21,15 +21,14 @@ import time
 
 import hosts
 import servers
+from cluster import Cluster
 from fronts import (
     HAPROXIES,
     ROUTER,
-    Cluster,
     Front,
     Recipe,
     Router,
     connections,
-    peer,
     start_haproxies,
 )
 from hosts import sh, until
@@ -86,7 +85,7 @@ class Comparison:
     def switch_off(self, network, number):
         """A dead host sends no resets, also for its controller."""
         cut_link(network, number)
-        port = int(peer(number).split(":")[1])
+        port = int(self.cluster.peer(number).split(":")[1])
         firewall(f"tcp sport {port}-{port + 3} drop")
         self.cluster.controllers[number].send_signal(signal.SIGSTOP)
 
@@ -229,8 +228,7 @@ def api_two_hosts_die(network):
     api.begin(25)
     for number in 1, 2:
         api.switch_off(network, number)
-    # Without a majority no server counts as dead, so each connection has to notice by itself. That takes about 10 s.
-    return api.end(kept_s=2 * 10)
+    return api.end()
 
 
 @row("an API server freezes with one controller left")
@@ -239,8 +237,7 @@ def api_freezes_one_controller(network):
     api.leave_one_controller()
     api.begin(40)
     api.servers[api.victim].send_signal(signal.SIGSTOP)
-    # An unconfirmed failure leaves open connections their grace of 30 s.
-    return api.end(kept_s=30 + 2)
+    return api.end(kept_s=2)
 
 
 class Database(Comparison):

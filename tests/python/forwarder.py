@@ -314,7 +314,11 @@ def does_not_connect_for_clients_that_have_left(network):
 def follows_a_name_that_moves(network):
     old, _ = Server(network, ONE), Server(network, TWO)
     nameserver = Nameserver({"one": ONE}, ttl_s=10)
-    forward(["one.test"], "lost_after_s = 3600")
+    controller = hosts.controller({"db": [f"one.test:{PORT}"]})
+    hosts.router(f'[[output.forward]]\nservice = "db"\nlisten = "{PORT}"\nlost_after_s = 3600')
+    # A controller looks the name up too, but only the router's questions are to be counted.
+    controller.kill()
+    controller.wait()
     kept, doomed, asked = old.pair(), old.pair(), nameserver.questions
     assert {answer() for _ in range(20)} == {ONE} and nameserver.questions <= asked + 4
     nameserver.names["one"] = TWO

@@ -1,4 +1,4 @@
-"""What stands between clients and servers: three controllers with their routers, and two HAProxies."""
+"""What stands between clients and servers: routers, and two HAProxies."""
 
 import collections
 import json
@@ -43,10 +43,6 @@ def done(*arguments):
 
 def report(*arguments):
     return json.loads(pilothouse(*arguments, "-o", "json").stdout)
-
-
-def peer(number):
-    return f"127.0.0.1:{8000 + 10 * number}"
 
 
 def connections(process, address):
@@ -95,27 +91,6 @@ def add_and_reload(role, home, tables):
             file.write(f"\n[{name}]\n")
             file.writelines(f"{key} = {inline_toml(value)}\n" for key, value in table.items())
     done(role, "reload", "--home", home)
-
-
-class Cluster:
-    """Three controllers, made as the README says. `flags` and the command `prefix` depend on a controller's number."""
-
-    def __init__(self, flags=lambda _: [], prefix=lambda _: []):
-        self.flags, self.prefix, self.controllers = flags, prefix, {}
-        for number, file in enumerate(done("cluster", "init", *map(peer, NUMBERS)).split(), 1):
-            self.start_controller(number, file)
-        until("the controllers", lambda: report("cluster", "status")["failure_tolerance"] == 1)
-
-    def start_controller(self, number, invitation):
-        command = [BINARY, "controller", "run", "--home", f"c{number}", "--invitation", invitation]
-        self.controllers[number] = start(f"controller-{number}", *self.prefix(number), *command, *self.flags(number))
-
-    def make_leader(self, number):
-        def leads():
-            pilothouse("cluster", "transfer", "--to", str(number))
-            return report("cluster", "status")["leader"] == number
-
-        until(f"controller {number} leads", leads)
 
 
 class Router:

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""grpc_by_hand.py BINARY: runs the grpcurl lines of `pilothouse demo`, with and without TLS, and that of the guide."""
+"""grpc_by_hand.py BINARY: runs the grpcurl scripts of `pilothouse demo`, with and without TLS, and the lines of the guide."""
 
 import itertools
 import os
@@ -15,17 +15,26 @@ GUIDE = pathlib.Path(__file__).parents[2] / "src/guide/lab.md"
 
 def run(demo):
     printed = [line.strip() for line in itertools.takewhile(lambda line: "Ctrl-C stops" not in line, demo.stdout)]
-    folder = "".join(f"{line}\n" for line in printed if line.startswith("cd "))
-    register, old, new = (f"{folder}{line}" for line in printed if line.startswith("grpcurl "))
-    assert "EFFECT_NEW" in subprocess.check_output(register, shell=True, text=True)
-    listing = next(line for line in printed if "routers list" in line).split("  ")[-1]
-    assert "by-hand" in subprocess.check_output(listing, shell=True, text=True)
-    for protocol, line in enumerate((old, new), 1):
-        update = subprocess.check_output(line, shell=True, text=True)
-        assert len(update) < 12 * 80, update
-        assert re.search(rf"protocol: +{protocol}", update), update
-        assert update.count("://127.0.0.1:") == 3, update
-        assert ("controller-1" in update) == (protocol == 2), update
+    folder = next(line for line in printed if line.startswith("cd "))
+
+    def shell(line):
+        return subprocess.check_output(f"{folder}\n{line}", shell=True, text=True)
+
+    def watches():
+        for protocol in 1, 2:
+            update = shell(f"./watch {protocol}")
+            assert len(update) < 12 * 80, update
+            assert re.search(rf"protocol: +{protocol}", update), update
+            assert update.count("://127.0.0.1:") == 3, update
+            assert ("controller-1" in update) == (protocol == 2), update
+
+    register = next(line for line in printed if line.startswith("./register"))
+    assert "EFFECT_NEW" in shell(register)
+    assert "by-hand" in shell("./pilothouse routers list")
+    watches()
+    shell(next(line for line in printed if line.startswith("kill ")))
+    assert "EFFECT_" in shell(register)
+    watches()
 
 
 def run_guide(folder):

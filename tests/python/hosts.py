@@ -24,6 +24,8 @@ import traceback
 
 from harness import controller_keys, founder, wait_for
 
+if len(sys.argv) < 2:
+    sys.exit(f"run `.ci/pytest {sys.argv[0]}`, or give the path of a pilothouse binary")
 BINARY = os.path.abspath(sys.argv[1])
 EDGE, ONE, TWO = "10.9.1.2", "10.9.2.1", "10.9.2.2"
 CLONE_NEWNET, TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x40000000, 0x400454CA, 0x1, 0x1000
@@ -231,10 +233,17 @@ def enter_case(cases, network=Network):
 
 
 def main(cases):
-    """`cases` are functions by name. Arguments after the binary select some; those with `--` are for the script."""
+    """`cases` are functions by name. Arguments after the binary select some; those with `--` are for the script.
+
+    conftest.py asks for the names with `--list`, and runs exactly one case with `--case=NAME`.
+    """
     enter_case(cases)
+    if "--list" in sys.argv:
+        print(json.dumps({"cases": list(cases), "at_once": CASES_AT_ONCE}))
+        return
     words = [word for word in sys.argv[2:] if not word.startswith("--")]
     names = [name for name in cases if not words or any(word in name for word in words)]
+    names = [word.removeprefix("--case=") for word in sys.argv if word.startswith("--case=")] or names
     with concurrent.futures.ThreadPoolExecutor(CASES_AT_ONCE) as pool:
         failed = [name for name, output in zip(names, pool.map(run, names)) if output is None]
     sys.exit(f"failed: {failed}" if failed or not names else 0)

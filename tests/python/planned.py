@@ -37,11 +37,6 @@ def stored():
     return {one["name"]: one["addresses"] for one in report("cluster", "services", "show")["definitions"]}
 
 
-def invite_fourth(site):
-    pathlib.Path(f"{host(4)}.invitation").write_text(done("cluster", "invite", host(4)))
-    site.start_controller(4)
-
-
 def rolling_restart_as_printed(network):
     site = Site(network)
     succeed(f"cluster services set api {addresses()} {check('ready')}")
@@ -133,7 +128,7 @@ def ten_services_are_replaced(network):
     refused(f"cluster services set more {addresses()}", "33 addresses")
     readers, writers, others = Edge(1, "db-ro"), Edge(2, "db"), Edge(3, "web-8001")
     with clients([readers, others]) as reached:
-        invite_fourth(site)
+        site.add_controller(4)
         first = start("replace", BINARY, *REPLACE.split())
         log = pathlib.Path("replace.log")
         until("the wait for a server", lambda: f"because {host(4)}:{PORT}" in log.read_text())
@@ -157,7 +152,7 @@ def replacement_without_room_is_refused_first(network):
     for number in range(10):
         succeed(f"cluster services set web-{number} {addresses()}")
     site.start_server(4)
-    invite_fourth(site)
+    site.add_controller(4)
     before = stored()
     hint = refused(REPLACE, "40 addresses").stderr
     assert stored() == before

@@ -11,10 +11,10 @@ import pathlib
 import time
 
 import hosts
-from hosts import BINARY, Nameserver, start, until
+from cluster import OLDER
+from hosts import BINARY, Nameserver, until
 from loads import plain
 from scripted import (
-    OLDER,
     PORT,
     Edge,
     Server,
@@ -25,7 +25,7 @@ from scripted import (
     server_of,
     succeed,
 )
-from servers import NUMBERS, host
+from servers import NUMBERS
 
 
 def start_edges():
@@ -106,13 +106,7 @@ def restore_keeps_the_primary(site, interval_s):
     define(interval_s)
     edge, *older = start_edges()
     all_reach([edge, *older], 1)
-    for number in NUMBERS:
-        site.kill_controller(number)
-    succeed(f"pki issue controller 50 --ip {host(1)} --with-router-issuer --out tls")
-    listen = "".join(f"listen.{name} = '{host(1)}:{hosts.PORTS[name]}'\n" for name in ("peer", "router", "admin"))
-    pathlib.Path("c50.toml").write_text(f"name = 'c50'\ndata_dir = 'c50'\njoin = true\ntls.dir = 'tls'\n{listen}")
-    succeed("controller restore --from backup --config c50.toml --yes")
-    site.network.on(1).far(start, "controller-50", OLDER if site.older else BINARY, "controller", "run", "--config", "c50.toml")
+    site.restore("backup")
     until("a session", lambda: [session["controller"] for session in edge.status()["sessions"]] == [50], 180)
     return f"{assert_only(1, site, [edge], seconds=6)}; older routers reach {[other.spread() for other in older]}"
 
@@ -159,7 +153,7 @@ def set_warns_of_misleading_names(_network):
         file.write("127.0.0.11 pool both\n127.0.0.12 pool\n::1 both\n")
     assert "a name is one server" in named.set(f"a pool:{PORT}").stderr
     assert "final dot of one.test." in named.set(f"b one.test.:{PORT}").stderr
-    assert "warning" not in named.set(f"c both:{PORT}").stderr
+    assert "warning" not in named.set(f"c both:{PORT} --check tcp").stderr
 
 
 def on_site(incident, older, interval_s, network):

@@ -13,7 +13,8 @@ import time
 
 import hosts
 import servers
-from fronts import Cluster, Recipe, Router, add_and_reload, done, report
+from cluster import Cluster
+from fronts import Recipe, Router, add_and_reload, done, report
 from hosts import sh, start, until
 from loads import fetch
 from servers import NUMBERS, host

@@ -7,20 +7,18 @@ import http.server
 import os
 import pathlib
 import shlex
-import sys
 import threading
 import time
 
+from cluster import OLDER, Cluster
 from fronts import done, report
-from hosts import BINARY, beside, pilothouse, sh, start, until
+from hosts import BINARY, PORTS, beside, pilothouse, sh, start, until
 from loads import exchange, plain
 from servers import NUMBERS, get, host
 
 PORT = 5432
 # No stall of a busy machine causes an election.
 STEADY = ["--set=raft.heartbeat_ms=300", "--set=raft.election_min_ms=1500", "--set=raft.election_max_ms=3000"]
-# The binary of `--older=FILE`. A case runs in another folder, so the path must be absolute.
-OLDER = next((word.split("=")[1] for word in sys.argv if word.startswith("--older=")), None)
 
 
 def addresses(numbers=NUMBERS):
@@ -49,7 +47,7 @@ def refused(line, reason):
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    """Responds as Patroni does, with the server's number as the body. `/slow` takes 4 s."""
+    """Responds as Patroni does, with the server's number as the body. `/slow` takes 4 s, and `/busy` 1.5 s."""
 
     protocol_version = "HTTP/1.1"
 
@@ -59,9 +57,18 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self):
         site, number = self.server.site, self.server.number
+        if self.server.ignores_next_request:
+            self.server.ignores_next_request = False
+            self.rfile.read()
+            return
         is_primary = number in site.primaries
-        passes = {"/primary": is_primary, "/replica": not is_primary, "/ready": number not in site.unready}
-        time.sleep(4 if self.path == "/slow" else 0)
+        is_ready = number not in site.unready
+        passes = {"/primary": is_primary, "/replica": is_ready and not is_primary, "/ready": is_ready}
+        while self.path == "/" and self.server.is_frozen:
+            time.sleep(0.1)
+        if self.path not in passes:
+            self.server.requests += 1
+        time.sleep({"/slow": 4, "/busy": 1.5}.get(self.path, 0))
         self.send_response(200 if passes.get(self.path, True) else 503)
         self.send_header("content-length", "1")
         self.end_headers()
@@ -77,6 +84,11 @@ class Server(http.server.ThreadingHTTPServer):
     def __init__(self, site, number, address):
         super().__init__(address, Handler)
         self.site, self.number, self.connections = site, number, []
+        # A frozen server answers its health checks, but no client.
+        self.is_frozen = False
+        self.ignores_next_request = False
+        # The requests of clients that have begun.
+        self.requests = 0
         beside(self.serve_forever, 0.1)
 
     def handle_error(self, *_):
@@ -90,31 +102,21 @@ class Server(http.server.ThreadingHTTPServer):
                 connection.shutdown(2)
 
 
-class Site:
-    """The controllers in `older` run the previous release."""
+class Site(Cluster):
+    """A cluster with a scripted server on each host. Controller 1 leads, and server 1 is the primary."""
 
     def __init__(self, network, older=(), numbers=NUMBERS):
-        self.network, self.older = network, older
-        self.controllers, self.servers = {}, {}
-        self.primaries, self.unready = {1}, set()
-        done("cluster", "init", *map(host, numbers))
+        super().__init__(network, numbers=numbers, older=older, flags=lambda _: STEADY)
+        self.servers = {}
+        self.primaries = {1}
+        self.unready = set()
         for number in numbers:
             self.start_server(number)
-            self.start_controller(number)
         until("the controllers", lambda: run("check --wait").returncode == 0)
         self.make_leader(1)
 
     def start_server(self, number):
         self.servers[number] = self.network.on(number).far(Server, self, number, (host(number), PORT))
-
-    def start_controller(self, number, *flags):
-        binary = OLDER if number in self.older else BINARY
-        command = [binary, "controller", "run", "--home", f"c{number}", "--invitation", f"{host(number)}.invitation", *STEADY, *flags]
-        self.controllers[number] = self.network.on(number).far(start, f"controller-{number}", *command)
-
-    def kill_controller(self, number):
-        self.controllers[number].kill()
-        self.controllers[number].wait()
 
     @contextlib.contextmanager
     def cut_off(self, number):
@@ -126,8 +128,16 @@ class Site:
         for other in others:
             self.network.on(number).far(sh, f"ip neighbour delete {other} dev wire")
 
-    def make_leader(self, number):
-        until(f"controller {number} leads", lambda: run(f"cluster transfer --to {number}").returncode == 0)
+    def restore(self, snapshot):
+        """Kills all controllers, and starts controller 50 from the snapshot on the first host."""
+        for number in self.controllers:
+            self.kill_controller(number)
+        succeed(f"pki issue controller 50 --ip {host(1)} --with-router-issuer --out tls")
+        listen = "".join(f"listen.{name} = '{host(1)}:{PORTS[name]}'\n" for name in ("peer", "router", "admin"))
+        pathlib.Path("c50.toml").write_text(f"name = 'c50'\ndata_dir = 'c50'\njoin = true\ntls.dir = 'tls'\n{listen}")
+        succeed(f"controller restore --from {snapshot} --config c50.toml --yes")
+        binary = OLDER if self.older else BINARY
+        self.network.on(1).far(start, "controller-50", binary, "controller", "run", "--config", "c50.toml", *STEADY)
 
     def verdicts(self, service):
         return [server["verdict"] for server in report("cluster", "services")["services"][service]]

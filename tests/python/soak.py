@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Random operations and faults under real clients. It needs root, nftables, etcd, and Patroni with PostgreSQL.
 
-A seed fixes the steps, but not their timing. The seeds run side by side.
+A seed fixes the steps, but not their timing. Three seeds run side by side.
 """
 
 import argparse
@@ -33,6 +33,9 @@ def arguments():
     parser.add_argument("--logs", type=pathlib.Path, help="an absolute path, which gets the logs of each seed")
     names = [step.__name__ for step in OPERATIONS + OUTAGES + HOST_FAULTS]
     parser.add_argument("--only", nargs="+", choices=names, default=[], help="draw only these operations, or only these faults")
+    # `hosts.main` reads these two.
+    parser.add_argument("--list", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--case", help=argparse.SUPPRESS)
     return parser.parse_args()
 
 
@@ -108,5 +111,6 @@ def soak(seed, options, network):
 if __name__ == "__main__":
     OPTIONS = arguments()
     CASES = {f"seed {seed}": functools.partial(soak, seed, OPTIONS) for seed in OPTIONS.seeds}
+    hosts.CASES_AT_ONCE = 3
     hosts.enter_case(CASES, hosts.Switch)
     hosts.main(CASES)

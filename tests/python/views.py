@@ -33,8 +33,8 @@ PICTURES = next((word.split("=")[1] for word in sys.argv if word.startswith("--p
 EXCERPTS = {
     "cluster status": r"\A(?:.+\n)+",
     "cluster services": r"(?s).+",
-    "check": r"^\w+ +(?:service|address_failing|no_replica|several_|check_).*\n(?: .*\n)*",
-    "status": r"^problem +the (?:service|address) .*\n(?: .*\n)*",
+    "check": r"^\w+ +(?:service|servers|routers_cut_off|address_failing|no_replica|several_|check_).*\n(?: .*\n)*",
+    "status": r"^problem +the (?:service|address|router) .*\n(?: .*\n)*",
 }
 
 
@@ -98,11 +98,15 @@ def assert_dashboard(name):
         process.wait()
 
 
-def assert_alarm(service, number):
+def assert_metric(line, number=1):
     def metrics():
         return urllib.request.urlopen(f"https://{host(number)}:7004/metrics", timeout=30, context=ssl._create_unverified_context()).read()
 
-    until("the metric", lambda: f'pilothouse_service_down{{service="{service}"}} 1'.encode() in metrics())
+    until(line, lambda: line.encode() in metrics())
+
+
+def assert_alarm(service, number):
+    assert_metric(f'pilothouse_service_down{{service="{service}"}} 1', number)
     until("the event", lambda: f"the service {service} has no" in log(number))
 
 

@@ -9,7 +9,7 @@ import threading
 import time
 
 import servers
-from day_two import Site
+from day_two import Datacenter
 from hosts import BINARY, pilothouse, start, until
 from servers import get, host
 
@@ -73,7 +73,7 @@ class Router:
         os.kill(self.pid(), signal.SIGTERM)
 
 
-class World(Site):
+class World(Datacenter):
     def __init__(self, network):
         self.began = time.monotonic()
         self.steps = []
@@ -96,6 +96,7 @@ class World(Site):
         self.insist("check --wait")
         pathlib.Path("fleet.toml").write_text("labels.rollout = 'first'")
         self.routers = [self.add_router() for _ in range(ROUTERS)]
+        self.add_idle_router()
 
     def watch(self, number):
         self.locks[number] = threading.Lock()
@@ -106,6 +107,14 @@ class World(Site):
         router = Router(self, next(self.new_routers))
         router.start_clients(self.record)
         return router
+
+    def add_idle_router(self):
+        """Its only clients come now, so it vouches for these servers through every later outage."""
+        router = Router(self, next(self.new_routers))
+        for _ in self.controllers:
+            until("etcd behind the idle router", lambda: get(f"http://127.0.0.1:{router.ports['etcd']}/version"))
+            for service in "db", "db-ro":
+                servers.query("127.0.0.1", router.ports[service], "select 1")
 
     def definition(self, service, numbers):
         return f"cluster services set {service} " + " ".join(f"{host(number)}:{PORTS[service]}" for number in numbers)
@@ -123,8 +132,7 @@ class World(Site):
 
     def restart_controller(self, number):
         self.controllers[number].wait(30)
-        command = self.controllers[number].args
-        self.start_controller(number, command[command.index("--invitation") + 1])
+        self.start_controller(number)
 
     def note(self, step):
         self.steps.append(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - self.began:6.1f} s  {step}")

@@ -1,0 +1,229 @@
+#!/usr/bin/env python3
+"""Which server a client gets: backups, the fallback for readers, stickiness, deleted names, and the page on HAProxy.
+
+Usage: balancing.py BINARY [--long] [--older=ROUTER_BINARY] [WORD...]. It needs HAProxy. The long form adds a real Patroni.
+"""
+
+import contextlib
+import pathlib
+import re
+import select
+import sys
+import time
+import urllib.request
+
+import hosts
+import servers
+from cluster import OLDER
+from fronts import done, report
+from hosts import BINARY, start, until
+from loads import plain
+from planned import MANUAL, REPLACE
+from scripted import (
+    PORT,
+    Edge,
+    Server,
+    Site,
+    addresses,
+    check,
+    refused,
+    run,
+    server_of,
+    succeed,
+)
+from servers import NUMBERS, host
+from waits import connection_to
+
+
+def spread(port):
+    reached = set()
+    for _ in range(6):
+        with contextlib.closing(plain(port, 15)) as connection:
+            reached.add(server_of(connection))
+    return reached
+
+
+def router_with(tables, binary=BINARY):
+    pathlib.Path("token").write_text(done("token", "create", "--id", "edge"))
+    succeed("router enroll --token-file token --home edge")
+    with open("edge/router.toml", "a") as file:
+        file.write(tables)
+    start("edge", binary, "router", "run", "--home", "edge")
+
+
+def forwarder(service, port, keys=""):
+    return f"\n[[output.forward]]\nservice = '{service}'\nlisten = '{port}'\n{keys}\n"
+
+
+def page_agrees_with_haproxy(network):
+    site = Site(network)
+    page = MANUAL.with_name("haproxy.md").read_text().replace("10.0.0.", host("")).replace("\\\n", "")
+    config, commands, tables = re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)
+    for number in 1, 2:
+        network.on(number).far(Server, site, number, (host(number), 8080))
+    pathlib.Path("haproxy.cfg").write_text(config)
+    control = network.on(20)
+    control.far(start, "haproxy", "haproxy", "-db", "-f", "haproxy.cfg")
+    for line in commands.splitlines():
+        succeed(line.removeprefix("pilothouse "))
+    router_with(tables, OLDER or BINARY)
+
+    def both_reach(port, *numbers):
+        until(f"{numbers} behind {port}", lambda: time.sleep(0.2) or spread(port) == control.far(spread, port) == set(numbers), 90)
+
+    both_reach(7443, 1, 2)
+    both_reach(6432, 1)
+    until("no alarm", lambda: "these work: db, web" in run("check").stdout)
+    site.unready = {2}
+    site.servers[1].stop()
+    both_reach(7443, 1)
+    both_reach(6432, 2)
+    assert "its primary is the backup" in succeed("cluster status").stdout
+    began = time.monotonic()
+    site.start_server(1)
+    both_reach(6432, 1)
+    assert time.monotonic() - began >= 30
+
+
+def commands_know_a_backup(network):
+    site = Site(network)
+    assert "--backup" in succeed(f"cluster services set db {addresses([1, 2])} --primary --check tcp --dry-run").stderr
+    line = f"cluster services set db {addresses([2])} --backup {addresses([1])}"
+    refused(f"{line} --check tcp", "add --primary")
+    refused(f"{line} --primary", "needs a check")
+    succeed(f"{line} --primary --check tcp")
+    refused("cluster services set db --no-backup", "would become a second primary")
+    edge = Edge(1, "db")
+    site.start_server(4)
+    site.add_controller(4)
+    succeed(REPLACE)
+    assert edge.spread() == {2}
+    shown = succeed("cluster services show").stdout
+    assert f"--backup {addresses([4])}" in shown and "unchanged" in succeed(shown.removeprefix("pilothouse ")).stdout
+    succeed(f"cluster services drain {addresses([2])} --wait")
+    assert edge.spread() == {4}
+    refused(f"cluster services drain {addresses([4])}", "is its primary")
+
+
+def active_host_is_replaced(network):
+    site = Site(network)
+    succeed(f"cluster services set db {addresses([1])} --backup {addresses([2])} --primary --check tcp")
+    edge = Edge(1, "db")
+    site.start_server(4)
+    refused(f"cluster services set db {addresses([1, 2, 4])}", "second primary")
+    site.add_controller(4)
+    succeed(REPLACE)
+    assert edge.spread() == {4}
+
+
+def readers_leave_lagging_replicas(network):
+    site = Site(network)
+    succeed(f"cluster services set db {addresses()} {check('primary')} --primary")
+    succeed(f"cluster services set db-ro {addresses()} {check('replica')}")
+    router_with(forwarder("db-ro", 6433, "grace_s = 1"), OLDER or BINARY)
+    until("the replicas", lambda: spread(6433) == {2, 3})
+    site.unready = {2, 3}
+    until("the primary", lambda: spread(6433) == {1})
+    until("the warning", lambda: "no_replica" in run("check").stdout)
+    kept = plain(6433, 15)
+    assert server_of(kept) == 1
+    site.unready = {3}
+    until("the reader to leave the primary", lambda: server_of(kept) == 2)
+
+
+def sticky_router_uses_one_server(network):
+    site = Site(network)
+    succeed(f"cluster services set api {addresses()} {check('ready')}")
+    router_with(forwarder("api", 7100, "balance = 'sticky'") + forwarder("api", 7101))
+    until("the verdicts", lambda: site.verdicts("api") == ["passing"] * 3)
+    until("round robin", lambda: spread(7101) == set(NUMBERS))
+    (own,) = spread(7100)
+    site.unready = {own}
+    until("the verdict", lambda: own not in spread(7101))
+    until("one other server", lambda: len(reached := spread(7100)) == 1 and reached < set(NUMBERS) - {own})
+    site.unready = set()
+    until("its return", lambda: spread(7100) == {own})
+
+
+def deleted_name_fails_only_where_that_is_safe(network):
+    names = {"one": host(1), "two": host(2)}
+    hosts.Nameserver(names)
+    network.on(1).far(hosts.Nameserver, names)
+    site = Site(network, numbers=[1])
+    site.start_server(2)
+    succeed(f"cluster services set api one:{PORT} two:{PORT} {check('ready')}")
+    succeed(f"cluster services set db one:{PORT} two:{PORT} {check('primary')} --primary")
+    edge = Edge(1, "api", further=["--forward=db=7200"])
+    edge.until_only(1, 2)
+    del names["two"]
+    until("the warning", lambda: f"cannot resolve the name of the server two:{PORT}" in run("check").stdout)
+    edge.until_only(1)
+    site.primaries = {2}
+    until("a switchover", lambda: spread(7200) == {2})
+    del names["one"]
+    edge.until_only(1, 2)
+
+
+def dead_host_is_left_without_a_verdict(network):
+    site = Site(network)
+    succeed(f"cluster services set api {addresses()} {check('ready')}")
+    edge = Edge(1, "api")
+    until("the verdicts", lambda: [one["verdict"] for one in edge.status()["outputs"][0]["addresses"]] == ["passing"] * 3)
+    # Without verdicts, a router needs a trace of 7 s. So its reset must come after that of the first router.
+    succeed(f"cluster services set unchecked {addresses()}")
+    control = Edge(2, "unchecked")
+    quick, slow = connection_to(edge, 3), connection_to(control, 3)
+    site.network.on(3).far(hosts.sh, f"ip rule add to {hosts.EDGE} ipproto tcp sport {PORT} blackhole")
+    slow.request("GET", "/")
+    time.sleep(2)
+    assert server_of(quick) is None
+    assert not select.select([slow.sock], [], [], 0)[0]
+
+
+def patroni_with_synchronous_replicas(network):
+    site = Site(network)
+    for server in site.servers.values():
+        server.stop()
+    patroni = servers.Patroni(network)
+    primary = patroni.primary()
+    urllib.request.urlopen(urllib.request.Request(f"http://{host(primary)}:8008/config", b'{"synchronous_mode": true}', method="PATCH")).close()
+    ports = {"replica": 6433, "sync": 6434, "async": 6435}
+    succeed(f"cluster services set db {addresses()} --check http://{{host}}:8008/primary --primary")
+    for path in ports:
+        succeed(f"cluster services set {path} {addresses()} --check http://{{host}}:8008/{path}")
+    router_with("".join(forwarder(*pair) for pair in ports.items()))
+
+    def reached(path):
+        return {servers.query("127.0.0.1", ports[path], "select host(inet_server_addr())") for _ in range(4)}
+
+    replicas = set(NUMBERS) - {primary}
+    until("a replica of each kind", lambda: reached("sync") | reached("async") == set(map(host, replicas)))
+    for number in replicas:
+        succeed(f"cluster services drain {addresses([number])} --wait")
+        assert all(host(number) not in reached(path) for path in ports)
+        urllib.request.urlopen(f"http://{host(number)}:8008/restart", b"{}", timeout=60).close()
+        succeed(f"cluster services undrain {addresses([number])} --wait")
+    with site.cut_off(primary):
+        for _ in range(15):
+            assert host(primary) not in reached("replica")
+            time.sleep(1)
+    for number in replicas:
+        servers.tag_patroni(number, noloadbalance=True)
+    until("readers at the primary", lambda: reached("replica") == {host(primary)})
+    until("the summary", lambda: "no working replica" in report("cluster", "status")["service_states"]["replica"]["summary"])
+
+
+if __name__ == "__main__":
+    ALL = [
+        page_agrees_with_haproxy,
+        commands_know_a_backup,
+        active_host_is_replaced,
+        readers_leave_lagging_replicas,
+        sticky_router_uses_one_server,
+        deleted_name_fails_only_where_that_is_safe,
+        dead_host_is_left_without_a_verdict,
+    ]
+    CASES = {case.__name__: case for case in ALL + [patroni_with_synchronous_replicas] * ("--long" in sys.argv)}
+    hosts.CASES_AT_ONCE = 3
+    hosts.enter_case(CASES, hosts.Switch)
+    hosts.main(CASES)

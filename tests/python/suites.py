@@ -1,0 +1,64 @@
+"""When each end-to-end script runs, and how. A new script needs a row here; conftest.py turns the rows into tests."""
+
+from typing import NamedTuple
+
+
+class Suite(NamedTuple):
+    marker: str
+    script: str
+    # What follows the binary. `{older}` is the last release, `{release_0_5}` that of 0.5, and `{target}` Cargo's folder.
+    arguments: str = ""
+    # It takes only the cases with one of these words in their names.
+    only: tuple[str, ...] = ("",)
+    # A script that `hosts.main` cannot list is one test.
+    is_one_test: bool = False
+    # A script of .ci that prepares its environment, and then starts it.
+    launcher: str = ""
+    # False for a script that builds its own binary, or needs none.
+    takes_binary: bool = True
+
+
+DEMOS = "three-node empty-list liar partition grow lost-volume disaster rolling-upgrade"
+SUITES = [
+    Suite("gate", "applications", "--short"),
+    Suite("gate", "balancing"),
+    Suite("gate", "changes"),
+    Suite("gate", "data_planes", "--short", is_one_test=True),
+    Suite("gate", "evidence"),
+    Suite("gate", "first_hour"),
+    Suite("gate", "forwarder"),
+    Suite("gate", "planned"),
+    Suite("gate", "poor_hosts", only=("read_only",)),
+    Suite("gate", "primaries"),
+    Suite("gate", "templates"),
+    Suite("gate", "tutorial"),
+    Suite("gate", "two_voters"),
+    Suite("gate", "views"),
+    Suite("gate", "waits"),
+    Suite("release", "alarms", is_one_test=True, launcher="alertmanager.sh"),
+    Suite("release", "applications"),
+    Suite("release", "balancing", "--long --older={older}"),
+    Suite("release", "changes", "--long"),
+    # This also runs golden.py, check.py, grpc_clients.py and grpc_by_hand.py, which need the same packages.
+    Suite("release", "conformance", is_one_test=True, launcher="python.sh"),
+    Suite("release", "dashboard", is_one_test=True),
+    Suite("release", "data_planes", is_one_test=True),
+    Suite("release", "day_two"),
+    Suite("release", "evidence", "--long --older={older}"),
+    Suite("release", "failover", is_one_test=True),
+    Suite("release", "go_code", is_one_test=True, takes_binary=False),
+    Suite("release", "metrics", is_one_test=True),
+    Suite("release", "primaries", "--older={older}"),
+    Suite("release", "recipes"),
+    Suite("release", "upgrade", "--older={older}"),
+    Suite("release", "views", "--long"),
+    # This first builds the image, and runs the demos with it.
+    Suite("weekly", "compose", DEMOS, is_one_test=True, launcher="docker.sh", takes_binary=False),
+    Suite("weekly", "containers", is_one_test=True),
+    Suite("weekly", "five_years", "{release_0_5}", is_one_test=True),
+    Suite("weekly", "forwarder", "--long", only=("outlasts_silence", "outlasts_peers")),
+    Suite("weekly", "left_alone", is_one_test=True),
+    Suite("weekly", "poor_hosts", only=("traffic",)),
+    Suite("weekly", "random_drains"),
+    Suite("weekly", "soak", "1 2 3 4 5 6 --logs={target}/soak"),
+]

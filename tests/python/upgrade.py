@@ -1,0 +1,105 @@
+#!/usr/bin/env python3
+"""Upgrades, rolls back, upgrades again, finalizes and restores as the manual says, while clients send requests.
+
+Usage: upgrade.py BINARY --older=ABSOLUTE_PATH
+"""
+
+import os
+import shutil
+
+import hosts
+from cluster import OLDER
+from fronts import report
+from hosts import BINARY, sh, until
+from scripted import Edge, Site, addresses, check, clients, run, server_of, succeed
+from servers import NUMBERS
+
+# The routers run this file, which is replaced as a package would replace it.
+INSTALLED = "./pilothouse"
+
+
+def install(binary):
+    shutil.copy(binary, "new")
+    os.replace("new", INSTALLED)
+
+
+def version(binary):
+    return sh(f"{binary} --version").split()[1]
+
+
+def move_routers(edges, binary):
+    install(binary)
+    for edge in edges:
+        sh(f"{INSTALLED} router upgrade --home {edge.home}")
+        # The HTTP port is not handed over, so it is closed for a moment.
+        assert until("the status", edge.status)["software_version"] == version(binary)
+
+
+def move_controllers(site, edges, binary):
+    """Restarts the leader last. A server is drained in each mix of versions."""
+    site.make_leader(1)
+    site.older = NUMBERS if binary == OLDER else ()
+    for number in reversed(NUMBERS):
+        site.controllers[number].terminate()
+        assert site.controllers[number].wait(30) == 0
+        site.start_controller(number)
+        succeed("check --wait")
+        succeed(f"cluster services drain {addresses([3])} --wait")
+        assert all(edge.spread() == {1, 2} for edge in edges)
+        succeed(f"cluster services undrain {addresses([3])} --wait")
+    assert {member["version"] for member in report("cluster", "status")["members"]} == {version(binary)}
+
+
+def restore(site):
+    site.restore("backup")
+    until("the restored controller", lambda: report("cluster", "status")["leader"] == 50)
+    succeed("cluster upgrade finalize --wait")
+    site.add_controller(4)
+    site.add_controller(5)
+    until("three voters", lambda: report("cluster", "status")["failure_tolerance"] == 1)
+
+
+def connection_to_first_server(edge):
+    connection = edge.connect()
+    if server_of(connection) == 1:
+        return connection
+    connection.close()
+    return None
+
+
+def upgrade_rollback_and_restore_fail_no_request(network):
+    assert version(OLDER) != version(BINARY), "raise the version first, or the test cannot tell the builds apart"
+    site = Site(network, older=NUMBERS)
+    install(OLDER)
+    sh(f"{OLDER} cluster services set api {addresses()} {check('ready')}")
+    edges = [Edge(number, "api", INSTALLED) for number in (1, 2)]
+    for edge in edges:
+        edge.until_only(*NUMBERS)
+    sh(f"{OLDER} snapshot save backup")
+    kept = until("a connection that no drain ends", lambda: connection_to_first_server(edges[0]))
+
+    with clients(edges) as reached:
+        move_controllers(site, edges, BINARY)
+        move_routers(edges, BINARY)
+        move_routers(edges, OLDER)
+        move_controllers(site, edges, OLDER)
+        move_controllers(site, edges, BINARY)
+        move_routers(edges, BINARY)
+        succeed("cluster upgrade finalize --wait")
+        # The backup still has server 3, so its return shows that the routers follow the restored cluster.
+        succeed(f"cluster services set api {addresses([1, 2])} --check tcp")
+        for edge in edges:
+            edge.until_only(1, 2)
+        restore(site)
+        for edge in edges:
+            edge.until_only(*NUMBERS, within_s=180)
+    assert set(reached) == set(NUMBERS), reached
+    assert server_of(kept) == 1, "the kept connection has ended"
+    until("a clean check", lambda: run("check").returncode == 0)
+    return f"none of {reached.total()} requests failed"
+
+
+if __name__ == "__main__":
+    CASES = {case.__name__: case for case in [upgrade_rollback_and_restore_fail_no_request]}
+    hosts.enter_case(CASES, hosts.Switch)
+    hosts.main(CASES)
