@@ -299,14 +299,7 @@ fn older_builds_open_a_directory_only_after_an_orderly_stop() {
     directory.close().expect("a second close succeeds");
     drop(directory);
     assert!(marker().contains("\nformat 1\n"), "{}", marker());
-    // The child of another test may have inherited sled's lock for a moment, and sled does not wait for it.
-    let await_sled_lock = || {
-        let file = fs::File::open(folder.path().join("log/db")).unwrap();
-        pilothouse::ops::files::lock(&file).unwrap();
-        file.unlock().unwrap();
-    };
     // Older builds know only the store and continue in it.
-    await_sled_lock();
     let store = SledLog::open(&folder.path().join("log")).unwrap();
     assert_eq!(
         store.range(0, 99, usize::MAX).unwrap(),
@@ -316,7 +309,6 @@ fn older_builds_open_a_directory_only_after_an_orderly_stop() {
     store.append(&[entry(5)]).unwrap();
     store.sync().unwrap();
     drop(store);
-    await_sled_lock();
     let directory = Directory::open(folder.path()).unwrap();
     assert_eq!(
         directory.log().range(0, 99, usize::MAX).unwrap(),

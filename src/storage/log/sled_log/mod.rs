@@ -10,9 +10,11 @@
 //! - The cache defaults to 1 GiB, and only the background flusher collects garbage: both are configured.
 //! - The cache checks its size only after many accesses, so large pages stay by the gigabyte: large entries make
 //!   additional accesses.
+//! - sled's lock can outlive the database, and sled does not wait for a lock: opening first waits in `file_lock`.
 //!
 //! Opening reads everything once and checks header, checksums, and that no entry is missing.
 
+mod file_lock;
 pub(crate) mod log_end_mark;
 pub(crate) mod vote_mark;
 
@@ -91,6 +93,8 @@ impl SledLog {
     /// Opens or creates the log in `directory`, and checks all of it. Leaves a damaged or incomplete log unchanged.
     pub fn open(directory: &Path) -> Result<Self, LogError> {
         check_free_space(directory.parent().unwrap_or(directory))?;
+        file_lock::wait_for_release(&directory.join("db"), file_lock::RELEASE_TIMEOUT)
+            .map_err(engine("open the log"))?;
         remove_unfinished_recovery(directory).map_err(engine("clear an unfinished recovery of the log"))?;
         let settings = directory.join("conf");
         remove_unfinished_settings(&settings).map_err(engine("clear the unfinished settings of the log"))?;
@@ -468,6 +472,18 @@ mod tests {
         // Opening reads all 160 MiB on this thread.
         let peak = allocation_counter::measure(|| drop(SledLog::open(folder.path()).unwrap())).bytes_max as usize;
         assert!(peak < 100 * MIB, "{} MiB", peak / MIB);
+    }
+
+    #[test]
+    fn opens_once_the_previous_user_has_released_the_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let previous = SledLog::open(folder.path()).unwrap();
+        std::thread::scope(|scope| {
+            let opening = scope.spawn(|| SledLog::open(folder.path()));
+            std::thread::sleep(std::time::Duration::from_millis(100));
+            drop(previous);
+            opening.join().unwrap().unwrap();
+        });
     }
 
     #[test]
