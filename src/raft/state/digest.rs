@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 
@@ -19,7 +20,7 @@ use pilothouse_storage::IoMode;
 /// Version of the hashed bytes, which are the records of a snapshot. Must change with them: hashes of different schemes
 /// are not compared.
 pub const STATE_HASH_SCHEME: u32 = 1;
-/// Largest number of states that are hashed concurrently. Announcements beyond it get no hash on this controller.
+/// Largest number of states that are hashed concurrently. Of the announcements beyond it, only the newest gets a hash.
 const HASHING_MAX: usize = 2;
 
 #[must_use]
@@ -47,6 +48,22 @@ pub(crate) struct StateHasher(Arc<Shared>);
 struct Shared {
     checkpoints: watch::Sender<Checkpoints>,
     running: AtomicUsize,
+    /// The newest state that found no free permit. A controller that catches up applies many announcements at once, and
+    /// the leader may no longer have the hashes of the older ones.
+    waiting: Mutex<Option<ClusterState>>,
+}
+
+impl Shared {
+    fn keep_hash(&self, state: &ClusterState, applied: impl Fn() -> Option<LogPosition>) {
+        let Some(position) = state.applied else { return };
+        // Without a free permit it hurries, so that the next announcement gets its hash.
+        let writes = || (self.running.load(Ordering::Relaxed) < HASHING_MAX).then(&applied);
+        let checkpoint = Checkpoint {
+            position,
+            hash: hash_in_steps(state, pace::beside(writes, pace::HASH_PACED_MAX)),
+        };
+        self.checkpoints.send_modify(|kept| kept.keep(checkpoint));
+    }
 }
 
 impl StateHasher {
@@ -54,27 +71,34 @@ impl StateHasher {
         self.0.checkpoints.subscribe()
     }
 
-    /// Hashes the state that `state` returns, unless [`HASHING_MAX`] states are being hashed already. It pauses
-    /// while `applied` advances.
+    /// Hashes `state`, and pauses while `applied` advances. If [`HASHING_MAX`] states are being hashed already, the state
+    /// waits, and replaces the state that was waiting before.
     pub(crate) fn hash(
         &self,
         io_mode: IoMode,
-        state: impl FnOnce() -> ClusterState,
+        mut state: ClusterState,
         applied: impl Fn() -> Option<LogPosition> + Send + 'static,
     ) {
-        let Some(permit) = self.permit() else { return };
-        let state = state();
-        let Some(position) = state.applied else { return };
+        let mut waiting = self.0.waiting.lock();
+        let Some(permit) = self.permit() else {
+            *waiting = Some(state);
+            return;
+        };
+        *waiting = None;
+        drop(waiting);
         let shared = self.0.clone();
         let job = move || {
-            // Without a free permit it hurries, so that the next announcement gets its hash.
-            let writes = || (shared.running.load(Ordering::Relaxed) < HASHING_MAX).then(&applied);
-            let checkpoint = Checkpoint {
-                position,
-                hash: hash_in_steps(&state, pace::beside(writes, pace::HASH_PACED_MAX)),
-            };
-            shared.checkpoints.send_modify(|kept| kept.keep(checkpoint));
-            drop(permit);
+            loop {
+                shared.keep_hash(&state, &applied);
+                let mut waiting = shared.waiting.lock();
+                let Some(next) = waiting.take() else {
+                    // The permit is returned under the lock, so that no state waits for a job that has ended.
+                    drop(permit);
+                    return;
+                };
+                drop(waiting);
+                state = next;
+            }
         };
         match io_mode {
             IoMode::Inline => job(),
@@ -112,8 +136,8 @@ mod tests {
     #[test]
     fn a_hash_is_kept_with_its_log_position() {
         let hasher = StateHasher::default();
-        hasher.hash(IoMode::Inline, || state(7), || None);
-        hasher.hash(IoMode::Inline, || state(9), || None);
+        hasher.hash(IoMode::Inline, state(7), || None);
+        hasher.hash(IoMode::Inline, state(9), || None);
         let kept: Vec<_> = hasher.checkpoints().borrow().since(None).copied().collect();
         assert_eq!(kept.iter().map(|kept| kept.position.index).collect::<Vec<_>>(), [7, 9]);
         assert_eq!(kept[0].hash, hash(&state(7)));
@@ -131,7 +155,7 @@ mod tests {
             counted.fetch_add(1, Ordering::Relaxed);
             None
         };
-        hasher.hash(IoMode::Inline, || large, applied);
+        hasher.hash(IoMode::Inline, large, applied);
         assert!(looks.load(Ordering::Relaxed) > 1);
     }
 
@@ -139,7 +163,7 @@ mod tests {
     fn a_hash_with_the_last_permit_ignores_the_applied_entries() {
         let hasher = StateHasher::default();
         let _others: Vec<_> = (1..HASHING_MAX).map(|_| hasher.permit().unwrap()).collect();
-        hasher.hash(IoMode::Inline, || state(7), || unreachable!("it would pause for them"));
+        hasher.hash(IoMode::Inline, state(7), || unreachable!("it would pause for them"));
         assert_eq!(hasher.checkpoints().borrow().since(None).count(), 1);
     }
 
@@ -147,10 +171,32 @@ mod tests {
     fn at_most_two_states_are_hashed_concurrently() {
         let hasher = StateHasher::default();
         let permits: Vec<_> = (0..HASHING_MAX).map(|_| hasher.permit().unwrap()).collect();
-        hasher.hash(IoMode::Inline, || unreachable!("the state is not even copied"), || None);
+        hasher.hash(IoMode::Inline, state(6), || None);
         assert_eq!(hasher.checkpoints().borrow().since(None).count(), 0);
         drop(permits);
-        hasher.hash(IoMode::Inline, || state(7), || None);
+        hasher.hash(IoMode::Inline, state(7), || None);
         assert_eq!(hasher.checkpoints().borrow().since(None).count(), 1);
+    }
+
+    #[test]
+    fn the_newest_state_of_a_burst_is_hashed() {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .max_blocking_threads(1)
+            .build()
+            .unwrap();
+        let _entered = runtime.enter();
+        // The only thread is busy during the burst, and then runs its jobs in order.
+        let (release, released) = tokio::sync::oneshot::channel();
+        runtime.spawn_blocking(move || released.blocking_recv());
+        let hasher = StateHasher::default();
+        for index in 1..=5 {
+            hasher.hash(IoMode::Threads, state(index), || None);
+        }
+        release.send(()).unwrap();
+        runtime.block_on(runtime.spawn_blocking(|| ())).unwrap();
+
+        let checkpoints = hasher.checkpoints().borrow().clone();
+        let indexes: Vec<_> = checkpoints.since(None).map(|kept| kept.position.index).collect();
+        assert_eq!(indexes, [1, 2, 5]);
     }
 }

@@ -311,7 +311,7 @@ impl StateMachine {
             // No entry is applied concurrently, so this is the state right after the announcement.
             self.applied
                 .hasher
-                .hash(self.io_mode, || self.applied.copy(), self.applied.position());
+                .hash(self.io_mode, self.applied.copy(), self.applied.position());
         }
         applied
     }
