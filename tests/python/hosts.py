@@ -178,8 +178,8 @@ def start(name, *command):
         return subprocess.Popen(list(map(str, command)), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
 
-def pilothouse(*arguments):
-    return subprocess.run([BINARY, *arguments], capture_output=True, text=True, timeout=120, check=False)
+def pilothouse(*arguments, timeout_s=120):
+    return subprocess.run([BINARY, *arguments], capture_output=True, text=True, timeout=timeout_s, check=False)
 
 
 def operate(line):

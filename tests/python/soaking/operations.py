@@ -11,6 +11,9 @@ from servers import host, tag_patroni
 
 from soaking.world import CHECKS, GRACE_S, LASTING
 
+# One call may need all of this time, because its --timeout applies to each step and leaves out the grace.
+REPLACEMENT_S_MAX = 240
+
 
 def set_service(world, draw):
     for service, checks in CHECKS.items():
@@ -53,7 +56,7 @@ def replace(world, draw):
             switchover(world, draw)
         with contextlib.suppress(OSError):
             tag_patroni(old, nofailover=True)
-        return world.attempt(line).returncode == 0 or member_id(old) is None
+        return world.attempt(line, timeout_s=REPLACEMENT_S_MAX).returncode == 0 or member_id(old) is None
 
     def switch_off():
         tag_patroni(new)
@@ -62,7 +65,7 @@ def replace(world, draw):
         world.remove_host(old, new)
 
     with world.record.during("withdrawn", old):
-        until("the replacement", is_replaced, 240)
+        until("the replacement", is_replaced, REPLACEMENT_S_MAX)
     return switch_off
 
 

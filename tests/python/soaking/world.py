@@ -137,9 +137,9 @@ class World(Datacenter):
     def note(self, step):
         self.steps.append(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - self.began:6.1f} s  {step}")
 
-    def attempt(self, line):
+    def attempt(self, line, **options):
         """Runs a command, which a guard or a fault may make fail."""
-        result = pilothouse(*line.split())
+        result = pilothouse(*line.split(), **options)
         if result.returncode:
             self.note(f"    {line}: {' '.join(result.stderr.split('error: ')[-1].split())[:200]}")
         return result
