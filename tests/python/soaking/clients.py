@@ -3,13 +3,15 @@
 import collections
 import contextlib
 import dataclasses
+import datetime
 import http.client
 import json
 import math
+import pathlib
 import random
+import re
 import threading
 import time
-import urllib.request
 
 from loads import Postgres, exchange
 from servers import host
@@ -18,6 +20,7 @@ TIMEOUT_S = 5
 SLOW_S = 4
 KEPT_INTERVAL_S = 2
 ERRORS = (OSError, http.client.HTTPException)
+PASSED_CHECK = re.compile(r'^(\S+ \S+) DEBUG: API thread: (\S+) - - "GET /read-only\S* \S+" 200 ', re.MULTILINE)
 
 
 def repeat(work, is_over, interval_s):
@@ -92,6 +95,8 @@ class Record:
         self.losses = []
         # By "primary", or by what was wrong and the number of the router or host.
         self.periods = collections.defaultdict(list)
+        # The times at which a server told another host that it was healthy, by application and host number.
+        self.passed_checks = collections.defaultdict(list)
         # Host numbers, by the name that a server gives itself.
         self.hosts = {}
         self.primaries = set()
@@ -144,14 +149,13 @@ class Record:
             if client.application == "postgres":
                 self.primaries = self.primaries | {number} if response == "f" else self.primaries - {number}
                 self.mark("primary", len(self.primaries) != 1, began)
-        if client.application == "postgres" and client.server is None and passes_check(number):
-            self.periods["postgres reported healthy", number].append(Period(began))
 
-
-def passes_check(number):
-    """After a partition, Patroni can report a server as healthy that is shutting down."""
-    try:
-        urllib.request.urlopen(f"http://{host(number)}:8008/read-only", timeout=0.5).close()
-    except ERRORS:
-        return False
-    return True
+    def read_passed_checks(self):
+        """Reads Patroni's logs, because a wrong result can be too brief for a control to see it."""
+        clock_offset = time.time() - time.monotonic()
+        for number in set(self.hosts.values()):
+            log = pathlib.Path(f"patroni-{number}.log").read_text(errors="replace")
+            # The controller on its own host reaches it even during a partition.
+            stamps = [stamp for stamp, asker in PASSED_CHECK.findall(log) if asker != host(number)]
+            times = [datetime.datetime.fromisoformat(stamp).timestamp() - clock_offset for stamp in stamps]
+            self.passed_checks["postgres", number] = times

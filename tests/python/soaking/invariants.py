@@ -34,6 +34,17 @@ def overlaps(loss, began, ended):
     return loss.ended >= began and loss.began <= ended
 
 
+def passed_while_down(loss, outages, passed_checks):
+    """After a partition, Patroni can report a server as healthy that is shutting down."""
+    for out in outages:
+        if not overlaps(loss, out.began, out.ended + NOTICE_S):
+            continue
+        wrong = [at for at in passed_checks if out.began <= at <= out.ended]
+        if any(overlaps(loss, at - CONTROL_LAG_S, at + FAILOVER_S) for at in wrong):
+            return True
+    return False
+
+
 def cause(record, loss):
     """The fault that accounts for a lost request; None if there is none."""
     if any(overlaps(loss, out.began, out.ended + NOTICE_S) for out in record.periods["router", loss.router]):
@@ -44,9 +55,11 @@ def cause(record, loss):
         is_out = any(overlaps(loss, out.began - CONTROL_LAG_S, out.ended + FAILOVER_S) for out in record.periods["primary"])
         return "no primary" if is_out else None
     for number in [record.hosts.get(loss.server)] if loss.server else set(record.hosts.values()):
-        outages = record.periods[loss.application, number] + record.periods[f"{loss.application} reported healthy", number]
+        outages = record.periods[loss.application, number]
         if any(overlaps(loss, out.began - CONTROL_LAG_S, out.began + FAILOVER_S) for out in outages):
             return "its server"
+        if passed_while_down(loss, outages, record.passed_checks[loss.application, number]):
+            return "a wrong report of its server"
         withdrawals = record.periods["withdrawn", number] if loss.kind == "kept" and loss.server else []
         if any(overlaps(loss, out.began + GRACE_S, out.ended + FAILOVER_S) for out in withdrawals):
             return "the end of a grace"
@@ -103,6 +116,8 @@ class Invariants:
         return not found, found
 
     def no_request_is_lost(self):
+        self.record.read_passed_checks()
+        assert any(self.record.passed_checks.values()), "Patroni's logs show no health check that has passed"
         lines = [
             f"{loss.began - self.world.began:.1f} to {loss.ended - self.world.began:.1f} s: edge-{loss.router}, {loss.service},"
             f" {loss.kind}, host {self.record.hosts.get(loss.server)}: {loss.error}"

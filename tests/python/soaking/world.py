@@ -77,6 +77,8 @@ class World(Datacenter):
     def __init__(self, network):
         self.began = time.monotonic()
         self.steps = []
+        # With this setting, Patroni logs its response to each health check.
+        os.environ["PATRONI_LOG_LOGGERS"] = "patroni.api: DEBUG"
         super().__init__(network)
         self.record = Record()
         self.controls = {}
