@@ -87,6 +87,8 @@ class Loss:
 class Period:
     began: float = dataclasses.field(default_factory=time.monotonic)
     ended: float = math.inf
+    # The start of the last probe that failed. The server may be back well before the control ends the period.
+    confirmed: float = -math.inf
 
 
 class Record:
@@ -109,6 +111,8 @@ class Record:
             periods.append(Period(since))
         elif is_open and not is_out:
             periods[-1].ended = time.monotonic()
+        if is_out:
+            periods[-1].confirmed = since
 
     @contextlib.contextmanager
     def during(self, *subject):

@@ -39,7 +39,7 @@ def passed_while_down(loss, outages, passed_checks):
     for out in outages:
         if not overlaps(loss, out.began, out.ended + NOTICE_S):
             continue
-        wrong = [at for at in passed_checks if out.began <= at <= out.ended]
+        wrong = [at for at in passed_checks if out.began <= at <= out.confirmed]
         if any(overlaps(loss, at - CONTROL_LAG_S, at + FAILOVER_S) for at in wrong):
             return True
     return False

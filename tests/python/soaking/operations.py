@@ -50,13 +50,14 @@ def replace(world, draw):
     world.add_host(old, new, nofailover=True)
     world.watch(new)
     line = f"cluster replace {member_id(old)} --peer https://{peer(new)} --yes --timeout 20"
+    deadline = time.monotonic() + REPLACEMENT_S_MAX
 
     def is_replaced():
         if old in world.record.primaries:
             switchover(world, draw)
         with contextlib.suppress(OSError):
             tag_patroni(old, nofailover=True)
-        return world.attempt(line, timeout_s=REPLACEMENT_S_MAX).returncode == 0 or member_id(old) is None
+        return world.attempt(line, timeout_s=deadline - time.monotonic()).returncode == 0 or member_id(old) is None
 
     def switch_off():
         tag_patroni(new)
