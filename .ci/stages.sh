@@ -29,7 +29,8 @@ stage() {
     local name=$1 minutes=$2 began=$SECONDS status=0
     shift 2
     printf '\n==> %s: %s\n' "$name" "$*"
-    timeout --kill-after=30 "${minutes}m" "$@" || status=$?
+    # `timeout` has its own process group, so it would outlive a part of .ci/long that has reached its limit.
+    setpriv --pdeathsig TERM timeout --kill-after=30 "${minutes}m" "$@" || status=$?
     local took="$((SECONDS - began)) s"
     if ((status != 0)); then
         printf '\n==> FAILED: %s after %s (exit %d%s)\n' "$name" "$took" "$status" \
