@@ -217,12 +217,10 @@ impl Harness {
         let index = newest.index;
         self.good = Some(newest);
         if dialect != Dialect::Watch {
-            let within = self.settings.timeout;
-            let answered = |harness: &Self| {
-                let answer = last.and_then(|nonce| harness.answers.get(&nonce).cloned());
-                (answer.is_some() || over(harness)).then_some(answer)
+            let answered = match last {
+                Some(nonce) => self.wait_for_last_answer(session, nonce).await,
+                None => None,
             };
-            let answered = self.wait(within, answered).await.flatten();
             match answered {
                 Some(Answer::Ack(_)) => {}
                 Some(Answer::Nack(nack)) => return Err(failed(format!("it refused the newest: {}", nack.reason))),

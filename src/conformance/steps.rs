@@ -137,6 +137,26 @@ impl Harness {
         answered.await.unwrap_or(Reply::Nothing)
     }
 
+    /// Waits for the answer to the last of many offers. A router may write each list to a slow disk, so the time limit
+    /// starts again whenever it answers a later offer than before.
+    pub(super) async fn wait_for_last_answer(&mut self, session: u64, last: u64) -> Option<Answer> {
+        let progress = |harness: &Self| harness.answers.range(..=last).next_back().map(|(nonce, _)| *nonce);
+        loop {
+            let before = progress(self);
+            if before == Some(last) {
+                return self.answers.get(&last).cloned();
+            }
+            self.wait(self.settings.timeout, |harness| {
+                let is_over = harness.sessions.get(&session).is_none_or(|one| one.ended.is_some());
+                (is_over || progress(harness) > before).then_some(())
+            })
+            .await;
+            if progress(self) <= before {
+                return None;
+            }
+        }
+    }
+
     /// Offers a hostile list, which the router must refuse.
     pub(super) async fn expect_refusal(&mut self, offer: &Offer) -> Result<String, CaseFailure> {
         let session = self.wait_for_session().await?;

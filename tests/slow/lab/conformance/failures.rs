@@ -342,6 +342,13 @@ async fn router_that_cannot_handle_endless_lists_fails() {
 }
 
 #[tokio::test]
+async fn router_with_a_slow_disk_passes_endless_lists() {
+    let case = Case::EndlessUpdates;
+    let report = report(&[case], Fault::SlowDisk).await;
+    assert_eq!(of(&report, case.name()).outcome, Outcome::Pass, "{report:?}");
+}
+
+#[tokio::test]
 async fn router_that_follows_an_outsider_fails() {
     let case = Case::RemovesAllKnown;
     fail(&[

@@ -28,6 +28,8 @@ use support::{POLL, SOON};
 const BEAT: Duration = Duration::from_millis(100);
 /// The router leaves a controller that is silent for this long: three heartbeats.
 const SILENCE_MAX: Duration = Duration::from_millis(1_600);
+/// With [`Fault::SlowDisk`], the 200 lists of `endless-updates` take twice the tests' time limit for a step.
+const SLOW_WRITE: Duration = Duration::from_millis(40);
 
 /// What the router wrongly reports to hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +90,8 @@ pub(super) enum Fault {
     CountsSignatures,
     /// Accepts every signature without verifying it.
     VerifiesNothing,
+    /// Takes [`SLOW_WRITE`] for each update, which breaks no rule.
+    SlowDisk,
 }
 
 #[derive(Debug)]
@@ -373,6 +377,9 @@ impl FaultyRouter {
                     match message.ok().flatten() {
                         Some(Kind::Welcome(welcome)) => *speaker = self.state().welcomed(&welcome)?,
                         Some(Kind::Update(update)) => {
+                            if self.state().fault == Fault::SlowDisk {
+                                tokio::time::sleep(SLOW_WRITE).await;
+                            }
                             let answer = self.update(*speaker, update)?;
                             answer.map_or(Ok(()), say)?;
                         }
