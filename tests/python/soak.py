@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Random operations and faults under real clients. It needs root, nftables, etcd, and Patroni with PostgreSQL.
 
-A seed fixes the steps, but not their timing. Three seeds run side by side.
+A seed fixes the steps, but not their timing. Two seeds run side by side.
 """
 
 import argparse
@@ -111,6 +111,6 @@ def soak(seed, options, network):
 if __name__ == "__main__":
     OPTIONS = arguments()
     CASES = {f"seed {seed}": functools.partial(soak, seed, OPTIONS) for seed in OPTIONS.seeds}
-    hosts.CASES_AT_ONCE = 3
+    hosts.CASES_AT_ONCE = 2
     hosts.enter_case(CASES, hosts.Switch)
     hosts.main(CASES)
