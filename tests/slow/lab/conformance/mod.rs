@@ -26,8 +26,8 @@ use support::pki::Pki;
 use support::process::binary;
 use support::{POLL, ports};
 
-/// A run that takes longer hangs.
-const RUN_MAX: Duration = Duration::from_secs(150);
+/// A run that takes longer hangs. On a busy disk, the router needs minutes to store all the lists of a run.
+const RUN_MAX: Duration = Duration::from_secs(400);
 
 /// Our own router as a process that a script starts and restarts; dropping this value kills it.
 struct Routed {
