@@ -30,7 +30,11 @@ jobs:
 
   # The README's Docker commands. They pull the build image, which .ci/docker.sh avoids.
   compose:
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4

@@ -18,6 +18,9 @@ _flags=(
 )
 # Rust links this target with lld, which can merge identical functions.
 [[ $CARGO_BUILD_TARGET != x86_64-unknown-linux-gnu ]] || _flags+=(-C "link-arg=-Wl,--icf=all")
+# On arm64, the static C library reaches only 4,096 entries of the global offset table, and position-independent code
+# needs more. Rust links this target's static binaries at a fixed address anyway.
+[[ $CARGO_BUILD_TARGET != aarch64-unknown-linux-gnu ]] || _flags+=(-C relocation-model=static)
 # There is one folder per registry, and a mirror has its own.
 for _folder in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*; do
     _flags+=("--remap-path-prefix=$_folder=/crates")

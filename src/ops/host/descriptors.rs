@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 
 use crate::events::Finding;
 
@@ -19,13 +19,18 @@ pub fn raise_limit() -> io::Result<u64> {
     if soft < hard {
         setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
     }
-    Ok(hard)
+    Ok(widened(hard))
 }
 
 /// The soft limit of open descriptors; `u64::MAX` if it is unknown.
 #[must_use]
 pub fn limit() -> u64 {
-    getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft)
+    getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| widened(soft))
+}
+
+#[allow(clippy::useless_conversion, reason = "a limit has only 32 bits on armv7")]
+fn widened(limit: rlim_t) -> u64 {
+    limit.into()
 }
 
 /// The number of open descriptors. Linux states it from 6.2 on; to list 10,000 of them takes milliseconds.

@@ -4,8 +4,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use nix::unistd::syncfs;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::files::disk;
 
@@ -32,7 +32,7 @@ pub fn replace(made: &Path, directory: &Path, kept: Option<&Path>) -> io::Result
     if aside != made {
         fs::rename(made, aside)?;
     }
-    if let Err(error) = renameat2(AT_FDCWD, aside, AT_FDCWD, directory, RenameFlags::RENAME_EXCHANGE) {
+    if let Err(error) = renameat_with(CWD, aside, CWD, directory, RenameFlags::EXCHANGE) {
         fs::rename(aside, made)?;
         return Err(error.into());
     }
