@@ -16,6 +16,9 @@ use pilothouse_domain::upgrade::Blocker;
 
 /// The reason with which a controller rejects a request that its leader does not know yet.
 pub const LEADER_TOO_OLD: &str = "leader_too_old";
+/// The reason with which a controller rejects a request that it could not forward.
+#[doc(hidden)]
+pub const LEADER_UNREACHABLE: &str = "leader_unreachable";
 #[doc(hidden)]
 pub const NO_WORKING_ADDRESS: &str = "no_working_address";
 /// The reason of a request that found no leader with a majority.
@@ -309,7 +312,7 @@ impl From<AdminError> for Status {
             ),
             AdminError::LeaderUnreachable { .. } => (
                 Unavailable,
-                "leader_unreachable",
+                LEADER_UNREACHABLE,
                 "it is down, or this controller is cut off: look at `pilothouse cluster status`, also on the others, before you \
                  repeat a change",
             ),

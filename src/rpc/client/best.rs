@@ -10,15 +10,15 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::{AdminClient, Call, ClientError, NOT_MEMBER};
-use crate::view::HasView;
+use crate::view::{HasView, Respondent};
 
 /// Time after which the best response so far is used. It is longer than the time that a leader waits for members that
 /// do not respond.
 const BETTER_WITHIN: Duration = Duration::from_millis(1_500);
 
 impl AdminClient {
-    /// Asks all controllers and stays connected to the one whose response is used. The first response from a controller
-    /// with current data is used at once.
+    /// Asks all controllers and stays connected to the one whose response is used. The leader's response is used at
+    /// once. A follower's is only the second choice, because a firewall may keep the follower from forwarding.
     pub(super) async fn ask_all<Q: Clone, A: HasView>(
         &mut self,
         question: Q,
@@ -50,7 +50,7 @@ impl AdminClient {
             };
             match next {
                 Some((Ok(answer), connection)) => {
-                    let last = answer.respondent().is_current();
+                    let last = answer.respondent() == Respondent::Leader;
                     if best
                         .as_ref()
                         .is_none_or(|(held, _)| answer.respondent() > held.respondent())
