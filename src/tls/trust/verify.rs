@@ -86,6 +86,11 @@ fn chain_error(reason: &Error, issuers: &str) -> String {
              an issuer without it"
                 .to_owned()
         }
+        Error::InvalidCertificate(
+            CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. },
+        ) => {
+            format!("check the clock of this host, or renew it ({reason})")
+        }
         reason => reason.to_string(),
     }
 }

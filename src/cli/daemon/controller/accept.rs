@@ -98,7 +98,7 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
     }
     Err(Failure::new(format!("no controller has accepted the invitation{attempts}")).passing().hint(
         "it is still unused: check that this is the invited host, and that it and the controllers of its cluster reach \
-         each other; if all of those were replaced since, invite it again",
+         each other, with no proxy that changes TLS; if all of those were replaced since, invite it again",
     ))
 }
 

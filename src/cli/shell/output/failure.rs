@@ -162,7 +162,8 @@ impl From<ClientError> for Failure {
             ClientError::Unreachable { tried } => {
                 let tried: Vec<_> = tried.iter().map(|(target, why)| format!("{target} ({why})")).collect();
                 Self::new(format!("no controller responded: {}", tried.join(", ")))
-                    .hint("check that a controller runs, and that these are admin ports; --endpoint accepts several")
+                    .hint("check that a controller runs, that these are admin ports, and that any proxy passes TLS through \
+                           unchanged; --endpoint accepts several")
             }
             ClientError::Refused { at, reason, .. } if reason == Denial::Unknown.code() => {
                 Self::new(format!("the version of {at} does not support this command"))

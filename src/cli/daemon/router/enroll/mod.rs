@@ -336,7 +336,7 @@ fn router_file(token: &JoinToken, places: &RouterPaths, seeds: &[Endpoint]) -> R
     }
 }
 
-/// Formats the configuration as TOML with comments.
+/// Formats the configuration as TOML with comments. It has no table header, which would capture an appended key.
 fn text(file: &RouterFile, more: &str) -> String {
     let path = |path: &Option<PathBuf>| path.as_deref().and_then(Path::to_str).map(quoted).unwrap_or_default();
     let seeds: String = file
@@ -349,8 +349,8 @@ fn text(file: &RouterFile, more: &str) -> String {
         "# Written by `pilothouse router enroll`. `pilothouse router example-config` explains every key.\n\n\
          id = {id}\ndata_dir = {}\n# Used when no controller in the saved list responds.\nseeds = [\n{seeds}]\n\
          # Controllers renew the certificate, for the same key, before half of its lifetime is over.\n\
-         renew_certificate = {}\n{more}\n\
-         [tls]\n# Reloaded when the files change.\ndir = {}\n",
+         renew_certificate = {}\n{more}\
+         # Reloaded when the files change.\ntls.dir = {}\n",
         path(&file.data_dir),
         file.renew_certificate.unwrap_or_default(),
         path(&file.tls.dir)
@@ -411,16 +411,13 @@ fn refused(error: EnrollError) -> Failure {
         } => Failure::new(format!("{at} refused: {message} ({reason})")).hint(hint),
         EnrollError::NotIssued(attempts) => {
             let attempts: String = attempts.iter().map(|attempt| format!("\n  {attempt}")).collect();
-            let suspect = if attempts.contains("MTU") {
-                "the MTU of the path, as in a tunnel"
-            } else {
-                "this host's clock"
-            };
             let failure = Failure::new(format!("no controller issued a certificate{attempts}"));
-            failure.passing().hint(format!(
-                "check {suspect}, and that a controller runs and is reachable; the key is kept, so the same token can be \
-                 used again, unless all controllers or their issuer were replaced since: then create a new token"
-            ))
+            // An attempt names the clock or the MTU itself, if its error points to them.
+            failure.passing().hint(
+                "unless the error names a remedy, check that a controller runs and is reachable, and that any proxy or \
+                 load balancer passes TLS through unchanged; the key is kept, so the same token can be used again, unless \
+                 all controllers or their issuer were replaced since: then create a new token",
+            )
         }
         other => Failure::of(other),
     }
