@@ -24,7 +24,7 @@ pub(crate) fn write_settings(path: &Path, endpoints: impl Iterator<Item = String
     let endpoints: String = endpoints.map(|at| format!("    {},\n", quoted(at))).collect();
     replace(&path.with_file_name(CLUSTER_ID), "")?;
     let tls = quoted(tls.to_string_lossy());
-    write_new(path, &format!("{ENDPOINTS}\n{endpoints}]\n\n[tls]\ndir = {tls}\n"))
+    write_new(path, &format!("{ENDPOINTS}\n{endpoints}]\n\ntls.dir = {tls}\n"))
 }
 
 /// Adds an endpoint to the settings, which must outlive the founders.

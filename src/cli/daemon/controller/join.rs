@@ -50,9 +50,13 @@ pub(crate) fn join(asked: &ControllerJoin, console: Console) -> Result<ExitStatu
     write_certificates(&request, &made.request_pem).map_err(Failure::of)?;
     write_new(&config_out, &text(&file))?;
     console.data(&steps(asked, &config, &request, &config_out))?;
-    if config.listen.peer.ip().is_loopback() {
+    let listen = config.listen;
+    if [listen.peer, listen.router, listen.admin]
+        .iter()
+        .any(|address| address.ip().is_loopback())
+    {
         console.note(
-            "it is reachable only from this host: for others, set --peer, --router and --admin, or listen in the file",
+            "some of its ports are reachable only from this host: for others, set --peer, --router and --admin, or listen in the file",
         );
     }
     Ok(ExitStatus::Done)
@@ -78,7 +82,7 @@ fn controller_file(asked: &ControllerJoin, tls_dir: &Path) -> Result<ControllerF
     })
 }
 
-/// Formats the configuration as TOML with comments.
+/// Formats the configuration as TOML with comments. It has no table header, which would capture an appended key.
 fn text(file: &ControllerFile) -> String {
     let path = |path: &Option<PathBuf>| path.as_deref().and_then(Path::to_str).map(quoted).unwrap_or_default();
     let ListenFile {
@@ -93,13 +97,13 @@ fn text(file: &ControllerFile) -> String {
         .filter_map(|(kind, address)| {
             address
                 .as_ref()
-                .map(|address| format!("{kind} = {}\n", quoted(address)))
+                .map(|address| format!("listen.{kind} = {}\n", quoted(address)))
         })
         .collect();
     format!(
         "# Written by `pilothouse controller join`. `pilothouse controller example-config` explains every key.\n\n\
-         name = {}\ndata_dir = {}\n# Wait until `pilothouse cluster add`.\njoin = true\n\n[listen]\n{listen}\n\
-         [tls]\n# The certificate in it determines the id of the controller.\ndir = {}\ntrust_domain = {}\n",
+         name = {}\ndata_dir = {}\n# Wait until `pilothouse cluster add`.\njoin = true\n\n{listen}\n\
+         # The certificate in it determines the id of the controller.\ntls.dir = {}\ntls.trust_domain = {}\n",
         quoted(file.name.as_deref().unwrap_or_default()),
         path(&file.data_dir),
         path(&file.tls.dir),
