@@ -1,4 +1,5 @@
-//! Checks at intervals that this controller is reachable at its addresses in the membership.
+//! Checks at intervals that this controller is reachable at its addresses in the membership, and that the membership
+//! has the configured addresses.
 //!
 //! A controller that was restarted with other ports stays a member, but no peer or router can find it. A configured
 //! address that does not lead back here may still work for others, because some networks do not route a host to its own
@@ -40,6 +41,8 @@ struct Kind {
     name: &'static str,
     /// Addresses in the membership that do not lead to this controller.
     lost: Vec<Endpoint>,
+    /// Configured addresses that the membership lacks.
+    unlisted: Vec<Endpoint>,
     /// Addresses in this controller's configuration.
     own: Vec<Endpoint>,
 }
@@ -74,7 +77,12 @@ impl AddressCheck {
             };
             let lasts = found.is_some() && found == before;
             *self.found.lock() = found.clone().filter(|_| lasts);
-            let pause = if found.is_some() { AGAIN_AFTER } else { TRY_EVERY };
+            let pause = match found {
+                None => TRY_EVERY,
+                // Only a change of the membership ends this.
+                Some(Finding::AddressUnlisted { .. }) if lasts => TRY_EVERY,
+                Some(_) => AGAIN_AFTER,
+            };
             before = found;
             // Check at once when the membership changes.
             if let Ok(Err(_)) = tokio::time::timeout(pause, lists.changed()).await {
@@ -96,6 +104,8 @@ impl AddressCheck {
         ];
         let tried = kinds.into_iter().map(|(name, listed, own)| async move {
             let leads_here = join_all(listed.iter().map(|at| self.leads_here(me, name, at))).await;
+            let mut unlisted = own.clone();
+            unlisted.retain(|at| listed.iter().all(|known| known.place() != at.place()));
             let lost = listed
                 .into_iter()
                 .zip(leads_here)
@@ -105,6 +115,7 @@ impl AddressCheck {
             Kind {
                 name,
                 lost,
+                unlisted,
                 own: own.clone(),
             }
         });
@@ -132,6 +143,14 @@ fn judge(me: ControllerId, kinds: &[Kind]) -> Option<Finding> {
         .iter()
         .filter(|kind| kind.lost.iter().any(|at| !kind.own.contains(at)))
         .collect();
+    let edited: Vec<_> = kinds.iter().filter(|kind| !kind.unlisted.is_empty()).collect();
+    if moved.is_empty() && !edited.is_empty() {
+        return Some(Finding::AddressUnlisted {
+            controller: me,
+            addresses: texts(&mut edited.iter().flat_map(|kind| &kind.unlisted)),
+            command: set_address(me, &edited),
+        });
+    }
     if moved.is_empty() {
         let lost = texts(&mut kinds.iter().flat_map(|kind| &kind.lost));
         return (!lost.is_empty()).then_some(Finding::AddressSilent {
@@ -139,21 +158,23 @@ fn judge(me: ControllerId, kinds: &[Kind]) -> Option<Finding> {
             addresses: lost,
         });
     }
-    let flag = |kind: &&Kind| {
-        kind.own
-            .iter()
-            .map(|at| format!(" --{} {at}", kind.name))
-            .collect::<String>()
-    };
     Some(Finding::AddressDiffers {
         controller: me,
         listed: texts(&mut moved.iter().flat_map(|kind| &kind.lost)),
         own: texts(&mut moved.iter().flat_map(|kind| &kind.own)),
-        command: format!(
-            "pilothouse cluster set-address {me}{}",
-            moved.iter().map(flag).collect::<String>()
-        ),
+        command: set_address(me, &moved),
     })
+}
+
+/// The command that gives these ports their configured addresses.
+fn set_address(me: ControllerId, kinds: &[&Kind]) -> String {
+    let mut command = format!("pilothouse cluster set-address {me}");
+    for kind in kinds {
+        for at in &kind.own {
+            command += &format!(" --{} {at}", kind.name);
+        }
+    }
+    command
 }
 
 #[cfg(test)]
@@ -166,6 +187,7 @@ mod tests {
         let kind = |name, lost: &[u16], own: u16| Kind {
             name,
             lost: lost.iter().copied().map(at).collect(),
+            unlisted: Vec::new(),
             own: vec![at(own)],
         };
         let me = ControllerId::new(3).unwrap();

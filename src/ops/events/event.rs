@@ -602,4 +602,18 @@ pub enum Event {
         controller: ControllerId,
         reason: String,
     },
+    /// The daemon's home has data or certificates, but its configuration names other directories.
+    #[error("{message}")]
+    HomeDiffers { message: String, remedy: String },
+    #[error(
+        "controller {controller} is configured to advertise {addresses}, which the cluster does not list: run `{command}`"
+    )]
+    #[strum(
+        message = "run that command, or set `advertise` to the addresses in `pilothouse cluster members` and restart it"
+    )]
+    AddressUnlisted {
+        controller: ControllerId,
+        addresses: String,
+        command: String,
+    },
 }

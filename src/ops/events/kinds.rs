@@ -154,6 +154,9 @@ kinds! {
     AddressDiffers: Controller, Measured, Error,
         "The membership has wrong addresses for the controller. The event names the command that corrects them. \
          Ends when both are equal.";
+    AddressUnlisted: Controller, Lasting, Warning,
+        "The controller is configured to advertise an address that the membership lacks. The event names the command \
+         that applies it. Ends when the address is listed.";
     // Some networks do not route a host to its own public address, although it works for others.
     AddressSilent: Controller, Measured, Info,
         "The controller does not reach itself at one of its configured addresses. Ends when it does.";
@@ -246,6 +249,9 @@ kinds! {
          address, or has a secret in its URL. Ends when that is corrected.";
     PrimaryChanged: Cluster, Once, Info, "The controllers have named another address as the primary of a service.";
     ServicesChanged: Cluster, Once, Info, "A list adds, removes, drains or undrains addresses of services.";
+    HomeDiffers: Both, Lasting, Warning,
+        "The daemon's directory has data or certificates, but its configuration names other directories, as after a \
+         copy. Ends with a start at which they agree.";
     ChangeFailed: Both, Lasting, Warning, "The last reload or upgrade has failed. Ends with one that succeeds.";
     RouterCertificatesEnd: Cluster, Lasting, Warning,
         "Disconnected routers cannot return with their certificates, or soon cannot. Ends when they return or are \

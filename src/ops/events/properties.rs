@@ -134,6 +134,7 @@ impl Event {
             | Self::LinkSlow { controller, .. }
             | Self::ClockOff { controller, .. }
             | Self::AddressDiffers { controller, .. }
+            | Self::AddressUnlisted { controller, .. }
             | Self::AddressSilent { controller, .. }
             | Self::MemberDown { controller, .. }
             | Self::MemberBehind { controller, .. }
@@ -181,6 +182,7 @@ impl Event {
     #[must_use]
     pub fn hint(&self) -> &str {
         match self {
+            Self::HomeDiffers { remedy, .. } => remedy,
             Self::OfferRefused { late: true, .. } | Self::RouterRefused { late: true, .. } => {
                 "no action needed: a newer list overtook the offer, and the slower controller will receive it too"
             }
@@ -273,7 +275,7 @@ impl Event {
             DescriptorsShort { open, limit },
             RoutersAhead { routers, highest, committed }, SecondVoterNeeded { routers },
             AddressDiffers { controller, listed, own, command },
-            AddressSilent { controller, addresses },
+            AddressSilent { controller, addresses }, AddressUnlisted { controller, addresses, command },
             MemberDown { controller, urgent },
             DiskLow { controller, free_mib },
             RouterRegistered { router, others },
@@ -309,6 +311,7 @@ impl Event {
             Self::Removed | Self::DiskHangs | Self::ServicesHeldBack { .. } | Self::NameUnresolved { .. } => Vec::new(),
             Self::NotSaved { .. } | Self::CertificateUnusable { .. } | Self::BackupFailed { .. } => Vec::new(),
             Self::ChangeFailed { .. } | Self::CertificateUnsaved { .. } | Self::WritesStalled => Vec::new(),
+            Self::HomeDiffers { .. } => Vec::new(),
         }
     }
 }

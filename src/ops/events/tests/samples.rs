@@ -126,6 +126,10 @@ fn operational_events() -> Vec<Event> {
         Event::BackupFailed {
             message: text("the disk is full"),
         },
+        Event::HomeDiffers {
+            message: "the home is unused".into(),
+            remedy: "edit the file".into(),
+        },
     ]
 }
 
@@ -162,6 +166,11 @@ fn member_findings() -> Vec<Event> {
             controller,
             listed: text("a"),
             own: text("b"),
+            command: text("c"),
+        },
+        Event::AddressUnlisted {
+            controller,
+            addresses: text("a"),
             command: text("c"),
         },
         Event::AddressSilent {
