@@ -16,6 +16,7 @@ use crate::lab::{bench, conformance};
 use crate::routers::{self, token};
 use crate::shell::authority_dir::in_use::authority_for;
 use crate::shell::homes;
+use crate::shell::if_needed::IfDone;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -25,10 +26,10 @@ use crate::{events, pki, snapshot};
 /// Runs a command. If its `--dir` has the default value, the configuration file in use decides which CA it gets.
 pub fn dispatch(mut command: Command, console: Console) -> Result<ExitStatus, Failure> {
     choose_authority(&mut command)?;
-    execute(command, console)
+    execute(command, IfDone::Refuse, console)
 }
 
-fn choose_authority(command: &mut Command) -> Result<(), Failure> {
+pub(crate) fn choose_authority(command: &mut Command) -> Result<(), Failure> {
     // `pki issue` and `pki renew` contact no cluster, so they lack the flag that reads this variable.
     let variable = std::env::var_os("PILOTHOUSE_CONFIG").filter(|value| !value.is_empty());
     let (dir, config) = match command {
@@ -46,7 +47,7 @@ fn choose_authority(command: &mut Command) -> Result<(), Failure> {
 }
 
 /// Runs a command with its arguments as they are.
-pub(crate) fn execute(command: Command, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) fn execute(command: Command, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
     match command {
         Command::Status(asked) => wait_for(diagnose::status::of_host(asked, console)),
         Command::Members(reach) => wait_for(status::show_members(&reach, console)),
@@ -54,9 +55,9 @@ pub(crate) fn execute(command: Command, console: Console) -> Result<ExitStatus, 
         Command::Debug(command) => wait_for(debug::dispatch(command, console)),
         Command::Controller(command) => controller::dispatch(command, console),
         Command::Router(command) => router::dispatch(command, console),
-        Command::Cluster(command) => wait_for(cluster::dispatch(command, console)),
-        Command::Routers(command) => wait_for(routers::dispatch(command, console)),
-        Command::Admins(command) => wait_for(admins::dispatch(command, console)),
+        Command::Cluster(command) => wait_for(cluster::dispatch(command, if_done, console)),
+        Command::Routers(command) => wait_for(routers::dispatch(command, if_done, console)),
+        Command::Admins(command) => wait_for(admins::dispatch(command, if_done, console)),
         Command::Events(arguments) => wait_for(events::dispatch(arguments, console)),
         Command::Token(command) => wait_for(token::dispatch(command, console)),
         Command::Snapshot(command) => wait_for(snapshot::dispatch(command, console)),

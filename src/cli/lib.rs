@@ -42,9 +42,11 @@ use clap::FromArgMatches as _;
 use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 
+use self::shell::if_needed::{IF_NEEDED, IfDone};
 use self::shell::output::console::{Console, Tone};
 use self::shell::output::exit::ExitStatus;
-use arguments::Arguments;
+use self::shell::output::failure::Failure;
+use arguments::{Arguments, Command};
 
 /// Parses the arguments, runs the command and prints its error. Returns the exit status of the process.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
@@ -55,9 +57,9 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
         _ => help::groups::program_with_summary(console.style()),
     };
     let matches = without_empty_variables(program).try_get_matches_from(words);
-    let has_dir_flag = matches.as_ref().is_ok_and(has_dir_flag);
-    let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
-        Ok(arguments) => arguments,
+    let parsed = matches.and_then(|matches| Ok((Arguments::from_arg_matches(&matches)?, matches)));
+    let (arguments, matches) = match parsed {
+        Ok(parsed) => parsed,
         Err(mut error) => {
             if let Some(ContextValue::String(guess)) = error.get(ContextKind::InvalidSubcommand)
                 && let Some(meant) = help::groups::meant_by(guess)
@@ -75,12 +77,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
             };
         }
     };
-    let outcome = if has_dir_flag {
-        commands::execute(arguments.command, console)
-    } else {
-        commands::dispatch(arguments.command, console)
-    };
-    match outcome {
+    match execute(arguments.command, &matches, console) {
         Ok(status) => status,
         Err(failure) => {
             let tone = |label: &str| if label == "error:" { Tone::Bad } else { Tone::Strong };
@@ -94,12 +91,25 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitStatus {
     }
 }
 
-/// Whether the user typed `--dir`. The parsed arguments cannot tell the default CA from the same path given on purpose.
-fn has_dir_flag(matches: &clap::ArgMatches) -> bool {
-    if let Some((_, below)) = matches.subcommand() {
-        return has_dir_flag(below);
+/// Runs a command with what only the matches know.
+fn execute(mut command: Command, matches: &clap::ArgMatches, console: Console) -> Result<ExitStatus, Failure> {
+    // The parsed arguments cannot tell the default CA from the same path given on purpose.
+    if !was_typed(matches, "dir") {
+        commands::choose_authority(&mut command)?;
     }
-    matches.ids().any(|id| id == "dir") && matches.value_source("dir") == Some(ValueSource::CommandLine)
+    let if_done = if was_typed(matches, IF_NEEDED) {
+        IfDone::Succeed
+    } else {
+        IfDone::Refuse
+    };
+    commands::execute(command, if_done, console)
+}
+
+fn was_typed(matches: &clap::ArgMatches, flag: &str) -> bool {
+    if let Some((_, below)) = matches.subcommand() {
+        return was_typed(below, flag);
+    }
+    matches.ids().any(|id| id == flag) && matches.value_source(flag) == Some(ValueSource::CommandLine)
 }
 
 /// An empty variable counts as unset. clap would parse it as the value of its flag.

@@ -4,6 +4,7 @@ use super::arguments::AdminsCommand;
 use crate::shell::authority_dir::AuthorityDir;
 use crate::shell::authority_dir::in_use::authority_for;
 use crate::shell::flags::{Output, Reach};
+use crate::shell::if_needed::IfDone;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -12,14 +13,15 @@ use crate::shell::reach::{ANSWER_MAX, connect, within};
 use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::principal::RoleKind;
 
-pub(crate) async fn dispatch(command: AdminsCommand, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) async fn dispatch(command: AdminsCommand, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
     let (id, reach, lift) = match command {
         AdminsCommand::Ban { id, reach } => (id, reach, false),
         AdminsCommand::Unban { id, reach } => (id, reach, true),
     };
     let changed = decide(&id, &reach, lift).await?;
     if !changed && lift {
-        return Err(Failure::new(format!("admin {id} is not banned")).hint("the certificate contains the name"));
+        let refusal = Failure::new(format!("admin {id} is not banned")).hint("the certificate contains the name");
+        return if_done.end(refusal, &reach, console);
     }
     if !lift {
         warn_of_unknown(&id, &reach, console);

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use super::setup::arguments::{ClusterInit, ClusterInvite};
 use super::upgrade::arguments::UpgradeCommand;
 use crate::shell::flags::Reach;
+use crate::shell::if_needed;
 use crate::shell::input::addresses::AddressList;
 use crate::shell::reach::WAIT_MAX;
 use pilothouse_domain::endpoint::Endpoint;
@@ -32,6 +33,7 @@ pub enum ClusterCommand {
     /// Show the addresses of all members, and the next free id
     Members(Reach),
     /// Add a waiting controller (one with join = true) as a learner
+    #[command(arg = if_needed::flag())]
     Add {
         /// Peer address of the controller
         #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
@@ -41,6 +43,7 @@ pub enum ClusterCommand {
         change: Change,
     },
     /// Make learners voters, all in one change
+    #[command(arg = if_needed::flag())]
     Promote {
         /// Ids of the controllers; only one while any controller runs version 0.4
         #[arg(value_name = "ID", required = true)]
@@ -50,6 +53,7 @@ pub enum ClusterCommand {
         change: Change,
     },
     /// Make a voter a learner
+    #[command(arg = if_needed::flag())]
     Demote {
         /// Id of the controller
         id: ControllerId,
@@ -58,6 +62,7 @@ pub enum ClusterCommand {
         change: Change,
     },
     /// Remove a controller; its id is never used again
+    #[command(arg = if_needed::flag())]
     Remove {
         /// Id of the controller
         id: ControllerId,
@@ -103,6 +108,7 @@ pub enum ClusterCommand {
     Rebalance(Reach),
     /// Change the addresses of a controller; kinds that are not given stay unchanged
     #[command(alias = "readdress")]
+    #[command(arg = if_needed::flag())]
     SetAddress(ClusterSetAddress),
     /// Show, plan and finalize an upgrade of the whole cluster
     #[command(subcommand)]
@@ -130,11 +136,11 @@ pub enum ClusterCommand {
     /// It uses no network. Each host then starts with `pilothouse controller run --invitation FILE`, in any order.
     #[command(display_order = 0)]
     Init(ClusterInit),
-    /// Print the file with which one more controller starts and joins
+    /// Create the file with which one more controller starts and joins
     ///
     /// It becomes a voter when it has caught up: alone if the number of voters is even, else together with a second
-    /// one. `token list` and `token revoke` apply to invitations. With `-o json`: `invitation`, `controller`, `token_id`,
-    /// `expires_ms`.
+    /// one. `token list` and `token revoke` apply to invitations. With `-o json`: `controller`, `token_id`, `expires_ms`,
+    /// and without --out also `invitation`.
     #[command(display_order = 0)]
     Invite(ClusterInvite),
     /// Replace a controller: give its role to a new one whose applications work, drain it, and remove it
@@ -396,6 +402,7 @@ pub enum AdminsCommand {
     },
     /// Lift the ban of an operator
     #[command(alias = "allow")]
+    #[command(arg = if_needed::flag())]
     Unban {
         /// Name in the operator's certificate
         id: AdminId,

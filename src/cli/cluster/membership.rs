@@ -3,12 +3,13 @@
 use std::io::IsTerminal as _;
 
 use super::arguments::{Change, RemovalFlags};
-use super::render;
 use super::render::{MembershipChange, changed};
 use super::services::hosts::stored_on;
+use super::{needed, render};
 use crate::routers::render_fleet::spread;
 use crate::routers::selection::converge;
 use crate::shell::flags::{Output, Reach};
+use crate::shell::if_needed::{IfDone, unchanged};
 use crate::shell::lifetimes::KEYS_LEFT_BEHIND;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::{Console, Tone};
@@ -16,20 +17,24 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::text::json;
-use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, connect, open, request, within};
+use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, connect, endpoints, open, request, within};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{ChangePlan, ChangeProgress, ChangeRequest};
-use pilothouse_rpc::client::ClientError;
-use pilothouse_rpc::status::LEADER_TOO_OLD;
+use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_rpc::status::{LEADER_TOO_OLD, LEADER_UNREACHABLE};
 
 pub(crate) async fn make(
     name: &'static str,
     wire: Wire,
     change: Change,
+    if_done: IfDone,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
+    if if_done == IfDone::Succeed && needed::is_done(&wire, &change.reach).await? {
+        return unchanged(&change.reach, console);
+    }
     let asked = ChangeRequest {
         change: Some(wire),
         ..ChangeRequest::default()
@@ -79,6 +84,26 @@ pub(crate) async fn remove(
         change,
         console,
     )?;
+    await_routers(leaving, change, console).await
+}
+
+pub(super) async fn remove_if_needed(
+    id: ControllerId,
+    leaving: &RemovalFlags,
+    change: &Change,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    if !needed::is_done(&Wire::Remove(id.get()), &change.reach).await? {
+        return remove(id, 0, leaving, change, console).await;
+    }
+    // The first run may have ended during this wait.
+    if !change.dry_run {
+        await_routers(leaving, change, console).await?;
+    }
+    unchanged(&change.reach, console)
+}
+
+async fn await_routers(leaving: &RemovalFlags, change: &Change, console: Console) -> Result<ExitStatus, Failure> {
     if let Some(percent) = leaving.wait_routers {
         console.note(&spread(&converge(percent, &change.reach, console).await?));
     }
@@ -186,15 +211,35 @@ pub(crate) async fn carry_out(
     reach: &Reach,
     on_step: impl Fn(&str),
 ) -> Result<ChangeProgress, Failure> {
-    let mut steps = connect(reach).await?.change(request).await?;
+    let mut end = follow(connect(reach).await?, request.clone(), &on_step).await;
+    // A leader that leaves hands over first, and may then be unable to forward the rest. A new connection prefers the
+    // new leader, which refuses a change that has already happened. The first error describes that case better.
+    if matches!(&end, Err(ClientError::Refused { reason, .. }) if reason == LEADER_UNREACHABLE)
+        && endpoints(reach)?.len() > 1
+        && let Ok(client) = connect(reach).await
+    {
+        end = follow(client, request, &on_step).await.or(end);
+    }
+    end?.ok_or_else(|| {
+        Failure::new("the connection ended before the change was complete")
+            .hint("check `pilothouse cluster status` before you repeat it")
+    })
+}
+
+/// Returns `None` if the connection ends before the last message.
+async fn follow(
+    mut client: AdminClient,
+    request: ChangeRequest,
+    on_step: &impl Fn(&str),
+) -> Result<Option<ChangeProgress>, ClientError> {
+    let mut steps = client.change(request).await?;
     while let Some(step) = steps.next().await? {
         if step.done {
-            return Ok(step);
+            return Ok(Some(step));
         }
         on_step(&step.message);
     }
-    Err(Failure::new("the connection ended before the change was complete")
-        .hint("check `pilothouse cluster status` before you repeat it"))
+    Ok(None)
 }
 
 pub(super) fn print(outcome: &MembershipChange, change: &Change, console: Console) -> Result<(), Failure> {

@@ -5,6 +5,7 @@ pub(crate) mod arguments;
 mod draining;
 pub(crate) mod maintenance;
 pub(crate) mod membership;
+mod needed;
 pub mod render;
 pub mod render_daemon;
 mod replace;
@@ -14,9 +15,10 @@ pub(crate) mod status;
 pub(crate) mod upgrade;
 mod waiting;
 
-use self::arguments::{ClusterCommand, ClusterReplace, ClusterSetAddress, TimeCommand};
+use self::arguments::{Change, ClusterCommand, ClusterReplace, ClusterSetAddress, TimeCommand};
 use self::membership::make;
 use crate::shell::flags::{Output, Reach};
+use crate::shell::if_needed::{IfDone, unchanged};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -33,7 +35,11 @@ const INTERRUPTED: &str = "error: interrupted: the controllers continue a change
 const DRAIN_INTERRUPTED: &str = "error: interrupted: a drain that has begun stays in effect, but clients may still use the host\n\
     hint: repeat the command before you stop the host, or run `pilothouse cluster undrain ID`";
 
-pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) async fn dispatch(
+    command: ClusterCommand,
+    if_done: IfDone,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
     use ClusterCommand::{Add, Demote, Promote, Remove, Replace, Replacement, SetAddress};
     match command {
         Add { .. } | Promote { .. } | Demote { .. } | Remove { .. } | SetAddress(_) => {
@@ -49,19 +55,21 @@ pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
         ClusterCommand::Status(asked) => status::of_cluster(asked, console).await,
         ClusterCommand::Members(reach) => status::show_members(&reach, console).await,
         ClusterCommand::Add { peer, change } => {
-            make("add", Wire::Add(AddMember { peer: peer.to_string() }), change, console).await
+            make(
+                "add",
+                Wire::Add(AddMember { peer: peer.to_string() }),
+                change,
+                if_done,
+                console,
+            )
+            .await
         }
-        ClusterCommand::Promote { ids, change } => {
-            let wire = match ids[..] {
-                [id] => Wire::Promote(id.get()),
-                _ => Wire::PromoteAll(Learners {
-                    ids: ids.iter().map(|id| id.get()).collect(),
-                }),
-            };
-            make("promote", wire, change, console).await
-        }
-        ClusterCommand::Demote { id, change } => make("demote", Wire::Demote(id.get()), change, console).await,
-        ClusterCommand::Remove { id, leaving, change } => membership::remove(id, 0, &leaving, &change, console).await,
+        ClusterCommand::Promote { ids, change } => promote(ids, change, if_done, console).await,
+        ClusterCommand::Demote { id, change } => make("demote", Wire::Demote(id.get()), change, if_done, console).await,
+        ClusterCommand::Remove { id, leaving, change } => match if_done {
+            IfDone::Refuse => membership::remove(id, 0, &leaving, &change, console).await,
+            IfDone::Succeed => membership::remove_if_needed(id, &leaving, &change, console).await,
+        },
         ClusterCommand::Replace {
             id,
             peer,
@@ -91,14 +99,35 @@ pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
         }
         ClusterCommand::Services(asked) => services::dispatch(asked, console).await,
         ClusterCommand::Rebalance(reach) => maintenance::rebalance(&reach, console).await,
-        ClusterCommand::SetAddress(asked) => set_address(asked, console).await,
+        ClusterCommand::SetAddress(asked) => set_address(asked, if_done, console).await,
         ClusterCommand::Upgrade(command) => upgrade::dispatch(command, console).await,
         ClusterCommand::Time(TimeCommand::Reset(reach)) => reset_time(reach, console).await,
         ClusterCommand::Transfer { to, reach } => transfer(to, reach, console).await,
     }
 }
 
-async fn set_address(asked: ClusterSetAddress, console: Console) -> Result<ExitStatus, Failure> {
+async fn promote(
+    mut ids: Vec<ControllerId>,
+    change: Change,
+    if_done: IfDone,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    if if_done == IfDone::Succeed {
+        ids = needed::without_voters(ids, &change.reach).await?;
+        if ids.is_empty() {
+            return unchanged(&change.reach, console);
+        }
+    }
+    let wire = match ids[..] {
+        [id] => Wire::Promote(id.get()),
+        _ => Wire::PromoteAll(Learners {
+            ids: ids.iter().map(|id| id.get()).collect(),
+        }),
+    };
+    make("promote", wire, change, IfDone::Refuse, console).await
+}
+
+async fn set_address(asked: ClusterSetAddress, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
     let texts = |list: Vec<Endpoint>| list.iter().map(Endpoint::to_string).collect();
     let wire = Readdress {
         id: asked.id.get(),
@@ -106,7 +135,7 @@ async fn set_address(asked: ClusterSetAddress, console: Console) -> Result<ExitS
         router: texts(asked.router),
         admin: texts(asked.admin),
     };
-    make("readdress", Wire::Readdress(wire), asked.change, console).await
+    make("readdress", Wire::Readdress(wire), asked.change, if_done, console).await
 }
 
 async fn reset_time(reach: Reach, console: Console) -> Result<ExitStatus, Failure> {

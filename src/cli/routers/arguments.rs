@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 
 pub use super::filter::Filter;
 use crate::shell::flags::Reach;
+use crate::shell::if_needed;
 use crate::shell::input::selector::Selector;
 use pilothouse_domain::ids::RouterId;
 
@@ -56,6 +57,7 @@ pub enum RoutersCommand {
         reach: Reach,
     },
     /// Delete decommissioned routers from the registry
+    #[command(arg = if_needed::flag())]
     Forget {
         #[command(flatten)]
         targets: Targets,
@@ -91,6 +93,7 @@ pub enum RoutersCommand {
     },
     /// Lift the ban of a router
     #[command(alias = "allow")]
+    #[command(arg = if_needed::flag())]
     Unban {
         /// Id of the router
         id: RouterId,

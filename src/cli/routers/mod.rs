@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use self::arguments::RoutersCommand;
 use self::render::{list, router_json, show, show_json};
 use crate::shell::flags::{Output, Reach};
+use crate::shell::if_needed::IfDone;
 use crate::shell::input::selector::Selector;
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
@@ -28,7 +29,11 @@ use pilothouse_proto::admin::{ListRoutersRequest, RouterStatus};
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
-pub(crate) async fn dispatch(command: RoutersCommand, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) async fn dispatch(
+    command: RoutersCommand,
+    if_done: IfDone,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
     match command {
         RoutersCommand::List {
             filter,
@@ -69,16 +74,16 @@ pub(crate) async fn dispatch(command: RoutersCommand, console: Console) -> Resul
             reach,
         } => match &targets.id {
             Some(id) => ban(id, &reach, console).await,
-            None => selection::forget(targets, true, &reach, console).await,
+            None => selection::forget(targets, true, if_done, &reach, console).await,
         },
-        RoutersCommand::Unban { id, reach } => unban(&id, &reach, console).await,
+        RoutersCommand::Unban { id, reach } => unban(&id, if_done, &reach, console).await,
         RoutersCommand::Forget {
             targets,
             ban: false,
             reach,
         } => match &targets.id {
-            Some(id) => forget(id, &reach, console).await,
-            None => selection::forget(targets, false, &reach, console).await,
+            Some(id) => forget(id, if_done, &reach, console).await,
+            None => selection::forget(targets, false, if_done, &reach, console).await,
         },
     }
 }
@@ -208,11 +213,12 @@ async fn ban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatu
     Ok(ExitStatus::Done)
 }
 
-async fn unban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+async fn unban(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let asking = async { Ok(connect(reach).await?.allow(id).await?) };
     if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
-        return Err(Failure::new(format!("router {id} is not banned"))
-            .hint("`pilothouse routers list` shows the banned routers"));
+        let refusal = Failure::new(format!("router {id} is not banned"))
+            .hint("`pilothouse routers list` shows the banned routers");
+        return if_done.end(refusal, reach, console);
     }
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "allowed": id.to_string() })),
@@ -223,10 +229,10 @@ async fn unban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitSta
     Ok(ExitStatus::Done)
 }
 
-async fn forget(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+async fn forget(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let asking = async { Ok(connect(reach).await?.forget(id).await?) };
     if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
-        return Err(unknown(id));
+        return if_done.end(unknown(id), reach, console);
     }
     console.note(selection::ENDS_GRACE);
     console.data(&match reach.output.output {

@@ -7,6 +7,7 @@ use super::filter::ID_PREFIX;
 use super::render::{list, list_json, wide_list};
 use super::render_fleet::spread;
 use crate::shell::flags::{Output, Reach};
+use crate::shell::if_needed::{IfDone, unchanged};
 use crate::shell::input::selector::Selector;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::{Console, Style, Tone};
@@ -302,6 +303,7 @@ pub(super) fn refuse_ambiguous(selectors: &[Selector], selected: &[RouterStatus]
 pub(crate) async fn forget(
     targets: Targets,
     ban: bool,
+    if_done: IfDone,
     reach: &Reach,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
@@ -317,6 +319,10 @@ pub(crate) async fn forget(
             .hint("`pilothouse routers list -o wide` shows the ids and the labels"));
     }
     found.routers.retain(|router| !router.banned);
+    let is_complete = View::of(&found).current && found.unreachable.is_empty();
+    if found.routers.is_empty() && is_complete && if_done == IfDone::Succeed {
+        return unchanged(reach, console);
+    }
     if targets.dry_run || found.routers.is_empty() {
         return selection.print(&found, reach, console);
     }

@@ -100,16 +100,13 @@ impl ClusterStatus {
             voter_sets: status::voter_sets(&membership),
             committed_index: index(raft.committed),
             routers_ahead: answers.values().flatten().map(|answer| answer.routers_ahead).sum(),
-            services: overview
-                .services
-                .iter()
-                .map(|service| service.to_wire(now_ms))
-                .collect(),
+            services: Vec::from_iter(overview.services.iter().map(|service| service.to_wire(now_ms))),
             definitions: self.node().read(super::definitions::for_viewers),
             unreporting: overview.unreporting,
             next_id: me
                 .cluster
                 .map_or(0, |_| self.node().read(|state| state.next_id()).get()),
+            used_ids: self.node().read(used_ids),
             view: Some(view.wire),
         }
     }
@@ -291,4 +288,8 @@ fn conditions(answer: &SessionsResponse) -> Vec<ReportedEvent> {
         .into_iter()
         .filter_map(|record| events::to_admin(record, 0).told)
         .collect()
+}
+
+fn used_ids(state: &ClusterState) -> Vec<u64> {
+    state.used_ids.iter().map(|id| id.get()).collect()
 }

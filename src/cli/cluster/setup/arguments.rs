@@ -55,6 +55,9 @@ pub struct ClusterInvite {
     /// Leave it a learner
     #[arg(long)]
     pub learner: bool,
+    /// Write the invitation to this new file instead of stdout; an existing file is never replaced
+    #[arg(long, value_name = "FILE")]
+    pub out: Option<PathBuf>,
     /// Lifetime of the invitation, from 1m to 30d
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration)]
     pub ttl: Duration,

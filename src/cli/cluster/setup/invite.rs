@@ -9,7 +9,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use super::arguments::{ClusterInit, ClusterInvite};
@@ -24,7 +24,8 @@ use crate::shell::new_config::absolute;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::{instant, shell_word};
+use crate::shell::output::text::{self, instant, shell_word};
+use crate::shell::private_file::PrivateFile;
 use crate::shell::reach::{REBUILD, open, request};
 use crate::shell::{homes, operator_home};
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
@@ -165,6 +166,11 @@ fn found(
 }
 
 pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<ExitStatus, Failure> {
+    refuse_existing(
+        asked.out.as_slice(),
+        "nothing was created; use the invitation in that file, or give --out another name",
+    )?;
+    let out = asked.out.clone().map(PrivateFile::create).transpose()?;
     let authority = AuthorityDir(&asked.dir);
     // Before the cluster gives an id away, and so that no other authority's file gets a token.
     let (issuer, (_, _, security)) = (authority.issuer(RoleKind::Controller)?, open(&asked.reach)?);
@@ -204,20 +210,12 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
     let mut file = invitation(&authority, token.router.as_str(), &asked.host, asked.ttl)?;
     file.token = made.token;
     file.seal(&opener);
-    let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    if out.metadata()?.is_file() {
-        _ = out.set_permissions(Permissions::from_mode(0o600));
-    }
-    let text = match asked.reach.output.output {
-        Output::Table => format!("{file}\n"),
-        Output::Json => crate::shell::output::text::json(&json!({
-            "invitation": file.to_string(),
-            "controller": token.router.as_str().parse::<u64>().ok(),
-            "token_id": made.token_id,
-            "expires_ms": made.expires_ms,
-        })),
-    };
-    console.secret(&text).map_err(|why| unwritten(why, &made.token_id))?;
+    let report = json!({
+        "controller": token.router.as_str().parse::<u64>().ok(),
+        "token_id": made.token_id,
+        "expires_ms": made.expires_ms,
+    });
+    deliver(&file, report, out, asked.reach.output.output, console).map_err(|why| unwritten(why, &made.token_id))?;
     console.note(&format!(
         "this secret invitation for controller {} works once; `pilothouse token revoke {}` ends it\n\
          on {}, run: pilothouse controller run --invitation FILE",
@@ -232,6 +230,32 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
         note_its_role(id, asked, console).await;
     }
     Ok(ExitStatus::Done)
+}
+
+/// Writes the invitation to its file or to stdout. A file never gets the JSON `report`, which no controller could read.
+fn deliver(
+    invitation: &InvitationFile,
+    mut report: Value,
+    out: Option<PrivateFile>,
+    output: Output,
+    console: Console,
+) -> io::Result<()> {
+    if let Some(out) = out {
+        out.write_new(&format!("{invitation}\n"))?;
+        return match output {
+            Output::Table => Ok(()),
+            Output::Json => console.data(&text::json(&report)),
+        };
+    }
+    let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    if stdout.metadata()?.is_file() {
+        _ = stdout.set_permissions(Permissions::from_mode(0o600));
+    }
+    report["invitation"] = invitation.to_string().into();
+    console.secret(&match output {
+        Output::Table => format!("{invitation}\n"),
+        Output::Json => text::json(&report),
+    })
 }
 
 /// The invitation is already written, so a failure only costs the note.

@@ -3,11 +3,6 @@
 pub(crate) mod arguments;
 mod pins;
 
-use std::io::{ErrorKind, Write as _};
-use std::path::PathBuf;
-
-use tempfile::NamedTempFile;
-
 use self::arguments::{TokenCommand, TokenCreate};
 use super::render_fleet::tokens;
 use crate::shell::flags::{Output, Reach};
@@ -17,6 +12,7 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::staleness;
 use crate::shell::output::text::json;
 use crate::shell::output::view::View;
+use crate::shell::private_file::PrivateFile;
 use crate::shell::reach::{open, request};
 use pilothouse_domain::clocks::FOLLOWED_MS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
@@ -165,36 +161,6 @@ fn early_end(expires_ms: u64, expected_ms: u64) -> Option<String> {
             time_span(behind_ms)
         )
     })
-}
-
-/// A file that appears only when it is complete, so that a waiting router never reads half a token.
-struct PrivateFile {
-    path: PathBuf,
-    new: NamedTempFile,
-}
-
-impl PrivateFile {
-    fn create(path: PathBuf) -> Result<Self, Failure> {
-        let hint = "no token was created; give --out a file in a folder that you can write to";
-        let names_folder = path.as_os_str().as_encoded_bytes().ends_with(b"/");
-        if names_folder || path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-            return Err(Failure::new(format!("{} is not a regular file", path.display())).hint(hint));
-        }
-        // The library's own message names the temporary file.
-        let reason = match NamedTempFile::new_in(path.parent().unwrap_or(&path)) {
-            Ok(new) => return Ok(Self { path, new }),
-            Err(why) if why.kind() == ErrorKind::NotFound => "its folder does not exist".to_owned(),
-            Err(why) => why.kind().to_string(),
-        };
-        Err(Failure::new(format!("cannot write {}: {reason}", path.display())).hint(hint))
-    }
-
-    fn write(mut self, text: &str) -> std::io::Result<()> {
-        self.new.write_all(text.as_bytes())?;
-        self.new.as_file().sync_all()?;
-        self.new.persist(self.path)?;
-        Ok(())
-    }
 }
 
 pub(crate) fn unwritten(why: std::io::Error, token_id: &str) -> Failure {

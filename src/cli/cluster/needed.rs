@@ -1,0 +1,50 @@
+//! Finds out for `--if-needed` whether a change of the membership is already done. The leader's dry run decides that.
+
+use super::status;
+use crate::shell::flags::Reach;
+use crate::shell::output::failure::Failure;
+use crate::shell::reach::request;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_proto::admin::ChangeRequest;
+use pilothouse_proto::admin::change_request::Change as Wire;
+use pilothouse_rpc::client::ClientError;
+
+/// Any other refusal counts as not done. The change itself then reports it, or waits for it to end.
+pub(super) async fn is_done(change: &Wire, reach: &Reach) -> Result<bool, Failure> {
+    let asked = ChangeRequest {
+        change: Some(change.clone()),
+        ..ChangeRequest::default()
+    };
+    let plan = request(reach, async |mut client| Ok(client.plan_change(asked).await)).await?;
+    let Err(ClientError::Refused { reason, .. }) = plan else {
+        return Ok(false);
+    };
+    match (change, reason.as_str()) {
+        (Wire::Add(_), "already_member")
+        | (Wire::Promote(_), "already_voter")
+        | (Wire::Demote(_), "already_learner")
+        | (Wire::Readdress(_), "nothing_to_change") => Ok(true),
+        (Wire::Remove(id), "not_a_member") => was_member(*id, reach).await,
+        _ => Ok(false),
+    }
+}
+
+pub(super) async fn without_voters(ids: Vec<ControllerId>, reach: &Reach) -> Result<Vec<ControllerId>, Failure> {
+    let mut others = Vec::new();
+    for id in ids {
+        if !is_done(&Wire::Promote(id.get()), reach).await? {
+            others.push(id);
+        }
+    }
+    Ok(others)
+}
+
+/// An id that no member ever had is probably a typing mistake.
+async fn was_member(id: u64, reach: &Reach) -> Result<bool, Failure> {
+    let used_ids = status::ask(reach).await?.used_ids;
+    if used_ids.is_empty() {
+        let message = format!("controller {id} is not a member, and the controllers are too old to say whether it was");
+        return Err(Failure::new(message).hint("if the id is right, nothing has to be done"));
+    }
+    Ok(used_ids.contains(&id))
+}
