@@ -19,9 +19,12 @@ LABEL org.opencontainers.image.title="pilothouse" \
       org.opencontainers.image.revision="${REVISION}"
 # A numeric id, since there is no /etc/passwd. Distributions do not assign this one.
 USER 65532:65532
+# This user has no home, so a daemon keeps its files below /data/pilothouse. A container that runs as root, or has a
+# writable home, keeps its usual directory.
+ENV FALLBACK_STATE_HOME=/data
 ENTRYPOINT ["/pilothouse"]
 CMD ["--help"]
-# `health` finds the daemon's address in its configuration: PILOTHOUSE_CONFIG, or single PILOTHOUSE_… variables.
+# `health` finds the daemon's address in its configuration, which it looks for as the daemon does.
 HEALTHCHECK --interval=10s --timeout=6s --start-period=20s --retries=3 CMD ["/pilothouse", "health"]
 
 FROM base AS given
@@ -36,8 +39,9 @@ COPY docker/packages/binary.sh docker/packages/flags.sh docker/packages/
 COPY Cargo.toml Cargo.lock ./
 COPY tests/features tests/features
 COPY tests/support/Cargo.toml tests/support/
-COPY proto/*.proto proto/
 COPY src src
+# In the repository this folder is a symbolic link, which a clone on Windows lacks. So .dockerignore leaves it out.
+COPY proto/*.proto src/proto/schemas/
 # Compose passes `quick`.
 ARG PILOTHOUSE_BUILD=optimized
 RUN binary="$(docker/packages/binary.sh)" \

@@ -5,6 +5,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
+# These functions load the host's name service modules (nsswitch.conf), and with them a second libc, which crashes the
+# process.
+lookups='getaddrinfo|gethostbyname2?'
 if [[ -z ${BINARY:-} ]]; then
     case ${PILOTHOUSE_BUILD:-optimized} in
         optimized) profile=release ;;
@@ -15,6 +18,8 @@ if [[ -z ${BINARY:-} ]]; then
     source docker/packages/flags.sh
     cargo build --locked --profile "$profile" --package pilothouse >&2
     BINARY=${CARGO_TARGET_DIR:-target}/$CARGO_BUILD_TARGET/${profile/dev/debug}/pilothouse
+    # A given binary may be of an older release, which looks its user up. musl does that without modules.
+    [[ $CARGO_BUILD_TARGET == *-musl* ]] || lookups+='|getpw(nam|uid|ent)|getgr(nam|gid|ent|ouplist)'
 fi
 if [[ ! -f $BINARY ]]; then
     echo "error: binary $BINARY does not exist" >&2
@@ -27,11 +32,9 @@ if [[ $(readelf --program-headers "$BINARY") == *INTERP* ]]; then
     echo "hint: build it with docker/packages/binary.sh, or with the flags of docker/packages/flags.sh" >&2
     exit 1
 fi
-# These functions load the host's name service modules (nsswitch.conf), and with them a second libc, which crashes the
-# process.
-if readelf --symbols --wide "$BINARY" | grep -E ' (getaddrinfo|gethostbyname2?(_r)?)$' >/dev/null; then
-    echo "error: $BINARY resolves names through the libc" >&2
-    echo "hint: only src/net may resolve names; find the dependency that does it as well with cargo tree" >&2
+if readelf --symbols --wide "$BINARY" | grep -E " ($lookups)(_r)?\$" >&2; then
+    echo "error: $BINARY looks up hosts or users through the libc" >&2
+    echo "hint: use src/net for hosts and src/cli/shell/user_home.rs for users; cargo tree finds a dependency that does not" >&2
     exit 1
 fi
 realpath -e "$BINARY"

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use clap::Arg;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use nix::unistd::{AccessFlags, access};
 
 use super::output::text::shell_word;
+use super::{first_process, user_home};
 
 pub(crate) const CONTROLLER: &str = "controller";
 pub(crate) const ROUTER: &str = "router";
@@ -15,9 +17,12 @@ pub(crate) const CLIENT: &str = "client.toml";
 
 /// A base directory of freedesktop.org, whose variable counts only if it is absolute.
 fn base(variable: &str, in_home: &str) -> PathBuf {
-    let named = var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    let usual = || std::env::home_dir().unwrap_or_default().join(in_home);
-    named.unwrap_or_else(usual).join("pilothouse")
+    let usual = || user_home::find().unwrap_or_default().join(in_home);
+    absolute_in(variable).unwrap_or_else(usual).join("pilothouse")
+}
+
+fn absolute_in(variable: &str) -> Option<PathBuf> {
+    var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
 pub(crate) fn operator() -> PathBuf {
@@ -50,8 +55,27 @@ fn usual(role: &str) -> PathBuf {
         None if nix::unistd::geteuid().is_root() && var_os("XDG_STATE_HOME").is_none() => {
             Path::new("/var/lib/pilothouse").join(role)
         }
-        None => base("XDG_STATE_HOME", ".local/state").join(role),
+        None => of_user(role),
     }
+}
+
+/// The image's user has no home, so the image names its volume as a fallback. It cannot set `XDG_STATE_HOME`, which would
+/// also move the data of containers that run as root, or that do have a home.
+fn of_user(role: &str) -> PathBuf {
+    let own = base("XDG_STATE_HOME", ".local/state").join(role);
+    match absolute_in("FALLBACK_STATE_HOME") {
+        Some(volume) if absolute_in("XDG_STATE_HOME").is_none() && cannot_be_created(&own) => {
+            volume.join("pilothouse").join(role)
+        }
+        _ => own,
+    }
+}
+
+/// Whether a directory is certainly missing, and this user may not create it.
+fn cannot_be_created(directory: &Path) -> bool {
+    let nearest = directory.ancestors().find(|ancestor| ancestor.exists());
+    let is_missing = matches!(directory.try_exists(), Ok(false));
+    is_missing && access(nearest.unwrap_or(Path::new(".")), AccessFlags::W_OK).is_err()
 }
 
 /// A home that 0.6 made in another directory of the unit. Without it the daemon would start blank.
@@ -83,12 +107,14 @@ pub(crate) fn config_in(home: &Path, role: &str) -> PathBuf {
 
 /// The configuration that a daemon of this host has written, unless variables describe another daemon.
 pub(crate) fn written_config(role: &str) -> Option<PathBuf> {
-    existing(config_in(&of(role), role))
+    existing(config_in(&of(role), role)).or_else(|| existing(config_in(&first_process::path_of(role, "--home")?, role)))
 }
 
-/// The configuration of this host's daemon: the one that it has written, or else the package's.
+/// The configuration of this host's daemon: the one that it has written, the package's, or the container's.
 pub(crate) fn config(role: &str) -> Option<PathBuf> {
-    written_config(role).or_else(|| existing(config_in(Path::new("/etc/pilothouse"), role)))
+    written_config(role)
+        .or_else(|| existing(config_in(Path::new("/etc/pilothouse"), role)))
+        .or_else(|| existing(first_process::path_of(role, "--config")?))
 }
 
 fn existing(file: PathBuf) -> Option<PathBuf> {
@@ -112,7 +138,7 @@ impl OtherDaemon {
     pub(crate) fn besides(found: Option<&Path>) -> Option<Self> {
         let is_router = found.is_some_and(|file| file.file_stem() == Some(ROUTER.as_ref()));
         let role = if is_router { CONTROLLER } else { ROUTER };
-        let config = config(role)?;
+        let config = config(role).filter(|config| Some(config.as_path()) != found)?;
         Some(Self { role, config })
     }
 

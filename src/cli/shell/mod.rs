@@ -3,6 +3,7 @@
 pub(crate) mod authority_dir;
 pub mod config_layers;
 pub(crate) mod configured;
+mod first_process;
 pub(crate) mod flags;
 pub(crate) mod homes;
 pub(crate) mod if_needed;
@@ -14,3 +15,4 @@ pub(crate) mod output;
 pub(crate) mod private_file;
 pub(crate) mod process;
 pub(crate) mod reach;
+mod user_home;
