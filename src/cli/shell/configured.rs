@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::config_layers::{FlagValue, Layers, MergedConfig, Origin, Origins, RawConfig, load, variables};
+use super::moved_home::MovedHome;
 use super::output::failure::Failure;
 use pilothouse_ops::config::{InvalidConfig, Problem};
 
@@ -15,11 +16,33 @@ pub(crate) trait Daemon: RawConfig {
 
 /// Loads all layers: defaults, file, environment and flags.
 pub(crate) fn layered<T: RawConfig>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<MergedConfig<T>, Failure> {
-    Ok(load(&Layers {
+    let mut layers = Layers {
         file,
         environment: variables()?,
         flags,
-    })?)
+    };
+    let loaded = load(&layers)?;
+    let Some(moved) = find_move(&layers, &loaded) else {
+        return Ok(loaded);
+    };
+    layers.flags.extend(moved.fallbacks());
+    Ok(load(&layers)?)
+}
+
+/// How the daemon's home differs from its configuration. The errors of an invalid configuration are left to [`layered`].
+pub(crate) fn moved_home<T: RawConfig>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Option<MovedHome> {
+    let layers = Layers {
+        file: file.filter(|file| file.is_file()),
+        environment: variables().ok()?,
+        flags,
+    };
+    find_move(&layers, &load::<T>(&layers).ok()?)
+}
+
+fn find_move<T>(layers: &Layers, loaded: &MergedConfig<T>) -> Option<MovedHome> {
+    // A pipe can be read only once.
+    let file = layers.file.as_deref().filter(|file| file.is_file())?;
+    MovedHome::find(file, &loaded.settings)
 }
 
 pub(crate) fn configured<T: Daemon>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<T::Config, Failure> {

@@ -9,6 +9,7 @@ pub(crate) mod homes;
 pub(crate) mod if_needed;
 pub(crate) mod input;
 pub(crate) mod lifetimes;
+pub(crate) mod moved_home;
 pub(crate) mod new_config;
 pub(crate) mod operator_home;
 pub(crate) mod output;

@@ -65,7 +65,7 @@ pub async fn run_with_changes(
     stop: CancellationToken,
     mut changes: Changes<RouterConfig>,
     predecessor: Option<Predecessor>,
-    condition: Option<Event>,
+    conditions: Vec<Event>,
 ) -> Result<(), RunError> {
     let mut running = match predecessor {
         // A stop must wait, or it would reset the connections.
@@ -78,7 +78,7 @@ pub async fn run_with_changes(
     let status = Arc::new(Mutex::new(running.agent.service_status()));
     ready.notify(latest(&status));
     loop {
-        if let Some(condition) = &condition {
+        for condition in &conditions {
             running.agent.events().raise(condition.clone());
         }
         let (change, reply) = tokio::select! {

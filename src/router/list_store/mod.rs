@@ -63,6 +63,13 @@ const FILES: [&str; 5] = [CURRENT, PREVIOUS, FLOOR, RESERVE, REGISTRATION];
 /// Suffix of a file that is being written.
 const TEMPORARY: &str = ".tmp";
 
+/// Whether a directory has the file of a list, even a damaged one.
+#[doc(hidden)]
+#[must_use]
+pub fn has_list(dir: &Path) -> bool {
+    dir.join(CURRENT).exists() || dir.join(PREVIOUS).exists()
+}
+
 /// Why a data directory cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {

@@ -46,6 +46,14 @@ pub struct Remains<'a> {
     pub log: Option<&'a dyn Log>,
 }
 
+/// Whether a directory has data of a controller, which may be running.
+#[doc(hidden)]
+#[must_use]
+pub fn has_data(path: &Path) -> bool {
+    let names = [MARKER_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY];
+    names.iter().any(|name| current(path, name).exists())
+}
+
 impl Stopped {
     /// Locks the directory, which may be missing. Writes nothing.
     pub fn at(path: &Path) -> Result<Self, OpenError> {
@@ -61,8 +69,7 @@ impl Stopped {
     /// Whether it has no data of a controller, whatever other files it has.
     #[must_use]
     pub fn is_blank(&self) -> bool {
-        let names = [MARKER_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY];
-        names.iter().all(|name| !current(&self.path, name).exists())
+        !has_data(&self.path)
     }
 
     /// Checks that this user could run a controller on it.

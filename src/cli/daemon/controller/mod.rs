@@ -2,10 +2,11 @@
 
 pub(crate) mod accept;
 pub(crate) mod join;
+mod loopback;
 pub(crate) mod recovering;
 pub(crate) mod unpack;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::stat::{Mode, umask};
@@ -16,9 +17,10 @@ use super::arguments::{ControllerCommand, ControllerFlags};
 use super::change::listening::{Reloadable, Sources};
 use super::{change, process};
 use crate::daemon::defaults;
-use crate::shell::config_layers::RawConfig;
-use crate::shell::configured::{Daemon, configured};
+use crate::shell::config_layers::{FlagValue, RawConfig};
+use crate::shell::configured::{Daemon, configured, moved_home};
 use crate::shell::homes;
+use crate::shell::moved_home::MovedHome;
 use crate::shell::output::checks::{Findings, Grade};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -48,8 +50,9 @@ pub(crate) fn dispatch(command: ControllerCommand, console: Console) -> Result<E
     match command {
         ControllerCommand::Run(flags) => return run(&flags, console),
         ControllerCommand::Check(flags) => {
-            let config = configured::<ControllerFile>(flags.file(), flags.values())?;
-            return crate::shell::process::runtime::wait_for(async { report(&check(config).await?, None, console) });
+            return crate::shell::process::runtime::wait_for(async {
+                report(&check(flags.file(), flags.values()).await?, None, console)
+            });
         }
         ControllerCommand::Reload(asked) => return change::ask(homes::CONTROLLER, change::RELOAD, asked, console),
         ControllerCommand::Join(asked) => return join(&asked, console),
@@ -85,14 +88,20 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
     };
     let read = sources.read::<ControllerFile>();
     let (written, config) = read.map_err(|why| process::without_settings(why, flags.file(), "--invitation FILE"))?;
+    let moved = moved_home::<ControllerFile>(flags.file(), flags.values());
+    let condition = moved.map(MovedHome::at_start).transpose()?;
     let log = config.log.clone();
     let daemon = |ready: ReadySignal, stop, changes| async move {
         if let Some(warning) = homes::misplacement(homes::CONTROLLER, flags.file()) {
             tracing::warn!("{warning}");
         }
+        loopback::log(&config);
         let run = async {
             let listeners = Listeners::bind(&config).await?;
             let running = RunningController::start(&config, listeners, ControllerParts::default()).await?;
+            if let Some(condition) = condition {
+                running.events().raise(condition);
+            }
             running.follow(changes);
             ready.notify(running.service_status());
             running.until(stop).await
@@ -114,7 +123,8 @@ async fn still_running_after_panic(panicked: CancellationToken) {
 }
 
 /// Checks everything that a start needs. It changes nothing.
-pub(crate) async fn check(config: ControllerConfig) -> Result<Findings, Failure> {
+pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findings, Failure> {
+    let config = configured::<ControllerFile>(file.clone(), flags.clone())?;
     restrict_file_modes();
     logging::parse(&config.log.level)?;
     let mut findings = Findings::default();
@@ -122,6 +132,10 @@ pub(crate) async fn check(config: ControllerConfig) -> Result<Findings, Failure>
         "configuration",
         Ok::<_, String>(format!("{} is configured consistently", config.name)),
     );
+    if let Some(moved) = moved_home::<ControllerFile>(file, flags) {
+        moved.add_to(&mut findings);
+    }
+    loopback::check(&config, &mut findings);
     let founders = match &config.bootstrap {
         Bootstrap::Found { members, .. } => members.as_slice(),
         Bootstrap::Join => &[],

@@ -2,14 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::daemon::arguments::{ControllerRecover, ControllerRestore};
-use crate::shell::configured::configured;
+use crate::daemon::arguments::{ControllerFlags, ControllerRecover, ControllerRestore};
+use crate::shell::configured::{configured, moved_home};
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::snapshot::render;
-use pilothouse_controller::config::ControllerFile;
+use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_controller::recovering::{
     Accepted, Plan, RecoveryError, RecoveryOutcome, plan_recovery_with, plan_restore, survey_with,
 };
@@ -33,7 +33,7 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
             .note("survey every host, and recover the controller with the most complete state; here it is the first");
         return Ok(ExitStatus::Done);
     }
-    let config = configured::<ControllerFile>(asked.flags.file(), asked.flags.values())?;
+    let config = read_config(&asked.flags, console)?;
     let plan = plan_recovery_with(&config, accepted).await.map_err(refused)?;
     if let Some(damage) = plan.damage() {
         console.note(&format!(
@@ -82,7 +82,7 @@ fn to_repeat(plan: &Plan, source: &str) -> String {
 }
 
 pub(crate) async fn restore(asked: ControllerRestore, console: Console) -> Result<ExitStatus, Failure> {
-    let config = configured::<ControllerFile>(asked.flags.file(), asked.flags.values())?;
+    let config = read_config(&asked.flags, console)?;
     let plan = plan_restore(&config, crate::snapshot::source(&asked.from), asked.despite_answers).await;
     let plan = plan.map_err(refused)?;
     console.note(&to_repeat(&plan, "the snapshot"));
@@ -175,4 +175,12 @@ fn describe(plan: &Plan) -> String {
         );
     }
     text
+}
+
+/// An operator who works on a copy of the home must hear that the command would change the original.
+fn read_config(flags: &ControllerFlags, console: Console) -> Result<ControllerConfig, Failure> {
+    if let Some(moved) = moved_home::<ControllerFile>(flags.file(), flags.values()) {
+        console.note(&format!("warning: {}", moved.message()));
+    }
+    configured::<ControllerFile>(flags.file(), flags.values())
 }

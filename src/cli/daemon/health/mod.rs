@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use self::arguments::Health;
 use crate::shell::config_layers::{Layers, load, variables};
-use crate::shell::configured::validated;
+use crate::shell::configured::{layered, validated};
 use crate::shell::homes::{self, OtherDaemon};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -217,7 +217,7 @@ fn configured(file: Option<&Path>) -> Result<HttpListener, Failure> {
         }
         Err(why) => why,
     };
-    match load::<RouterFile>(&layers) {
+    match layered::<RouterFile>(layers.file, Vec::new()) {
         Ok(loaded) => match validated(loaded)?.http {
             Some(HttpListen::Tcp(address)) => Ok(HttpListener::Router {
                 at: reached(Scheme::Plain, address)?,
@@ -226,7 +226,8 @@ fn configured(file: Option<&Path>) -> Result<HttpListener, Failure> {
             None => Err(Failure::new("this router has no HTTP listener")
                 .hint("set http = \"127.0.0.1:7080\" in its configuration, and restart it")),
         },
-        Err(no_router) => {
+        Err(failure) => {
+            let no_router = failure.summary();
             let hint = "`pilothouse controller check` and `pilothouse router check` show the details".to_owned();
             Err(Failure::new(format!(
                 "the configuration is valid neither for a controller ({no_controller}) nor for a router ({no_router})"

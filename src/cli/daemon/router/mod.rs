@@ -7,7 +7,7 @@ mod templates;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
@@ -21,8 +21,8 @@ use super::health::router_failures;
 use super::{change, process};
 use crate::daemon::defaults;
 use crate::routers::render::endorsement;
-use crate::shell::config_layers::RawConfig;
-use crate::shell::configured::{Daemon, configured};
+use crate::shell::config_layers::{FlagValue, RawConfig};
+use crate::shell::configured::{Daemon, configured, moved_home};
 use crate::shell::flags::Output;
 use crate::shell::homes;
 use crate::shell::output::checks::{Findings, Grade, Line};
@@ -64,7 +64,7 @@ pub(crate) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitS
         RouterCommand::Reload(asked) => return change::ask(homes::ROUTER, change::RELOAD, asked, console),
         RouterCommand::Upgrade(asked) => return change::ask(homes::ROUTER, change::UPGRADE, asked, console),
         RouterCommand::Check(flags) => {
-            return wait_for(async { report(&check(configured_router(&flags)?).await?, None, console) });
+            return wait_for(async { report(&check(flags.file(), flags.values()).await?, None, console) });
         }
         RouterCommand::Enroll(asked) => return wait_for(enroll(*asked, console)),
         RouterCommand::Prepare(asked) => return prepare(&asked, console),
@@ -144,8 +144,12 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
             Some(_) => RouterFile::try_out(&config).await?,
             None => log_checks(config.clone()),
         }
+        let mut conditions = Vec::from_iter(foreign_token(flags));
+        if let Some(moved) = moved_home::<RouterFile>(flags.file(), flags.values()) {
+            conditions.push(moved.at_start()?);
+        }
         let id = config.id.clone();
-        run_with_changes(config, ready, stop, changes, predecessor, foreign_token(flags))
+        run_with_changes(config, ready, stop, changes, predecessor, conditions)
             .await
             .map_err(|error| match error {
                 RunError::Agent(AgentError::Open(OpenError::Locked { path, holder })) if flags.is_enrolled() => {
@@ -210,9 +214,13 @@ fn configured_router(flags: &RouterFlags) -> Result<RouterConfig, Failure> {
 }
 
 /// Checks everything that a start needs. It locks and changes nothing.
-pub(crate) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
+pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findings, Failure> {
+    let config = configured::<RouterFile>(file.clone(), flags.clone())?;
     logging::parse(&config.log.level)?;
     let mut findings = check_host(&config).await;
+    if let Some(moved) = moved_home::<RouterFile>(file, flags) {
+        moved.add_to(&mut findings);
+    }
     if config.data_dir.exists() {
         match inspect(&config.data_dir) {
             Ok(inspection) => saved(&inspection, &config, &mut findings),
@@ -231,7 +239,7 @@ pub(crate) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
     for forward in &config.output.forward {
         findings.port("forwarder", forward.listen(), process);
     }
-    destinations(&config, &mut findings);
+    destinations(&config, &UNIT_DIRECTORIES, &mut findings);
     if let Some(http) = config.http.as_ref().filter(|_| process.is_some()) {
         for (at, why) in router_failures(http).await.unwrap_or_default() {
             findings.push(Grade::Warn, "sessions", &format!("{at}, last attempt: {why}"), "");
@@ -245,7 +253,8 @@ pub(crate) async fn check(config: RouterConfig) -> Result<Findings, Failure> {
     Ok(findings)
 }
 
-fn destinations(config: &RouterConfig, findings: &mut Findings) {
+/// The directories in `created_at_start` may still be missing.
+fn destinations(config: &RouterConfig, created_at_start: &[&str], findings: &mut Findings) {
     let destinations = config.output.template.iter().map(|template| &template.destination);
     let mut files = BTreeSet::new();
     for path in destinations.chain(&config.output.json_file) {
@@ -255,12 +264,12 @@ fn destinations(config: &RouterConfig, findings: &mut Findings) {
                 Err::<String, _>(format!("{} is the file of another output too", path.display())),
             );
         }
-        destination(path, findings);
+        destination(path, created_at_start, findings);
     }
 }
 
-fn destination(path: &Path, findings: &mut Findings) {
-    let is_of_unit = UNIT_DIRECTORIES.iter().any(|one| path.parent() == Some(Path::new(one)));
+fn destination(path: &Path, created_at_start: &[&str], findings: &mut Findings) {
+    let is_of_unit = created_at_start.iter().any(|one| path.parent() == Some(Path::new(one)));
     let (grade, finding) = match check_destination(path) {
         Ok(()) => (Grade::Ok, "can be replaced".to_owned()),
         Err(why) if why.kind() == ErrorKind::NotFound && is_of_unit => (
@@ -416,7 +425,7 @@ impl Reloadable for RouterFile {
         // The running agent tries the forwarders, because it holds their ports.
         let mut findings = Findings::default();
         findings.certificates(&config.tls);
-        destinations(config, &mut findings);
+        destinations(config, &[], &mut findings);
         // A start cannot refuse a template, but a change can.
         if let Ok(inspection) = inspect(&config.data_dir) {
             try_templates(&inspection, config, Grade::Fail, &mut findings);

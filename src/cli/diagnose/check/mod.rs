@@ -16,7 +16,6 @@ use crate::cluster::status::inspect_members;
 use crate::daemon::config::arguments::Role;
 use crate::daemon::config::detect_role;
 use crate::daemon::{controller, router};
-use crate::shell::configured::configured;
 use crate::shell::flags::Reach;
 use crate::shell::output::checks::{Findings, Grade};
 use crate::shell::output::console::Console;
@@ -25,10 +24,8 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::report::report;
 use crate::shell::reach::{REPEAT_EVERY, request};
-use pilothouse_controller::config::ControllerFile;
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{InspectRequest, RouterFilter, UpgradeRequest};
-use pilothouse_router::config::RouterFile;
 use pilothouse_tls::store::unix_now;
 
 /// Default time limit of `--wait`.
@@ -99,8 +96,8 @@ async fn of_host(reach: &Reach) -> Result<Findings, Failure> {
     let file = reach.config.clone().or_else(crate::shell::homes::any_config);
     // If the role is unclear, the errors of a controller's configuration say why.
     match detect_role(file.as_deref()).unwrap_or(Role::Controller) {
-        Role::Controller => controller::check(configured::<ControllerFile>(file, Vec::new())?).await,
-        Role::Router => router::check(configured::<RouterFile>(file, Vec::new())?).await,
+        Role::Controller => controller::check(file, Vec::new()).await,
+        Role::Router => router::check(file, Vec::new()).await,
     }
 }
 

@@ -1,0 +1,208 @@
+//! Notices that a daemon's directory was copied or moved. Its configuration has absolute paths, which then still lead to
+//! the old place. Relative paths would not be safe, because they prefer the working directory.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use super::config_layers::{FlagValue, Origin, Setting};
+use super::homes::{self, CONTROLLER, ROUTER};
+use super::output::checks::{Findings, Grade};
+use super::output::failure::Failure;
+use pilothouse_domain::principal::Role;
+use pilothouse_ops::events::Event;
+use pilothouse_tls::identity;
+
+/// The directories for which a daemon's home and its configuration disagree.
+pub(crate) struct MovedHome {
+    role: &'static str,
+    conflicts: Vec<Conflict>,
+}
+
+/// A directory with files in the home, while the configuration names another.
+struct Conflict {
+    own: PathBuf,
+    named: PathBuf,
+    named_has_files: bool,
+    /// The changes after which the configuration names the home's directory.
+    edits: Vec<Edit>,
+}
+
+struct Edit {
+    line: Origin,
+    key: String,
+    value: String,
+}
+
+impl MovedHome {
+    /// Compares the settings of a configuration file with the directories beside that file.
+    pub(super) fn find(file: &Path, settings: &[Setting]) -> Option<Self> {
+        let file = std::path::absolute(file).ok()?;
+        let home = file.parent()?;
+        let role = [CONTROLLER, ROUTER]
+            .into_iter()
+            .find(|role| file == homes::config_in(home, role))?;
+        let found = [data_conflict(role, home, settings), tls_conflict(home, settings)];
+        let conflicts = Vec::from_iter(found.into_iter().flatten());
+        if conflicts.is_empty() || is_of_another_daemon(role, home, settings) {
+            return None;
+        }
+        Some(Self { role, conflicts })
+    }
+
+    /// The values that make a router use its home where the named directory has nothing, because it must always start.
+    pub(super) fn fallbacks(&self) -> Vec<FlagValue> {
+        let lost = self
+            .conflicts
+            .iter()
+            .filter(|conflict| self.role == ROUTER && !conflict.named_has_files);
+        let edits = lost.flat_map(|conflict| &conflict.edits);
+        edits
+            .map(|edit| FlagValue::new(&edit.key, "--home", edit.value.as_str()))
+            .collect()
+    }
+
+    /// A controller must not start blank beside its data. Nor may it choose that data, which could be an old copy.
+    fn prevents_start(&self) -> bool {
+        self.role == CONTROLLER && self.conflicts.iter().any(|conflict| !conflict.named_has_files)
+    }
+
+    /// The warning of a daemon that starts, or the reason why it does not.
+    pub(crate) fn at_start(self) -> Result<Event, Failure> {
+        if self.prevents_start() {
+            return Err(Failure::new(self.message()).hint(self.hint()));
+        }
+        Ok(Event::HomeDiffers {
+            message: self.message(),
+            remedy: self.hint(),
+        })
+    }
+
+    pub(crate) fn add_to(&self, findings: &mut Findings) {
+        let grade = if self.prevents_start() {
+            Grade::Fail
+        } else {
+            Grade::Warn
+        };
+        findings.push(grade, "home", &self.message(), &self.hint());
+    }
+
+    pub(crate) fn message(&self) -> String {
+        let sentences = self.conflicts.iter().map(|conflict| conflict.describe(self.role));
+        Vec::from_iter(sentences).join("; ")
+    }
+
+    /// It repeats no path, because the cluster shortens the hints that it passes on.
+    fn hint(&self) -> String {
+        let edits = self.conflicts.iter().flat_map(|conflict| &conflict.edits);
+        let lines = Vec::from_iter(edits.map(Edit::place)).join(" and ");
+        // The copy in the home is out of date as soon as the daemon has run on the original.
+        let steps = if self.conflicts.iter().any(|conflict| conflict.named_has_files) {
+            format!("stop it, replace the unused files with a fresh copy, and point {lines} to its home")
+        } else {
+            format!("point {lines} to its home, and start it again")
+        };
+        format!("{steps}; if those lines are right, move the files out of the home")
+    }
+}
+
+impl Conflict {
+    fn between(own: PathBuf, setting: &Setting, has_files: fn(&Path) -> bool) -> Option<Self> {
+        let named = PathBuf::from(setting.value.as_str()?);
+        // A flag or a variable was not copied with the directory, so it is the operator's choice.
+        if !matches!(setting.origin, Origin::File(..)) || !has_files(&own) || inode(&own) == inode(&named) {
+            return None;
+        }
+        Some(Self {
+            edits: vec![Edit::of(setting, own.to_str()?.to_owned())],
+            named_has_files: has_files(&named),
+            own,
+            named,
+        })
+    }
+
+    fn describe(&self, role: &str) -> String {
+        let own = self.own.display();
+        let named = self.named.display();
+        if self.named_has_files {
+            format!("the {role} is configured to use {named}, so {own} in its home is unused")
+        } else if role == ROUTER {
+            format!("the router uses {own} in its home, because its files are not in the configured {named}")
+        } else {
+            format!("the controller is configured to use {named}, but its files are in its home, in {own}")
+        }
+    }
+}
+
+impl Edit {
+    fn of(setting: &Setting, value: String) -> Self {
+        Self {
+            line: setting.origin.clone(),
+            key: setting.key.clone(),
+            value,
+        }
+    }
+
+    fn place(&self) -> String {
+        match &self.line {
+            Origin::File(file, line) => format!(
+                "{} ({}:{line})",
+                self.key,
+                file.file_name().unwrap_or_default().display()
+            ),
+            other => format!("{} ({other})", self.key),
+        }
+    }
+}
+
+fn data_conflict(role: &str, home: &Path, settings: &[Setting]) -> Option<Conflict> {
+    let has_files = match role {
+        CONTROLLER => pilothouse_storage::recovery::has_data,
+        _ => pilothouse_router::list_store::has_list,
+    };
+    let mut conflict = Conflict::between(home.join("data"), setting(settings, "data_dir")?, has_files)?;
+    // An enrollment puts the router's socket into its data directory.
+    if let Some(http) = setting(settings, "http")
+        && http.value == socket_in(&conflict.named)
+    {
+        conflict.edits.push(Edit::of(http, socket_in(&conflict.own)));
+    }
+    Some(conflict)
+}
+
+fn tls_conflict(home: &Path, settings: &[Setting]) -> Option<Conflict> {
+    let dir = setting(settings, "tls.dir")?;
+    // Any other name is not that of a former home: the operator manages the certificates.
+    if !Path::new(dir.value.as_str()?).ends_with("tls") || setting(settings, "tls.certificate").is_some() {
+        return None;
+    }
+    Conflict::between(home.join("tls"), dir, |dir| identity::certificate(dir).exists())
+}
+
+/// Several daemons may keep their configurations in one folder, where `data` and `tls` belong to only one of them.
+fn is_of_another_daemon(role: &str, home: &Path, settings: &[Setting]) -> bool {
+    let Ok(Some(Some(owner))) = identity::certificate_owner(&home.join("tls")) else {
+        return false;
+    };
+    let id = setting(settings, "id");
+    match owner.role {
+        Role::Router(owner) if role == ROUTER => id.is_some_and(|id| id.value != owner.as_str()),
+        Role::Controller(owner) if role == CONTROLLER => id.is_some_and(|id| id.value != owner.get()),
+        _ => true,
+    }
+}
+
+fn setting<'a>(settings: &'a [Setting], key: &str) -> Option<&'a Setting> {
+    settings
+        .iter()
+        .find(|setting| setting.key == key && !setting.value.is_null())
+}
+
+fn socket_in(data_dir: &Path) -> String {
+    format!("unix:{}", data_dir.join("http.sock").display())
+}
+
+/// A link or a bind mount gives one directory several paths.
+fn inode(path: &Path) -> Option<(u64, u64)> {
+    let metadata = path.metadata().ok()?;
+    Some((metadata.dev(), metadata.ino()))
+}
