@@ -89,7 +89,7 @@ async fn commands_of_the_recovery_guide_work() {
     // This fleet has no TLS, so it follows the manual setup.
     let by_hand = script_of(BY_HAND, "## Add a controller", "");
     let invite = (
-        "pilothouse cluster invite 10.0.0.3 > 10.0.0.3.invitation",
+        "pilothouse cluster invite 10.0.0.3 --out 10.0.0.3.invitation",
         by_hand.as_str(),
     );
     guide

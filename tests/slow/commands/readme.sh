@@ -38,7 +38,7 @@ until answer | grep host; do sleep 0.2; done
 on 9 'pilothouse health --alive; pilothouse status' | grep edge-host-9
 on 2 'pilothouse status' | grep 10.0.0.2
 
-pilothouse cluster invite 10.0.0.4 >10.0.0.4.invitation
+pilothouse cluster invite 10.0.0.4 --out 10.0.0.4.invitation
 [[ $(stat --format %a 10.0.0.4.invitation) == 600 ]]
 start 4
 until pilothouse cluster members | grep 10.0.0.4; do sleep 0.2; done
