@@ -22,6 +22,9 @@ tar --extract --gzip --file "$archive" --directory "$folder"
 top=$folder/$(basename "$archive" .tar.gz)
 [[ "$(timeout 10 "$top/pilothouse" --version)" == "$(timeout 10 "$1" --version)" ]] \
     || failed "the archive contains another binary"
+need ip iproute2
+need openssl openssl
+PILOTHOUSE=$top/pilothouse .ci/pytest tests/python/first_start.py || failed "the binary of the archive fails a first start"
 
 pages=("$top"/man/*.1)
 mandoc -T lint -W warning "${pages[@]}" || failed "mandoc reports errors in the manual"

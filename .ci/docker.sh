@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# docker.sh DEMOS...: builds an image with a static binary, checks its size, and runs the README's gRPC commands and
-# these demos of docker/demos with it. Pulls no image, and removes its own images and Compose projects.
+# docker.sh DEMOS...: builds an image with a static binary, checks its size, and runs the README's gRPC commands,
+# its `docker run` lines and these demos of docker/demos with it. Pulls no image, and removes its own images and Compose
+# projects.
 # PILOTHOUSE_BUILD=quick tests the image that Compose builds.
 
 set -euo pipefail
@@ -55,4 +56,5 @@ for demo in "$@"; do
     fi
     "docker/demos/$demo"
 done
+python3 tests/python/docker_run.py "$image" "${PILOTHOUSE_OLDER_IMAGE:-$image}"
 python3 tests/python/compose.py 10

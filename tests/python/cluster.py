@@ -23,12 +23,13 @@ class Cluster:
     """With a `network`, each controller runs on the far host of its number. Without one, all run beside the clients.
 
     `peer`, `flags` and `prefix` are functions of a controller's number. They return its address, its further flags, and
-    a command that runs it. The controllers in `older` run the previous release.
+    a command that runs it. The controllers in `older` run `other_binary`, which is usually the previous release.
     """
 
-    def __init__(self, network=None, *, numbers=NUMBERS, older=(), peer=None, flags=nothing, prefix=nothing):
+    def __init__(self, network=None, *, numbers=NUMBERS, older=(), peer=None, flags=nothing, prefix=nothing, other_binary=OLDER):
         self.network = network
         self.older = older
+        self.other_binary = other_binary
         self.peer = peer or (host if network else on_loopback)
         self.flags = flags
         self.prefix = prefix
@@ -39,7 +40,7 @@ class Cluster:
         until("the controllers", lambda: report("cluster", "status")["failure_tolerance"] == (len(numbers) - 1) // 2)
 
     def start_controller(self, number, *flags):
-        binary = OLDER if number in self.older else BINARY
+        binary = self.other_binary if number in self.older else BINARY
         command = [*self.prefix(number), binary, "controller", "run", "--home", f"c{number}"]
         command += ["--invitation", self.invitations[number], *self.flags(number), *flags]
         if self.network:

@@ -26,6 +26,7 @@ SUITES = [
     Suite("gate", "data_planes", "--short", is_one_test=True),
     Suite("gate", "evidence"),
     Suite("gate", "first_hour"),
+    Suite("gate", "first_start"),
     Suite("gate", "forwarder"),
     Suite("gate", "planned"),
     Suite("gate", "poor_hosts", only=("read_only",)),
@@ -52,12 +53,13 @@ SUITES = [
     Suite("release", "recipes"),
     Suite("release", "upgrade", "--older={older}"),
     Suite("release", "views", "--long"),
-    # This first builds the image, and runs the demos with it.
+    # This first builds the image, and runs the demos and docker_run.py with it.
     Suite("weekly", "compose", DEMOS, is_one_test=True, launcher="docker.sh", takes_binary=False),
     Suite("weekly", "containers", is_one_test=True),
     Suite("weekly", "five_years", "{release_0_5}", is_one_test=True),
     Suite("weekly", "forwarder", "--long", only=("outlasts_silence", "outlasts_peers")),
     Suite("weekly", "left_alone", is_one_test=True),
+    Suite("weekly", "platforms", "--target={target}"),
     Suite("weekly", "poor_hosts", only=("traffic",)),
     Suite("weekly", "random_drains"),
     Suite("weekly", "soak", "1 2 3 4 5 6 --logs={target}/soak"),

@@ -2,11 +2,14 @@
 
 mod authorities;
 mod dashboard;
+mod edits;
 mod embedding;
 mod first_start;
 mod homes;
 mod invitations;
+mod moved_homes;
 mod one_host;
+mod playbooks;
 mod quiet_start;
 mod routers;
 mod services;

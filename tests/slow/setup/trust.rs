@@ -15,7 +15,7 @@ impl Site {
         shown["certificates"][0]["days_left"].as_i64().unwrap()
     }
 
-    fn copy(&self, from: &str, to: &str) {
+    pub(super) fn copy(&self, from: &str, to: &str) {
         let copied = std::process::Command::new("cp")
             .arg("-a")
             .args([self.at(from), self.at(to)])
