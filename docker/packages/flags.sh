@@ -21,6 +21,11 @@ _flags=(
 # On arm64, the static C library reaches only 4,096 entries of the global offset table, and position-independent code
 # needs more. Rust links this target's static binaries at a fixed address anyway.
 [[ $CARGO_BUILD_TARGET != aarch64-unknown-linux-gnu ]] || _flags+=(-C relocation-model=static)
+# On armv7, this binary crashes at its start if GNU ld links it: the C library's selector of memcpy is Thumb code, but is
+# called as ARM code. So it is linked with the lld that comes with Rust.
+if [[ $CARGO_BUILD_TARGET == armv7-unknown-linux-gnueabihf ]]; then
+    _flags+=(-C link-arg=-fuse-ld=lld -C "link-arg=-B$(rustc --print target-libdir)/../bin/gcc-ld")
+fi
 # There is one folder per registry, and a mirror has its own.
 for _folder in "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*; do
     _flags+=("--remap-path-prefix=$_folder=/crates")
