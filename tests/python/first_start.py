@@ -83,6 +83,9 @@ def example_files_form_a_cluster(network):
 def a_loopback_address_fails_the_check_but_not_the_start(network):
     succeed("pki cluster --dir ca --trust-domain example.org --out tls")
     text = example("controller", data_dir="data", dir="tls/controller-1")
+    pathlib.Path("c.toml").write_text(re.sub("(?m)^peer = .*", "", text))
+    (warning,) = check_lines("c.toml", network.on(1))
+    assert "listen.peer" in warning["hint"], warning
     pathlib.Path("c.toml").write_text(re.sub("(?m)^admin = .*", "", text))
     checked = network.on(1).far(run, "controller check --config c.toml")
     assert checked.returncode == 1 and "fail  advertise" in checked.stdout and "listen.admin" in checked.stdout, checked

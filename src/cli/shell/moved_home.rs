@@ -12,17 +12,19 @@ use pilothouse_domain::principal::Role;
 use pilothouse_ops::events::Event;
 use pilothouse_tls::identity;
 
-/// The directories for which a daemon's home and its configuration disagree.
+/// The paths on which a daemon's home and its configuration disagree.
 pub(crate) struct MovedHome {
     role: &'static str,
     conflicts: Vec<Conflict>,
 }
 
-/// A directory with files in the home, while the configuration names another.
+/// A directory or a socket in the home, while the configuration names another.
 struct Conflict {
     own: PathBuf,
     named: PathBuf,
     named_has_files: bool,
+    /// False for a socket, which the operator need not copy.
+    is_directory: bool,
     /// The changes after which the configuration names the home's directory.
     edits: Vec<Edit>,
 }
@@ -41,7 +43,8 @@ impl MovedHome {
         let role = [CONTROLLER, ROUTER]
             .into_iter()
             .find(|role| file == homes::config_in(home, role))?;
-        let found = [data_conflict(role, home, settings), tls_conflict(home, settings)];
+        let data = data_conflict(role, home, settings).or_else(|| socket_conflict(home, settings));
+        let found = [data, tls_conflict(home, settings)];
         let conflicts = Vec::from_iter(found.into_iter().flatten());
         if conflicts.is_empty() || is_of_another_daemon(role, home, settings) {
             return None;
@@ -96,12 +99,16 @@ impl MovedHome {
         let edits = self.conflicts.iter().flat_map(|conflict| &conflict.edits);
         let lines = Vec::from_iter(edits.map(Edit::place)).join(" and ");
         // The copy in the home is out of date as soon as the daemon has run on the original.
-        let steps = if self.conflicts.iter().any(|conflict| conflict.named_has_files) {
-            format!("stop it, replace the unused files with a fresh copy, and point {lines} to its home")
+        let steps = if self
+            .conflicts
+            .iter()
+            .any(|conflict| conflict.named_has_files && conflict.is_directory)
+        {
+            format!("stop it, copy its old home again, and in the copy set {lines} to the new paths")
         } else {
-            format!("point {lines} to its home, and start it again")
+            format!("in its new home, set {lines} to the new paths, and start it again")
         };
-        format!("{steps}; if those lines are right, move the files out of the home")
+        format!("{steps}; if the configured paths are right, rename the other directories")
     }
 }
 
@@ -115,6 +122,7 @@ impl Conflict {
         Some(Self {
             edits: vec![Edit::of(setting, own.to_str()?.to_owned())],
             named_has_files: has_files(&named),
+            is_directory: true,
             own,
             named,
         })
@@ -126,7 +134,7 @@ impl Conflict {
         if self.named_has_files {
             format!("the {role} is configured to use {named}, so {own} in its home is unused")
         } else if role == ROUTER {
-            format!("the router uses {own} in its home, because its files are not in the configured {named}")
+            format!("the router uses {own} in its home, because the configured {named} is missing or unused")
         } else {
             format!("the controller is configured to use {named}, but its files are in its home, in {own}")
         }
@@ -167,6 +175,24 @@ fn data_conflict(role: &str, home: &Path, settings: &[Setting]) -> Option<Confli
         conflict.edits.push(Edit::of(http, socket_in(&conflict.own)));
     }
     Some(conflict)
+}
+
+/// The operator has edited a router's `data_dir`, but has left its socket in the old one.
+fn socket_conflict(home: &Path, settings: &[Setting]) -> Option<Conflict> {
+    let http = setting(settings, "http").filter(|http| matches!(http.origin, Origin::File(..)))?;
+    let named = Path::new(http.value.as_str()?.strip_prefix("unix:")?);
+    let data = home.join("data");
+    let is_in_use = inode(&data)? == inode(setting(settings, "data_dir")?.value.as_str()?.as_ref())?;
+    if !is_in_use || !named.ends_with("data/http.sock") || inode(named.parent()?) == inode(&data) {
+        return None;
+    }
+    Some(Conflict {
+        own: data.join("http.sock"),
+        named: named.to_owned(),
+        named_has_files: named.parent()?.exists(),
+        is_directory: false,
+        edits: vec![Edit::of(http, socket_in(&data))],
+    })
 }
 
 fn tls_conflict(home: &Path, settings: &[Setting]) -> Option<Conflict> {

@@ -203,6 +203,7 @@ async fn own_certificate_corrects_a_late_clock() {
         .answered
         .unwrap_err();
     assert!(rejects.contains("not valid yet"), "{rejects}");
+    assert!(rejects.contains("check the clock"), "{rejects}");
 }
 
 /// A client that presents a chain which `Credentials::load` would reject, so that only the server can reject it.

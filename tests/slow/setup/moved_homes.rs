@@ -79,7 +79,11 @@ async fn a_copied_router_warns_and_a_moved_one_uses_its_home() {
     moved.kill().await;
 
     let checked = site.run("router check --home larger").await.is(0, "warn  home");
-    site.follow_hint(&checked.out, "router.toml", "edge");
+    site.follow_hint(&checked.out.replace("http (", ""), "router.toml", "edge");
+    let mut half_edited = site.router("larger");
+    let status = site.shows("status --home larger -o json", "set http (").await;
+    half_edited.kill().await;
+    site.follow_hint(&status.out, "router.toml", "edge");
     let _edited = site.router("larger");
     assert!(
         !site

@@ -17,7 +17,21 @@ pub(super) fn check(config: &ControllerConfig, findings: &mut Findings) {
         _ if !peer.iter().all(is_loopback) => Grade::Warn,
         _ => return,
     };
-    for (port, addresses) in [("peer", &peer), ("router", &router), ("admin", &admin)] {
+    for (port, addresses, listen) in [
+        ("peer", &peer, config.listen.peer),
+        ("router", &router, config.listen.router),
+        ("admin", &admin, config.listen.admin),
+    ] {
+        if listen.ip().is_loopback() && !addresses.iter().all(is_loopback) {
+            findings.push(
+                Grade::Warn,
+                "advertise",
+                &format!("this controller advertises its {port} port to other hosts, but listens only on {listen}"),
+                &format!(
+                    "set listen.{port} to an address that they can reach, unless a proxy on this host forwards to it"
+                ),
+            );
+        }
         for address in addresses.iter().filter(|address| is_loopback(address)) {
             let address = address.authority();
             findings.push(

@@ -51,9 +51,11 @@ pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Consol
 
 fn read(path: &Path) -> Result<InvitationFile, Failure> {
     let mut bytes = Vec::new();
-    File::open(path)?
+    File::open(path)
+        .map_err(first_start::unreadable)?
         .take(INVITATION_CHARS_MAX as u64)
-        .read_to_end(&mut bytes)?;
+        .read_to_end(&mut bytes)
+        .map_err(first_start::unreadable)?;
     crate::shell::input::word(&bytes)
         .parse()
         .map_err(|why| Failure::new(format!("it {why}")))

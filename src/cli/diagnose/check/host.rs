@@ -52,7 +52,11 @@ impl Findings {
         self.add(
             what,
             bound.map(|_| format!("{address} is free")).map_err(|why| {
-                format!("{address} cannot be bound ({why}): stop the process that uses it, or choose another address")
+                let remedy = match why.kind() {
+                    io::ErrorKind::AddrNotAvailable => "choose an address of this host",
+                    _ => "stop the process that uses it, or choose another address",
+                };
+                format!("{address} cannot be bound ({why}): {remedy}")
             }),
         );
     }

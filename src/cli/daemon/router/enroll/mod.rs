@@ -295,7 +295,9 @@ fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, F
         (Some(token), _) if token.0 != "-" => crate::shell::input::word(token.0.as_bytes()),
         (_, Some(path)) => {
             let file = File::open(path).and_then(read);
-            file.map_err(|why| Failure::from(why).doing(format!("cannot read the token in {}", path.display())))?
+            file.map_err(|why| {
+                first_start::unreadable(why).doing(format!("cannot read the token in {}", path.display()))
+            })?
         }
         _ => read(std::io::stdin()).map_err(|why| Failure::from(why).doing("cannot read the token from stdin"))?,
     };
