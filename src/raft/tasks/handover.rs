@@ -30,7 +30,12 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
         match reign.decide(&node.limits(), &seen, Instant::now()) {
             Decision::Stay => {}
             Decision::HandOver(reason) => hand_over(&node, reason).await,
-            Decision::StepDown(reason) => step_down(&node, &raft, seen.term, reason).await,
+            Decision::StepDown(reason) => {
+                if seen.followers == Followers::Minority {
+                    node.inner.candidacy.lock().abstain(Instant::now());
+                }
+                step_down(&node, &raft, seen.term, reason).await;
+            }
         }
     }
 }
