@@ -1,9 +1,10 @@
 //! Waits for a state of in-process controllers, and shows their last state when a test fails.
 
+use std::fs::File;
 use std::panic::Location;
 use std::time::Duration;
 
-use super::cluster::{Controller, PATIENCE};
+use super::cluster::{Cluster, Controller, PATIENCE};
 use crate::POLL;
 
 /// Shorter than for processes: most conditions only read memory.
@@ -27,6 +28,17 @@ pub fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) 
     async move {
         let waited = tokio::time::timeout(PATIENCE, wait).await;
         waited.unwrap_or_else(|_| panic!("{caller}: not within {PATIENCE:?}: {what}"))
+    }
+}
+
+impl Cluster {
+    /// Stops a controller, and waits until its data directory is unlocked, as it is after the end of a real process.
+    /// In this process, the controller's last task may still be syncing the log when `stop` returns.
+    pub async fn stop_and_unlock(&mut self, controller: usize) {
+        self.stop(controller).await;
+        let lock = File::open(self.data_dir(controller).join("LOCK")).unwrap();
+        eventually("the data directory is unlocked", async || lock.try_lock().ok()).await;
+        lock.unlock().unwrap();
     }
 }
 

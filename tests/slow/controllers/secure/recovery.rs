@@ -49,14 +49,14 @@ async fn routers_follow_the_survivor_of_a_lost_majority() {
     let router = agent(&cluster, &data, &[0, 1, 2]).await;
     let before = holds(&router, &[1, 2, 3]).await;
 
-    cluster.stop(2).await;
+    cluster.stop_and_unlock(2).await;
     let refused = plan_recovery(cluster.config(2)).await.unwrap_err();
     assert!(
         matches!(&refused, RecoveryError::Answering(live) if live.len() == 2),
         "{refused}"
     );
-    cluster.stop(0).await;
-    cluster.stop(1).await;
+    cluster.stop_and_unlock(0).await;
+    cluster.stop_and_unlock(1).await;
     let (id, state) = survey(cluster.data_dir(2)).unwrap();
     assert_eq!((id.map(|id| id.get()), state.routers.len()), (Some(3), 1));
 
@@ -105,7 +105,7 @@ async fn routers_follow_a_cluster_restored_from_a_snapshot() {
     let before = holds(&router, &[1, 2, 3]).await;
     save(&cluster, &snapshot).await;
     let founder = cluster.newcomer("controller-4").await;
-    cluster.stop(founder).await;
+    cluster.stop_and_unlock(founder).await;
     let refused = plan_restore(cluster.config(founder), &snapshot, false)
         .await
         .unwrap_err();
@@ -114,7 +114,7 @@ async fn routers_follow_a_cluster_restored_from_a_snapshot() {
         "{refused}"
     );
     for controller in 0..3 {
-        cluster.stop(controller).await;
+        cluster.stop_and_unlock(controller).await;
     }
     let taken = plan_restore(cluster.config(0), &snapshot, false).await.unwrap_err();
     assert!(matches!(taken, RecoveryError::NotBlank { .. }), "{taken}");
@@ -150,7 +150,7 @@ async fn routers_follow_a_cluster_restored_from_a_snapshot() {
 async fn separately_recovered_clusters_report_each_other() {
     let mut cluster = Cluster::secure(3).await;
     for controller in 0..3 {
-        cluster.stop(controller).await;
+        cluster.stop_and_unlock(controller).await;
     }
     for controller in [0, 2] {
         plan_recovery(cluster.config(controller))
@@ -185,7 +185,7 @@ async fn trust_reset_needs_permission_in_the_routers_configuration() {
     let router = agent(&cluster, &data, &[0, 1, 2]).await;
     holds(&router, &[1, 2, 3]).await;
     for controller in 0..3 {
-        cluster.stop(controller).await;
+        cluster.stop_and_unlock(controller).await;
     }
     plan_recovery(cluster.config(2))
         .await
