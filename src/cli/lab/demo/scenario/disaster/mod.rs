@@ -63,7 +63,8 @@ impl Scenario<'_> {
         for number in SUCCESSORS {
             self.join(number).await?;
         }
-        self.until_settled(CONTROLLERS).await?;
+        let (_, routers) = self.until_settled(CONTROLLERS).await?;
+        until_recorded(&watcher, &load, &routers).await?;
         let backup = self.backup().await?;
 
         self.demo
@@ -79,7 +80,7 @@ impl Scenario<'_> {
         self.demo.println("5/5  another new controller joins")?;
         self.join(SECOND_VOTER).await?;
         let (after, routers) = self.until_settled(2).await?;
-        until(async || watcher.has_seen(&routers)).await?;
+        until_recorded(&watcher, &load, &routers).await?;
         let histories = watcher.histories();
         let (acks_ms, ended_ms) = load.stop();
         Ok(Observations {
@@ -177,6 +178,13 @@ impl Scenario<'_> {
     fn report(&self, what: &str) -> anyhow::Result<()> {
         Ok(self.demo.println(&format!("     {what}"))?)
     }
+}
+
+/// Waits until both measurements have recorded the recovered cluster. They poll, so they lag behind the scenario.
+async fn until_recorded(watcher: &ListWatcher, load: &Prober, routers: &Routers) -> anyhow::Result<()> {
+    let writes = load.count();
+    until(async || watcher.has_seen(routers)).await?;
+    until(async || load.went_on_after(writes)).await
 }
 
 /// The newest complete backup.

@@ -59,12 +59,13 @@ pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
 }
 
 /// Describes how long writes were blocked after a loss, and when the last router got a list with a new epoch.
+/// `until_ms` is included, because the scenario goes on as soon as it has seen both, often in the same millisecond.
 fn way_back(seen: &Observations, lost_ms: u64, until_ms: u64) -> anyhow::Result<String> {
     let acks_ms = seen
         .acks_ms
         .iter()
         .copied()
-        .filter(|ack_ms| (lost_ms..until_ms).contains(ack_ms));
+        .filter(|ack_ms| (lost_ms..=until_ms).contains(ack_ms));
     let mut times_ms: Vec<u64> = acks_ms.collect();
     ensure!(!times_ms.is_empty(), "no write was acknowledged");
     times_ms.push(lost_ms);
@@ -86,7 +87,7 @@ fn way_back(seen: &Observations, lost_ms: u64, until_ms: u64) -> anyhow::Result<
 fn followed_ms(history: &History, lost_ms: u64, until_ms: u64) -> Option<u64> {
     let (_, before) = epochs(history).take_while(|(at_ms, _)| *at_ms <= lost_ms).last()?;
     epochs(history)
-        .find(|(at_ms, epoch)| (lost_ms..until_ms).contains(at_ms) && *epoch > before)
+        .find(|(at_ms, epoch)| (lost_ms..=until_ms).contains(at_ms) && *epoch > before)
         .map(|(at_ms, _)| at_ms)
 }
 
@@ -179,6 +180,17 @@ mod tests {
             said.contains("all controllers lost: 1.7 s without writes, 2.5 s until the last"),
             "{said}"
         );
+    }
+
+    #[test]
+    fn counts_what_it_sees_in_the_last_millisecond_of_a_recovery() {
+        let mut seen = as_it_should_be();
+        history(&mut seen).lists[3].0 = seen.ended_ms;
+        verdict(&seen).unwrap();
+
+        seen.acks_ms.truncate(5);
+        seen.acks_ms.push(seen.ended_ms);
+        verdict(&seen).unwrap();
     }
 
     #[test]
