@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use time::OffsetDateTime;
 
 #[cfg(feature = "lab")]
-use crate::lab::demo::DemoArguments;
+use crate::lab::demo::{DemoArguments, trials::TrialArguments};
 
 pub use crate::cluster::arguments::{
     AdminsCommand, Change, ClusterCommand, ClusterServices, ClusterSetAddress, RemovalFlags, ServicesCommand, Status,
@@ -138,6 +138,11 @@ pub enum Command {
     },
     /// Open the dashboard in your browser, with the certificate of this command line
     Dashboard(Dashboard),
+    /// Do the work of a script that the demo has written
+    #[doc(hidden)]
+    #[command(hide = true)]
+    #[cfg(feature = "lab")]
+    DemoTrial(TrialArguments),
 }
 
 fn moment(text: &str) -> Result<OffsetDateTime, String> {

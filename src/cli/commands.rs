@@ -71,6 +71,8 @@ pub(crate) fn execute(command: Command, if_done: IfDone, console: Console) -> Re
         Command::Bench(command) => bench::dispatch(command, console),
         #[cfg(feature = "lab")]
         Command::Demo(arguments) => wait_for(demo::run(&arguments)),
+        #[cfg(feature = "lab")]
+        Command::DemoTrial(arguments) => wait_for(demo::trials::run(arguments, console)),
         Command::Help { topic } => help::print(&topic, console),
         Command::Completions { shell } => {
             let mut script = Vec::new();

@@ -2,6 +2,7 @@
 """grpc_by_hand.py BINARY: runs the grpcurl scripts of `pilothouse demo`, with and without TLS, and the lines of the guide."""
 
 import itertools
+import json
 import os
 import pathlib
 import random
@@ -30,6 +31,8 @@ def run(demo):
 
     register = next(line for line in printed if line.startswith("./register"))
     assert "EFFECT_NEW" in shell(register)
+    command = shell("./register 2>&1").split("with grpcurl:\n")[1]
+    assert json.loads(shell(command)) == json.loads(shell(register))
     assert "by-hand" in shell("./pilothouse routers list")
     watches()
     shell(next(line for line in printed if line.startswith("kill ")))

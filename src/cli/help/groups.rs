@@ -103,7 +103,7 @@ mod tests {
         for command in Arguments::command().get_subcommands() {
             assert_eq!(
                 help.matches(&format!("\n  {} ", command.get_name())).count(),
-                1,
+                usize::from(!command.is_hide_set()),
                 "{help}"
             );
         }

@@ -157,7 +157,7 @@ mod tests {
         program.build();
         let (mut all, mut pages) = (Vec::new(), pages(None));
         commands(&program, &mut all);
-        all.retain(|command| command.get_name() != "help");
+        all.retain(|command| command.get_name() != "help" && !command.is_hide_set());
         assert!(all.len() > 40, "{} commands", all.len());
         assert_eq!(pages.len(), all.len());
         for command in all {

@@ -1,5 +1,6 @@
 //! What a newcomer sees of the demos in a terminal of 80 by 24, and what the README shows of them.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::process::Child;
 use std::time::Duration;
@@ -82,7 +83,7 @@ async fn expect_output(script: &str, words: &str) {
     .await;
 }
 
-/// `grpc_by_hand.py` runs the suggestions that need grpcurl.
+/// `grpc_by_hand.py` runs the commands that need grpcurl.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ready_screen_fits_and_its_suggestions_survive_its_kill() {
     let mut terminal = Terminal::run(&[]);
@@ -98,7 +99,8 @@ async fn ready_screen_fits_and_its_suggestions_survive_its_kill() {
     let dashboard = line("dashboard  ").split_whitespace().last().unwrap();
     let trials = [
         (line("./pilothouse cluster status").clone(), "failure tolerance"),
-        (line("./request").clone(), "\nalive"),
+        (line("./request").clone(), "request 3: the server on controller-"),
+        (line("./register").clone(), "\"effect\": \"EFFECT_"),
         (
             line("cat negotiation.txt").clone(),
             "  3  controller-3  voter  https://127.0.0.1:",
@@ -119,6 +121,33 @@ async fn ready_screen_fits_and_its_suggestions_survive_its_kill() {
     }
     let ports = shell(format!("{cd}\ncat ../ports.txt")).await;
     ports.is(0, "router-2");
+}
+
+/// Waits until the three requests of `./request` are answered by exactly these controllers.
+async fn expect_servers(cd: &str, expected: &[&str]) {
+    eventually("these servers answer", SOON, || async {
+        let answer = shell(format!("{cd}\nPATH=/nowhere ./request")).await;
+        let named = BTreeSet::from_iter(answer.out.split(' ').filter(|word| word.starts_with("controller-")));
+        expect(answer.code == 0 && named.iter().eq(expected), || format!("{answer:?}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scripts_show_balancing_and_failover_without_other_programs() {
+    for arguments in [&[][..], &["--insecure"]] {
+        let mut terminal = Terminal::run(arguments);
+        let lines = terminal.read_until("Ctrl-C stops").await;
+        let cd = lines.iter().find(|line| line.starts_with("  cd ")).unwrap();
+        expect_servers(cd, &["controller-1", "controller-2", "controller-3"]).await;
+
+        // A stopped demo cannot restart the controller, however long the following steps take.
+        let kill = format!("kill -STOP {}\nkill -9 $(cat ../controller-1/pid)", terminal.demo.id());
+        shell(format!("{cd}\n{kill}")).await.is(0, "");
+        expect_servers(cd, &["controller-2", "controller-3"]).await;
+        expect_output(&format!("{cd}\nPATH=/nowhere ./register 2>&1"), "\ngrpcurl -").await;
+        expect_output(&format!("{cd}\n./pilothouse routers list"), "by-hand").await;
+    }
 }
 
 /// The times in the first column differ from run to run.

@@ -127,6 +127,24 @@ impl Home {
     }
 }
 
+/// The layout of the interactive demo that another process runs in this folder.
+pub(super) fn layout_of_running(folder: PathBuf) -> anyhow::Result<Layout> {
+    let Some(record) = remembered(&folder)?.filter(|_| folder.join(LOCK).exists()) else {
+        bail!(
+            "no demo runs in {}: start it with this folder as its --data-dir",
+            folder.display()
+        );
+    };
+    Ok(Layout {
+        folder,
+        base_port: record.base_port,
+        controllers: record.controllers,
+        places: record.controllers,
+        routers: record.routers,
+        secure: record.secure,
+    })
+}
+
 fn laid_out(request: &HomeRequest, folder: PathBuf, base_port: u16) -> Layout {
     let HomeRequest {
         controllers,

@@ -28,7 +28,7 @@ mod scenario;
 pub(crate) mod stop;
 mod summary;
 mod tour;
-mod trials;
+pub(crate) mod trials;
 mod view;
 mod wait;
 

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use super::layout::Layout;
 use super::view::{ClusterView, RouterSelf};
 use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::principal::Role;
 use pilothouse_ops::http;
 use pilothouse_proto::admin::{ListRoutersRequest, RouterStatus};
 use pilothouse_rpc::client::AdminClient;
@@ -80,17 +81,30 @@ pub(crate) async fn verdict(layout: &Layout, number: u16, wanted: &str) -> anyho
     Ok(())
 }
 
-/// Requests `/livez` of any controller through the forwarder of router 1, as the suggested `curl` does.
-pub(crate) async fn through_router(layout: &Layout, security: &Security) -> anyhow::Result<()> {
+pub(crate) async fn router_metrics(layout: &Layout, number: u16) -> anyhow::Result<String> {
+    let answer = tokio::time::timeout(ANSWER_DEADLINE, get(layout.router_http(number), "/metrics")).await;
+    let (_, metrics) = answer.with_context(|| format!("router-{number} does not respond"))??;
+    Ok(metrics)
+}
+
+pub(crate) struct ForwardedAnswer {
+    /// The identity in the server's certificate; `None` without TLS.
+    pub(crate) server: Option<Role>,
+    pub(crate) body: String,
+}
+
+/// Requests `/livez` of any controller through the forwarder of router 1.
+pub(crate) async fn through_router(layout: &Layout, security: &Security) -> anyhow::Result<ForwardedAnswer> {
     let at = layout.endpoint(layout.forwarder());
     let asking = async {
-        let stream = security.dial_http(&at).await?.stream;
-        anyhow::Ok(http::client::get(stream, &at.authority(), "/livez").await?)
+        let connection = security.dial_http(&at).await?;
+        let server = connection.principal.map(|principal| principal.role);
+        let (status, body) = http::client::get(connection.stream, &at.authority(), "/livez").await?;
+        anyhow::ensure!(status == 200, "{at} responded with status {status}");
+        Ok(ForwardedAnswer { server, body })
     };
     let answer = tokio::time::timeout(2 * ANSWER_DEADLINE, asking).await;
-    let (status, _) = answer.with_context(|| format!("no response from {at}"))??;
-    anyhow::ensure!(status == 200, "{at} responded with status {status}");
-    Ok(())
+    answer.with_context(|| format!("no response from {at}"))?
 }
 
 async fn get(port: u16, path: &str) -> anyhow::Result<(u16, String)> {

@@ -106,10 +106,10 @@ fn abridged(names: &[&str]) -> String {
 fn suggestions(layout: &Layout, view: &ClusterView) -> String {
     let mut lines = vec![("./pilothouse cluster status".to_owned(), "show the cluster")];
     if layout.routers > 0 {
-        lines.push(("./request".to_owned(), "send a request through router-1"));
+        lines.push(("./request".to_owned(), "send three requests through router-1"));
     }
     lines.push(("cat negotiation.txt".to_owned(), "the list for an old and a new router"));
-    lines.push(("./register".to_owned(), "register a router (needs grpcurl)"));
+    lines.push(("./register".to_owned(), "register a router over gRPC"));
     if let Some(leader) = view.leader
         && layout.controllers >= CONTROLLERS_TO_KILL_ONE
     {

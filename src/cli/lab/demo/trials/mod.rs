@@ -1,18 +1,50 @@
 //! Writes the files that the demo suggests to try. They keep long paths and flags off the screen.
 
+mod register;
+mod request;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use clap::{Args, ValueEnum};
 
 use super::layout::{Layout, names};
-use super::{credentials, negotiation};
+use super::{credentials, home, negotiation};
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
 use crate::shell::output::text::shell_word;
 use pilothouse_tls::config::file_names::{CA_CONTROLLERS, CERTIFICATE, KEY};
 
-/// The id under which the user registers with grpcurl.
+/// The id under which `./register` registers a router.
 const MANUAL_ROUTER: &str = "by-hand";
+
+/// Arguments of `demo-trial`, which only the demo's scripts call.
+#[doc(hidden)]
+#[derive(Debug, Clone, Args)]
+pub struct TrialArguments {
+    /// The script that calls this command
+    trial: Trial,
+    /// Folder of the running demo
+    folder: PathBuf,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Trial {
+    Register,
+    Request,
+}
+
+pub(crate) async fn run(arguments: TrialArguments, console: Console) -> Result<ExitStatus, Failure> {
+    let layout = home::layout_of_running(arguments.folder)?;
+    match arguments.trial {
+        Trial::Register => register::run(&layout, console).await?,
+        Trial::Request => request::run(&layout, console).await?,
+    }
+    Ok(ExitStatus::Done)
+}
 
 /// Writes the scripts. `binary` is the path of this program.
 pub(super) fn write_scripts(layout: &Layout, binary: &Path) -> anyhow::Result<()> {
@@ -21,8 +53,9 @@ pub(super) fn write_scripts(layout: &Layout, binary: &Path) -> anyhow::Result<()
     fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
     for (name, body) in [
         ("pilothouse", command_line(layout, binary)),
-        ("request", request(layout)),
-        ("register", register(layout)),
+        ("request", built_in(layout, binary, "request", request::PURPOSE)),
+        ("register", built_in(layout, binary, "register", register::PURPOSE)),
+        ("enroll", enroll(layout, binary)),
         ("watch", watch(layout)),
     ] {
         let path = folder.join(name);
@@ -58,28 +91,32 @@ fn command_line(layout: &Layout, binary: &Path) -> String {
     )
 }
 
-fn request(layout: &Layout) -> String {
-    let mut curl = "curl --silent --show-error --max-time 10".to_owned();
-    if layout.secure {
-        curl += &format!(" --cacert {}", shell_word(&layout.admin_tls().join(CA_CONTROLLERS)));
-    }
-    let forwarder = layout.endpoint(layout.forwarder());
-    format!(
-        "# The controllers' own HTTP ports stand in for an application: they are the service `web`.\n\
-         echo 'router-1 forwards {forwarder} to a healthy server, which answers:'\n\
-         {curl} {forwarder}/livez\n"
-    )
+/// A script that leaves its work to this binary, so that it needs no other program.
+fn built_in(layout: &Layout, binary: &Path, name: &str, comment: &str) -> String {
+    let folder = shell_word(&layout.folder);
+    let binary = shell_word(binary);
+    format!("# {comment}\nexec {binary} demo-trial {name} {folder}\n")
 }
 
-fn register(layout: &Layout) -> String {
-    let request = format!(
-        r#"{{"router_id": "{MANUAL_ROUTER}", "software_version": "1.0", "boot_id": "AQIDBAUGBwgJCgsMDQ4PEA==", "sequence": 1}}"#
-    );
+fn enroll(layout: &Layout, binary: &Path) -> String {
+    if !layout.secure {
+        return "echo 'enrollment needs TLS: start a new demo without --insecure' >&2\nexit 1\n".to_owned();
+    }
+    let folder = shell_word(&layout.folder.join(names::TRIALS));
+    let binary = shell_word(binary);
     format!(
-        "# Registers the router `{MANUAL_ROUTER}`. `./pilothouse routers list` then shows it.\n{}\
-         grpcurl {} \\\n    -d '{request}' \\\n    \"$controller\" pilothouse.router.v1.RouterControl/Register\n",
-        find_controller(layout),
-        security_flags(layout)
+        r#"# `./enroll ID` gets a certificate for a router of your own, and writes ID/router.toml beside this script.
+[ $# = 1 ] || {{ echo "usage: $0 ID" >&2; exit 2; }}
+# After a success, both commands would suggest Pilothouse's own router as the next step.
+quietly() {{ report=$("$@" 2>&1) || {{ echo "$report" >&2; exit 1; }}; }}
+cd {folder} || exit
+if [ ! -e "./$1/router.toml" ]; then
+    trap 'rm -f "token-$$"' EXIT
+    quietly ./pilothouse token create --id="$1" --out "token-$$"
+    quietly {binary} router enroll --token-file "token-$$" --home "$PWD/$1"
+fi
+echo "$1 is enrolled: $PWD/$1/router.toml"
+"#
     )
 }
 
