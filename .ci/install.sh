@@ -38,6 +38,7 @@ edition = "2024"
 [dependencies]
 pilothouse-router = { git = "$url" }
 tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
+toml_edit = { version = "0.25", features = ["serde"] }
 END
 quietly "cargo build --manifest-path follow/Cargo.toml"
 export XDG_CONFIG_HOME=$work/config
@@ -47,6 +48,6 @@ installed/bin/pilothouse controller run --home controller --invitation "$invitat
 controller=$!
 installed/bin/pilothouse check --wait --timeout 60
 installed/bin/pilothouse token create --role router --id edge-1 | installed/bin/pilothouse router enroll --token - --home edge-1
-read -r -a list < <(timeout 20 build/debug/follow edge-1 edge-1 "$seed") || fail "the embedded router got no list"
-[[ ${list[*]} == "$seed" ]] || fail "the embedded router holds ${list[*]}"
+read -r -a list < <(timeout 20 build/debug/follow edge-1/router.toml) || fail "the embedded router got no list"
+[[ ${list[*]} == "list "*": $seed" ]] || fail "the embedded router holds ${list[*]}"
 echo "==> the embedded router holds ${list[*]}"

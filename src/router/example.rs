@@ -1,53 +1,51 @@
-//! A data plane that follows the controllers of its cluster: `follow ID HOME SEED…`
+//! A program with an embedded router, which prints each list of controllers: `follow ROUTER.TOML`
 
 use std::error::Error;
 use std::io::{self, Write};
-use std::path::Path;
 
 use pilothouse_router::config::RouterFile;
-use pilothouse_router::{Agent, AgentParts, TlsFile};
+use pilothouse_router::{Agent, AgentParts, HeldList};
 
-/// The settings for the files that `pilothouse router enroll --home HOME` has written.
-pub fn enrolled(id: &str, home: &Path, seeds: &[String]) -> RouterFile {
-    RouterFile {
-        id: Some(id.to_owned()),
-        data_dir: Some(home.join("data")),
-        seeds: seeds.to_vec(),
-        renew_certificate: Some(true),
-        tls: TlsFile {
-            dir: Some(home.join("tls")),
-            ..TlsFile::default()
-        },
-        ..RouterFile::default()
-    }
+/// Reads the `router.toml` that `pilothouse router enroll` has written.
+pub fn enrolled(path: &str) -> Result<RouterFile, Box<dyn Error>> {
+    let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))?;
+    Ok(toml_edit::de::from_str(&text)?)
 }
 
 /// Starts a router agent, and applies each list of controllers that it accepts.
-pub async fn follow(config: RouterFile, mut apply: impl FnMut(Vec<String>)) -> Result<(), Box<dyn Error>> {
+pub async fn follow(config: RouterFile, mut apply: impl FnMut(&HeldList)) -> Result<(), Box<dyn Error>> {
     let agent = Agent::start(config.validate()?, AgentParts::default()).await?;
     let mut lists = agent.lists();
     loop {
         // The last list stays in use while no controller responds, and after a restart.
         let held = lists.borrow_and_update().clone();
         if let Some(held) = held {
-            let endpoints = held
-                .list
-                .controllers()
-                .iter()
-                .flat_map(|controller| &controller.endpoints);
-            apply(endpoints.map(ToString::to_string).collect());
+            apply(&held);
         }
         lists.changed().await?;
     }
 }
 
+fn print(held: &HeldList) {
+    let mut line = format!("list {}:", held.list.version());
+    for controller in held.list.controllers().iter() {
+        for endpoint in &controller.endpoints {
+            line += &format!(" {endpoint}");
+        }
+    }
+    // Unlike `println!`, this does not end the router when the reader of its output has gone.
+    _ = writeln!(io::stdout(), "{line}");
+}
+
+async fn run() -> Result<(), Box<dyn Error>> {
+    let path = std::env::args().nth(1).ok_or("usage: follow ROUTER.TOML")?;
+    follow(enrolled(&path)?, print).await
+}
+
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
-    let arguments: Vec<String> = std::env::args().collect();
-    let [_, id, home, seeds @ ..] = &arguments[..] else {
-        return Err("usage: follow ID HOME SEED…".into());
-    };
-    let config = enrolled(id, home.as_ref(), seeds);
-    let apply = |endpoints: Vec<String>| _ = writeln!(io::stdout(), "{}", endpoints.join(" "));
-    follow(config, apply).await
+async fn main() {
+    if let Err(error) = run().await {
+        _ = writeln!(io::stderr(), "{error}");
+        std::process::exit(1);
+    }
 }

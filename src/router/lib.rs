@@ -1,6 +1,6 @@
 //! The router agent: keeps a list of a cluster's controllers, and never loses it.
 //!
-//! A complete program that embeds it:
+//! This complete program embeds it. It also needs the crates `tokio`, and `toml_edit` with its feature `serde`.
 //!
 //! ```no_run
 #![doc = include_str!("example.rs")]
@@ -56,6 +56,10 @@ pub use self::http::connect_to_socket;
 pub use self::http::{listen, run};
 pub use agent::{Agent, AgentError, AgentParts};
 pub use config::NO_CONTROLLER_AFTER;
+#[doc(inline)]
+pub use pilothouse_domain::acceptance::HeldList;
+#[doc(inline)]
+pub use pilothouse_domain::services::verdicts::Verdict;
 pub use pilothouse_tls::TlsFile;
 #[doc(hidden)]
 pub use renamed::*;

@@ -1,6 +1,10 @@
 //! The client for operators. It finds a controller that responds, and every error names the controller.
 //!
 //! Controllers forward requests to the leader, so any live member can receive a change.
+//!
+//! ```ignore
+#![doc = include_str!("client/example.rs")]
+//! ```
 
 mod best;
 mod calls;
@@ -169,6 +173,7 @@ impl AdminClient {
         self.connection.lock()
     }
 
+    /// Returns the members, the leader and the version of the list.
     pub async fn status(&mut self) -> Result<StatusResponse, ClientError> {
         self.ask_all(StatusRequest {}, calls::status).await
     }

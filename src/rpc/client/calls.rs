@@ -14,16 +14,16 @@ type Answer<A> = BoxFuture<'static, Result<Response<A>, Status>>;
 /// Sends one kind of request.
 pub(super) type Call<Q, A> = fn(Wire<Channel>, Request<Q>) -> Answer<A>;
 
-/// A row that ends in `=> ask` is also a method of the client, which passes the messages unchanged. With `=> ask_all`,
-/// it looks for the controller that knows most. `proto/admin.proto` describes the messages.
+/// A row with `=> ask` and a description is also a method of the client, which passes the messages unchanged. With
+/// `=> ask_all`, it looks for the controller that knows most. `proto/admin.proto` describes the messages.
 macro_rules! calls {
-    ($($rpc:ident($question:ty) -> $answer:ty $(=> $ask:ident)?;)+) => {
+    ($($rpc:ident($question:ty) -> $answer:ty $(=> $ask:ident, $doc:literal)?;)+) => {
         $(pub(super) fn $rpc(mut wire: Wire<Channel>, request: Request<$question>) -> Answer<$answer> {
             Box::pin(async move { wire.$rpc(request).await })
         })+
 
         impl AdminClient {
-            $($(pub async fn $rpc(&mut self, request: $question) -> Result<$answer, ClientError> {
+            $($(#[doc = $doc] pub async fn $rpc(&mut self, request: $question) -> Result<$answer, ClientError> {
                 self.$ask(request, $rpc).await
             })?)+
         }
@@ -38,7 +38,8 @@ calls! {
     forget_router(admin::ForgetRouterRequest) -> admin::ForgetRouterResponse;
     allow_router(admin::AllowRouterRequest) -> admin::AllowRouterResponse;
     ban_admin(admin::BanAdminRequest) -> admin::BanAdminResponse;
-    create_token(admin::CreateTokenRequest) -> admin::CreateTokenResponse => ask;
+    create_token(admin::CreateTokenRequest) -> admin::CreateTokenResponse => ask,
+        "Creates a join token. Its holder can obtain one certificate.";
     upgrade(admin::UpgradeRequest) -> admin::UpgradeResponse;
     finalize_upgrade(admin::FinalizeUpgradeRequest) -> Streaming<admin::UpgradeProgress>;
     events(admin::EventsRequest) -> Streaming<admin::EventsResponse>;
@@ -46,17 +47,30 @@ calls! {
     save_snapshot(admin::SaveSnapshotRequest) -> Streaming<admin::SnapshotPiece>;
     reset_trust(admin::ResetTrustRequest) -> admin::ResetTrustResponse;
     find_routers(admin::FindRoutersRequest) -> admin::ListRoutersResponse;
-    summarize_routers(admin::RouterFilter) -> admin::RouterSummary => ask_all;
-    forget_routers(admin::ForgetRoutersRequest) -> admin::ForgetRoutersResponse => ask;
-    diagnose_router(admin::DiagnoseRouterRequest) -> Diagnosis => ask;
-    plan_change(admin::ChangeRequest) -> admin::ChangePlan => ask;
-    drain(admin::DrainRequest) -> admin::ChangePlan => ask;
-    retire_service(admin::RetireServiceRequest) -> admin::RetireServiceResponse => ask;
-    define_service(admin::DefineServiceRequest) -> admin::DefineServiceResponse => ask;
-    move_sessions(admin::MoveSessionsRequest) -> admin::MoveSessionsResponse => ask;
-    list_tokens(admin::ListTokensRequest) -> admin::ListTokensResponse => ask_all;
-    revoke_token(admin::RevokeTokenRequest) -> admin::RevokeTokenResponse => ask;
-    inspect(admin::InspectRequest) -> admin::Inspection => ask;
-    install_certificates(admin::InstallCertificatesRequest) -> admin::InstalledCertificates => ask;
-    set_log_filter(admin::SetLogFilterRequest) -> admin::SetLogFilterResponse => ask;
+    summarize_routers(admin::RouterFilter) -> admin::RouterSummary => ask_all,
+        "Counts the routers that match a filter.";
+    forget_routers(admin::ForgetRoutersRequest) -> admin::ForgetRoutersResponse => ask,
+        "Deletes up to 500 registrations, and optionally bans their ids.";
+    diagnose_router(admin::DiagnoseRouterRequest) -> Diagnosis => ask,
+        "Asks a connected router which controllers it knows, and why it does not reach some of them.";
+    plan_change(admin::ChangeRequest) -> admin::ChangePlan => ask,
+        "Checks a change of the membership and returns its steps. It changes nothing.";
+    drain(admin::DrainRequest) -> admin::ChangePlan => ask,
+        "Moves leadership and sessions away from a controller for maintenance, or ends that.";
+    retire_service(admin::RetireServiceRequest) -> admin::RetireServiceResponse => ask,
+        "Ends a service, so that routers give up its addresses, or takes that back.";
+    define_service(admin::DefineServiceRequest) -> admin::DefineServiceResponse => ask,
+        "Reads or changes the definitions of services. From feature level 8 on.";
+    move_sessions(admin::MoveSessionsRequest) -> admin::MoveSessionsResponse => ask,
+        "Asks routers to move their sessions from one controller to another.";
+    list_tokens(admin::ListTokensRequest) -> admin::ListTokensResponse => ask_all,
+        "Lists the join tokens that have not expired, without their secrets.";
+    revoke_token(admin::RevokeTokenRequest) -> admin::RevokeTokenResponse => ask,
+        "Deletes a join token. Certificates that were issued for it stay valid.";
+    inspect(admin::InspectRequest) -> admin::Inspection => ask,
+        "Returns what one controller knows about itself. It needs no leader.";
+    install_certificates(admin::InstallCertificatesRequest) -> admin::InstalledCertificates => ask,
+        "Replaces certificate files of the controller that receives it, and returns those in use. It is never forwarded.";
+    set_log_filter(admin::SetLogFilterRequest) -> admin::SetLogFilterResponse => ask,
+        "Replaces the log filter of one controller until its restart.";
 }

@@ -107,7 +107,7 @@ impl Held {
     }
 }
 
-/// A valid list with its digest and its signers.
+/// The list that a router has accepted and uses, with its digest and its signers. The list is never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeldList {
     /// The decoded list, which has passed validation.

@@ -6,17 +6,20 @@ use serde::Serialize;
 
 use super::{Address, ServiceName};
 
-/// What a check says about an address.
+/// The result of a server's health check, as the majority of the controllers has decided it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::IntoStaticStr)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
 pub enum Verdict {
+    /// The server is healthy, and should get new connections.
     Passing,
+    /// The server fails its check. A standby does so too, if only the primary may pass.
     Failing,
 }
 
 impl Verdict {
+    #[doc(hidden)]
     #[must_use]
     pub const fn of(passes: bool) -> Self {
         if passes { Self::Passing } else { Self::Failing }
