@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """An example router in Python, with grpcio and code generated from router.proto and enrolment.proto.
 
-Prints one JSON object per event and line. Exits with 0 when it reads `stop` or the end of its standard input. It keeps
+Prints one JSON object per event and line. Exits with 0 on SIGTERM or Ctrl-C, or when it reads `stop` from a pipe. It keeps
 the last valid list and tries all addresses that it knows.
 
 It follows every rule of proto/README.md, and omits what is optional there: capabilities, services and zones.
@@ -9,6 +9,7 @@ It follows every rule of proto/README.md, and omits what is optional there: capa
 
 import argparse
 import ast
+import contextlib
 import dataclasses
 import hashlib
 import json
@@ -16,6 +17,7 @@ import os
 import pathlib
 import queue
 import random
+import signal
 import socket
 import ssl
 import subprocess
@@ -23,6 +25,7 @@ import sys
 import tempfile
 import threading
 import time
+import tomllib
 from datetime import datetime, timezone
 
 import grpc
@@ -51,6 +54,7 @@ TICK_S = 0.05
 COPIES = ("list", "list.copy")
 # grpcio checks host names, but the addresses of controllers change. All their certificates include this name.
 SERVER_NAME = "localhost"
+PROTO = pathlib.Path(__file__).resolve().parent / "../../proto/router.proto"
 
 
 def generated(proto):
@@ -447,9 +451,46 @@ class Router:
         )
 
 
+def enrolled_flags(path):
+    """The flags for the files that `pilothouse router enroll` has written."""
+    config = tomllib.loads(path.read_text(encoding="utf-8-sig"))
+    tls = config["tls"]["dir"]
+    flags = [f"--id={config['id']}", f"--data-dir={path.parent}"]
+    flags += [f"--ca={tls}/ca-controllers.pem", f"--certificate={tls}/certificate.pem", f"--key={tls}/key.pem"]
+    return flags + [f"--seed={seed}" for seed in config["seeds"]]
+
+
+def command_line(parser):
+    """Adds `--config` to a parser without other flags, and returns the command line with that file's flags first."""
+    parser.add_argument("--config", type=pathlib.Path, help="router.toml of an enrollment; it replaces all other flags")
+    given, _ = parser.parse_known_args()
+    try:
+        return (enrolled_flags(given.config) if given.config else []) + sys.argv[1:]
+    except (OSError, KeyError, ValueError) as error:
+        sys.exit(f"{given.config} is not the router.toml of an enrolled router: {type(error).__name__}: {error}")
+
+
+def wait_for_stop():
+    """A service manager gives no standard input, so the end of the input does not stop the router."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        # A background job that reads its terminal would be suspended.
+        if sys.stdin and not sys.stdin.isatty():
+            # Under nohup, the standard input cannot be read.
+            with contextlib.suppress(OSError):
+                if "stop" in map(str.strip, sys.stdin):
+                    return
+        while True:
+            time.sleep(1)
+    except KeyboardInterrupt:
+        return
+
+
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--proto", required=True, help="router.proto, with enrolment.proto beside it")
+    config_parser = argparse.ArgumentParser(add_help=False)
+    flags = command_line(config_parser)
+    parser = argparse.ArgumentParser(description=__doc__, parents=[config_parser])
+    parser.add_argument("--proto", default=PROTO, help="router.proto, with enrolment.proto beside it")
     parser.add_argument("--id", required=True)
     parser.add_argument("--seed", action="append", required=True, help="http://HOST:PORT; repeatable")
     parser.add_argument("--protocol", type=int, choices=[1, 2], default=2)
@@ -457,7 +498,7 @@ def main():
     parser.add_argument("--renew-after", type=float, default=0.4, help="share of the life of its certificate")
     for name, what in [("ca", "the issuers of controllers"), ("certificate", "its own"), ("key", "of its certificate")]:
         parser.add_argument(f"--{name}", help=f"PEM file: {what}; all three for TLS")
-    arguments = parser.parse_args()
+    arguments = parser.parse_args(flags)
     if len({bool(path) for path in (arguments.ca, arguments.certificate, arguments.key)}) > 1:
         parser.error("--ca, --certificate and --key go together")
     arguments.data_dir.mkdir(parents=True, exist_ok=True)
@@ -469,9 +510,7 @@ def main():
         threads.append(threading.Thread(target=router.keep_renewing, args=(arguments.renew_after, *enrolment)))
     for thread in threads:
         thread.start()
-    for line in sys.stdin:
-        if line.strip() == "stop":
-            break
+    wait_for_stop()
     router.stopping.set()
     for thread in threads:
         thread.join()
