@@ -95,14 +95,22 @@ need_module() {
     python3 -c "import $1" || { echo "==> FAILED: package $2 does not contain $1" >&2; exit 1; }
 }
 
-# from_distribution WHAT PACKAGE: installs the package that contains WHAT.
+# Installs the packages that the page of the Go example names. Without apt, its build says what is missing.
+need_go() {
+    command -v apt-get >/dev/null || return 0
+    local packages
+    mapfile -t packages < <(grep -A 1 '^sudo apt install' proto/examples/go/README.md | grep -oE '[a-z]+-[a-z0-9-]+')
+    dpkg --status "${packages[@]}" &>/dev/null || from_distribution Go "${packages[@]}"
+}
+
+# from_distribution WHAT PACKAGE…: installs the packages that contain WHAT.
 from_distribution() {
     local as_root=()
     ((EUID == 0)) || as_root=(sudo -n)
-    echo "==> installing $2 for $1"
+    echo "==> installing ${*:2} for $1"
     "${as_root[@]}" apt-get update -qq && "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq \
-        --no-install-recommends "$2" \
-        || { echo "==> FAILED: $1 is missing and $2 could not be installed" >&2; exit 1; }
+        --no-install-recommends "${@:2}" \
+        || { echo "==> FAILED: $1 is missing and ${*:2} could not be installed" >&2; exit 1; }
 }
 
 # need_component SUBCOMMAND COMPONENT: installs a missing component of the Rust toolchain.

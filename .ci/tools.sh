@@ -15,4 +15,5 @@ need setfacl acl
 need openssl openssl
 need curl curl
 need pkill procps
+need_go
 .ci/pytest --version

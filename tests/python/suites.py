@@ -46,6 +46,7 @@ SUITES = [
     Suite("release", "data_planes", is_one_test=True),
     Suite("release", "day_two"),
     Suite("release", "evidence", "--long --older={older}"),
+    Suite("release", "examples", is_one_test=True, launcher="examples.sh"),
     Suite("release", "failover", is_one_test=True),
     Suite("release", "go_code", is_one_test=True, takes_binary=False),
     Suite("release", "metrics", is_one_test=True),

@@ -8,13 +8,15 @@ use pilothouse::guide::{GROUPS, PAGES, find};
 
 use super::source::document;
 
-const OTHER_PAGES: [&str; 10] = [
+const OTHER_PAGES: [&str; 12] = [
     "README.md",
     ".github/CONTRIBUTING.md",
     ".github/SECURITY.md",
     "docker/README.md",
     "docker/kubernetes/README.md",
     "proto/README.md",
+    "proto/examples/go/README.md",
+    "proto/examples/python/README.md",
     "tests/README.md",
     "tests/fuzz/README.md",
     "tests/guards/README.md",

@@ -1,0 +1,191 @@
+// A small Pilothouse router: it registers, and then prints and saves each list of controllers.
+//
+// It leaves out the signatures of lists, so it trusts any single controller. It also leaves out the renewal of its
+// certificate, which expires after 90 days, a second session, services, and the rarer checks of a list.
+// tests/python/router.py is a complete router, and proto/README.md has all the rules.
+//
+// The messages, such as Hello, are generated from router.proto. files.go reads the settings and writes the list.
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"log"
+	"math/rand"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	protocol = 2
+	software = "go-example"
+	timeout  = 5 * time.Second
+)
+
+type router struct {
+	settings
+	bootID    []byte
+	held      *HeldVersion // It is nil until the router has a list.
+	lock      sync.Mutex   // It guards the endpoints, which the registration reads too.
+	endpoints []string
+}
+
+func main() {
+	log.SetFlags(0)
+	if len(os.Args) != 2 {
+		log.Fatal("usage: router ROUTER.TOML")
+	}
+	r := &router{bootID: make([]byte, 16)}
+	if err := r.settings.read(os.Args[1]); err != nil {
+		log.Fatalf("%s is not the router.toml of an enrolled router: %v", os.Args[1], err)
+	}
+	rand.Seed(time.Now().UnixNano()) // Before version 1.20, Go draws the same numbers at each start.
+	rand.Read(r.bootID)
+	refusal := "missing"
+	if saved, err := os.ReadFile(r.listPath); err == nil {
+		refusal = r.adopt(saved)
+	}
+	if refusal != "" {
+		fmt.Printf("the saved list is %s: starting from the seeds\n", refusal)
+	}
+	// A registration needs a leader. Lists do not, so the session must not wait for the registration.
+	go r.tryControllers("cannot register at", r.register)
+	r.tryControllers("no session with", r.session)
+}
+
+// tryControllers tries the listed controllers and then the seeds, again and again, until an attempt succeeds.
+func (r *router) tryControllers(failure string, attempt func(RouterControlClient) error) {
+	for {
+		r.lock.Lock()
+		addresses := append(append([]string{}, r.endpoints...), r.Seeds...)
+		r.lock.Unlock()
+		for _, address := range addresses {
+			connection, err := grpc.Dial(strings.TrimPrefix(address, "https://"), r.mutualTLS, grpc.WithNoProxy())
+			if err == nil {
+				err = attempt(NewRouterControlClient(connection))
+				connection.Close()
+			}
+			if err == nil {
+				return
+			}
+			fmt.Printf("%s %s: %v\n", failure, address, err)
+			// The routers of a fleet must not all return at once.
+			time.Sleep(time.Duration(200+rand.Intn(800)) * time.Millisecond)
+		}
+	}
+}
+
+func (r *router) register(controller RouterControlClient) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	_, err := controller.Register(ctx, &RegisterRequest{RouterId: r.ID, SoftwareVersion: software, BootId: r.bootID,
+		ProtocolMin: protocol, ProtocolMax: protocol, Sequence: 1})
+	if err == nil {
+		fmt.Println("registered as", r.ID)
+	}
+	return err
+}
+
+// session follows the lists of one controller, and returns why the session has ended.
+func (r *router) session(controller RouterControlClient) error {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	silence := timeout
+	watchdog := time.AfterFunc(silence, cancel) // A frozen host closes no connection.
+	defer watchdog.Stop()
+	stream, err := controller.Session(ctx)
+	if err != nil {
+		return err
+	}
+	hello := &Hello{RouterId: r.ID, SoftwareVersion: software, BootId: r.bootID,
+		ProtocolMin: protocol, ProtocolMax: protocol, Held: r.held}
+	// If any Send fails, the next Recv returns the reason.
+	_ = stream.Send(&RouterMessage{Kind: &RouterMessage_Hello{Hello: hello}})
+	for {
+		message, err := stream.Recv()
+		if ctx.Err() != nil {
+			return errors.New("the controller is silent")
+		} else if err != nil {
+			return err
+		}
+		switch kind := message.Kind.(type) {
+		case *ControllerMessage_Welcome:
+			if kind.Welcome.Protocol != protocol {
+				return errors.New("the controller chose a protocol that was not offered")
+			}
+			fmt.Printf("controller %d chose protocol %d\n", kind.Welcome.ControllerId, kind.Welcome.Protocol)
+			silence = 3 * time.Duration(kind.Welcome.HeartbeatMs) * time.Millisecond
+		case *ControllerMessage_Update:
+			_ = stream.Send(r.answer(kind.Update))
+		case *ControllerMessage_Heartbeat: // Both sides have the same interval, so an answer to each heartbeat is enough.
+			_ = stream.Send(&RouterMessage{Kind: &RouterMessage_Heartbeat{Heartbeat: &RouterHeartbeat{Held: r.held}}})
+			if kind.Heartbeat.HeartbeatMs > 0 {
+				silence = 3 * time.Duration(kind.Heartbeat.HeartbeatMs) * time.Millisecond
+			}
+		case *ControllerMessage_Refused:
+			return errors.New(kind.Refused.Reason)
+		case *ControllerMessage_Goodbye:
+			return errors.New(kind.Goodbye.Reason)
+		}
+		watchdog.Reset(silence)
+	}
+}
+
+func (r *router) answer(update *ListUpdate) *RouterMessage {
+	refusal := "undecodable"
+	if update.Protocol == protocol {
+		refusal = r.adopt(update.List)
+	}
+	if refusal != "" {
+		fmt.Println("refused a list:", refusal)
+		return &RouterMessage{Kind: &RouterMessage_Nack{Nack: &Nack{Nonce: update.Nonce, Reason: refusal}}}
+	}
+	ack := &Ack{Nonce: update.Nonce, Version: r.held.Version, Digest: r.held.Digest}
+	return &RouterMessage{Kind: &RouterMessage_Ack{Ack: ack}}
+}
+
+// adopt starts to use a list, or returns the reason to refuse it. A refusal keeps the held list.
+func (r *router) adopt(encoded []byte) string {
+	offered := &ControllerList{}
+	if proto.Unmarshal(encoded, offered) != nil {
+		return "undecodable"
+	}
+	var endpoints []string
+	for _, controller := range offered.Controllers {
+		endpoints = append(endpoints, controller.Endpoints...)
+	}
+	digest := sha256.Sum256(encoded)
+	switch {
+	case len(endpoints) == 0:
+		return "empty"
+	case r.held != nil && !bytes.Equal(offered.ClusterId, r.held.ClusterId):
+		return "foreign_cluster"
+	case bytes.Equal(digest[:], r.held.GetDigest().GetValue()):
+		return ""
+	case isOlder(offered.Version, r.held.GetVersion()):
+		return "stale"
+	case !isOlder(r.held.GetVersion(), offered.Version):
+		return "conflict"
+	}
+	if err := saveAtomically(r.listPath, encoded); err != nil {
+		fmt.Println("cannot save the list, but using it anyway:", err)
+	}
+	r.held = &HeldVersion{ClusterId: offered.ClusterId, Version: offered.Version, Digest: &Digest{Scheme: 1, Value: digest[:]}}
+	r.lock.Lock()
+	r.endpoints = endpoints
+	r.lock.Unlock()
+	fmt.Printf("list %d.%d: %s\n", offered.Version.Epoch, offered.Version.Index, strings.Join(endpoints, " "))
+	return ""
+}
+
+func isOlder(a, b *ListVersion) bool {
+	return a.GetEpoch() < b.GetEpoch() || a.GetEpoch() == b.GetEpoch() && a.GetIndex() < b.GetIndex()
+}
