@@ -18,7 +18,7 @@ const FREE_BASE_PORT_MIN: u16 = 10_000;
 /// File in the folder with the settings of its demo.
 const RECORD: &str = "demo.json";
 /// Lock file that is held while a demo runs in the folder.
-const LOCK: &str = "lock";
+pub(super) const LOCK: &str = "lock";
 
 /// The requested folder, ports and numbers of processes.
 #[derive(Debug, Clone)]

@@ -104,13 +104,17 @@ fn enroll(layout: &Layout, binary: &Path) -> String {
     }
     let folder = shell_word(&layout.folder.join(names::TRIALS));
     let binary = shell_word(binary);
+    let lock = home::LOCK;
     format!(
         r#"# `./enroll ID` gets a certificate for a router of your own, and writes ID/router.toml beside this script.
-[ $# = 1 ] || {{ echo "usage: $0 ID" >&2; exit 2; }}
+[ $# = 1 ] && [ "$1" = "${{1#-}}" ] || {{ echo "usage: $0 ID" >&2; exit 2; }}
+fail() {{ echo "$1" >&2; exit 1; }}
 # After a success, both commands would suggest Pilothouse's own router as the next step.
-quietly() {{ report=$("$@" 2>&1) || {{ echo "$report" >&2; exit 1; }}; }}
+quietly() {{ report=$("$@" 2>&1) || fail "$report"; }}
 cd {folder} || exit
 if [ ! -e "./$1/router.toml" ]; then
+    [ -e ../{lock} ] || fail 'the demo has stopped: start it again'
+    [ ! -e "../$1/config.toml" ] || fail "the demo itself runs $1: choose another id, such as edge-1"
     trap 'rm -f "token-$$"' EXIT
     quietly ./pilothouse token create --id="$1" --out "token-$$"
     quietly {binary} router enroll --token-file "token-$$" --home "$PWD/$1"
