@@ -203,6 +203,8 @@ def check_example(demo, language):
         for line in shown.splitlines():
             router.expect("^" + re.sub(r"\d+", r"\\d+", line) + "$")
         demo.expect_session(name)
+        with Terminal(demo.clone, commands) as second:
+            assert second.process.wait(FIRST_START_S) == 1, "a second start must be refused"
         # The agent in the Rust example prints no sessions, and has tests of its own for this.
         if language != "rust":
             leaves_a_frozen_controller(demo, router, name)
@@ -237,6 +239,8 @@ def check_example(demo, language):
 
 def check_complete_router(demo):
     commands, _ = blocks("proto/README.md", "complete")
+    for wrong in "--help", "router-1", "'no id'":
+        demo.shell(f"! target/demo/try/enroll {wrong} && test ! -e target/demo/try/{wrong}")
     with Terminal(demo.clone, commands) as router:
         router.expect('"event": "list".*"rank": 3', FIRST_START_S)
         demo.expect_session("edge-complete")

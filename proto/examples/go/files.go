@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/BurntSushi/toml"
 	"google.golang.org/grpc"
@@ -28,6 +29,11 @@ func (s *settings) read(path string) error {
 	if len(s.Seeds) == 0 {
 		return errors.New("it has no seeds")
 	}
+	// A second process with the same id would take the sessions from this one for good.
+	descriptor, err := syscall.Open(filepath.Join(filepath.Dir(path), "lock"), syscall.O_CREAT|syscall.O_RDWR, 0o600)
+	if err == nil && syscall.Flock(descriptor, syscall.LOCK_EX|syscall.LOCK_NB) == syscall.EWOULDBLOCK {
+		return errors.New("this router already runs")
+	}
 	own, err := tls.LoadX509KeyPair(filepath.Join(s.TLS.Dir, "certificate.pem"), filepath.Join(s.TLS.Dir, "key.pem"))
 	if err != nil {
 		return err
@@ -38,7 +44,9 @@ func (s *settings) read(path string) error {
 	}
 	// The addresses of controllers can change, so each of their certificates also has the name `localhost`.
 	config := &tls.Config{Certificates: []tls.Certificate{own}, RootCAs: x509.NewCertPool(), ServerName: "localhost"}
-	config.RootCAs.AppendCertsFromPEM(issuers)
+	if !config.RootCAs.AppendCertsFromPEM(issuers) {
+		return errors.New("ca-controllers.pem has no certificate")
+	}
 	s.mutualTLS = grpc.WithTransportCredentials(credentials.NewTLS(config))
 	s.listPath = filepath.Join(filepath.Dir(path), "list.bin")
 	return nil

@@ -1,7 +1,12 @@
 // A small Pilothouse router: it registers, and then prints and saves each list of controllers.
 //
-// It leaves out the signatures of lists, so it trusts any single controller. It also leaves out the renewal of its
-// certificate, which expires after 90 days, a second session, services, and the rarer checks of a list.
+// It is for learning, and leaves out:
+//   - the signatures of lists, so it trusts any single controller, and the checks of a list that `adopt` lacks;
+//   - the renewal of its certificate, which expires after 90 days;
+//   - a second session, the checks of the ids in Welcome, and leaving a controller that has lost its cluster;
+//   - growing pauses between attempts, `retry_after_ms`, and the new boot id after `stale_registration`;
+//   - services, and everything on disk except the list.
+//
 // tests/python/router.py is a complete router, and proto/README.md has all the rules.
 //
 // The messages, such as Hello, are generated from router.proto. files.go reads the settings and writes the list.
@@ -45,13 +50,15 @@ func main() {
 	}
 	r := &router{bootID: make([]byte, 16)}
 	if err := r.settings.read(os.Args[1]); err != nil {
-		log.Fatalf("%s is not the router.toml of an enrolled router: %v", os.Args[1], err)
+		log.Fatalf("cannot start with %s: %v", os.Args[1], err)
 	}
 	rand.Seed(time.Now().UnixNano()) // Before version 1.20, Go draws the same numbers at each start.
 	rand.Read(r.bootID)
 	refusal := "missing"
 	if saved, err := os.ReadFile(r.listPath); err == nil {
 		refusal = r.adopt(saved)
+	} else if !os.IsNotExist(err) {
+		refusal = "unreadable"
 	}
 	if refusal != "" {
 		fmt.Printf("the saved list is %s: starting from the seeds\n", refusal)
@@ -122,18 +129,18 @@ func (r *router) session(controller RouterControlClient) error {
 				return errors.New("the controller chose a protocol that was not offered")
 			}
 			fmt.Printf("controller %d chose protocol %d\n", kind.Welcome.ControllerId, kind.Welcome.Protocol)
-			silence = 3 * time.Duration(kind.Welcome.HeartbeatMs) * time.Millisecond
 		case *ControllerMessage_Update:
 			_ = stream.Send(r.answer(kind.Update))
 		case *ControllerMessage_Heartbeat: // Both sides have the same interval, so an answer to each heartbeat is enough.
 			_ = stream.Send(&RouterMessage{Kind: &RouterMessage_Heartbeat{Heartbeat: &RouterHeartbeat{Held: r.held}}})
-			if kind.Heartbeat.HeartbeatMs > 0 {
-				silence = 3 * time.Duration(kind.Heartbeat.HeartbeatMs) * time.Millisecond
-			}
 		case *ControllerMessage_Refused:
 			return errors.New(kind.Refused.Reason)
 		case *ControllerMessage_Goodbye:
 			return errors.New(kind.Goodbye.Reason)
+		}
+		// Either kind of message can set the interval. The getters return 0 for any other kind.
+		if intervalMs := message.GetWelcome().GetHeartbeatMs() + message.GetHeartbeat().GetHeartbeatMs(); intervalMs > 0 {
+			silence = 3 * time.Duration(intervalMs) * time.Millisecond
 		}
 		watchdog.Reset(silence)
 	}

@@ -1,10 +1,15 @@
 """A small Pilothouse router: it registers, and then prints and saves each list of controllers.
 
-It leaves out the signatures of lists, so it trusts any single controller. It also leaves out the renewal of its
-certificate, which expires after 90 days, a second session, services, and the rarer checks of a list.
+It is for learning, and leaves out:
+- the signatures of lists, so it trusts any single controller, and the checks of a list that `adopt` lacks;
+- the renewal of its certificate, which expires after 90 days;
+- a second session, the checks of the ids in Welcome, and leaving a controller that has lost its cluster;
+- growing pauses between attempts, `retry_after_ms`, and the new boot id after `stale_registration`;
+- services, and everything on disk except the list.
 tests/python/router.py is a complete router, and proto/README.md has all the rules.
 """
 
+import fcntl
 import hashlib
 import os
 import queue
@@ -53,6 +58,8 @@ def save_atomically(path: Path, content: bytes) -> None:
 class Router:
     def __init__(self, config_path: Path) -> None:
         config = tomllib.loads(config_path.read_text(encoding="utf-8-sig"))
+        # A second process with the same id would take the sessions from this one for good.
+        fcntl.flock(os.open(config_path.with_name("lock"), os.O_CREAT | os.O_RDWR, 0o600), fcntl.LOCK_EX | fcntl.LOCK_NB)
         self.seeds: list[str] = config.get("seeds", [])
         if not self.seeds:
             raise ValueError("it has no seeds")
@@ -80,14 +87,14 @@ class Router:
             return "foreign_cluster"
         if (offered.version.epoch, offered.version.index) < (self.list.version.epoch, self.list.version.index):
             return "stale"
+        digest = pb.Digest(scheme=1, value=hashlib.sha256(encoded).digest())
         if offered.version == self.list.version:
-            return None if self.held and offered == self.list else "conflict"
+            return None if self.held and digest == self.held.digest else "conflict"
         try:
             save_atomically(self.list_path, encoded)
         except OSError as error:
             log(f"cannot save the list, but using it anyway: {error}")
         self.list = offered
-        digest = pb.Digest(scheme=1, value=hashlib.sha256(encoded).digest())
         self.held = pb.HeldVersion(cluster_id=offered.cluster_id, version=offered.version, digest=digest)
         log(f"list {offered.version.epoch}.{offered.version.index}: {' '.join(endpoints(offered))}")
         return None
@@ -154,8 +161,10 @@ if __name__ == "__main__":
         sys.exit("usage: run ROUTER.TOML")
     try:
         router = Router(Path(sys.argv[1]))
+    except BlockingIOError:
+        sys.exit(f"cannot start with {sys.argv[1]}: this router already runs")
     except (OSError, KeyError, ValueError) as error:
-        sys.exit(f"{sys.argv[1]} is not the router.toml of an enrolled router: {type(error).__name__}: {error}")
+        sys.exit(f"cannot start with {sys.argv[1]}: {type(error).__name__}: {error}")
     # A registration needs a leader. Lists do not, so the session must not wait for the registration.
     threading.Thread(target=router.register, daemon=True).start()
     for address, controller in router.controllers():
