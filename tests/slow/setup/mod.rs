@@ -7,6 +7,7 @@ mod embedding;
 mod first_start;
 mod homes;
 mod invitations;
+mod long_paths;
 mod moved_homes;
 mod one_host;
 mod playbooks;

@@ -16,12 +16,11 @@ use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::ids::RouterId;
+use pilothouse_ops::config::SOCKET_PATH_BYTES_MAX;
 use pilothouse_ops::events::Event;
 use pilothouse_router::config::RouterFile;
 use pilothouse_tls::identity::certificate_owner;
 
-/// Longest path of a Unix socket.
-const SOCKET_BYTES_MAX: usize = 107;
 /// The keys that the enrollment writes itself, or that have a flag for their whole table.
 const OWN_KEYS: [&str; 6] = ["id", "data_dir", "seeds", "renew_certificate", "tls", "labels"];
 
@@ -92,7 +91,7 @@ pub(super) fn id_of_host(prefix: &RouterId) -> Result<RouterId, Failure> {
 pub(super) fn values(asked: &RouterEnroll, data_dir: &Path) -> Result<Vec<FlagValue>, Failure> {
     // A port would be taken if a host has several routers.
     let socket = data_dir.join("http.sock").display().to_string();
-    let socket = (socket.len() <= SOCKET_BYTES_MAX).then(|| format!("unix:{socket}"));
+    let socket = (socket.len() <= SOCKET_PATH_BYTES_MAX).then(|| format!("unix:{socket}"));
     let http = asked
         .http
         .clone()
