@@ -18,6 +18,12 @@ const OPTIONAL_CALLS: [(&str, &str); 3] = [
     ("enrolment", "accept"),
     ("relay", "dial exchange_checks try_service"),
 ];
+/// How generated clients and servers pass a unary call to tonic, and how they pass it to `unary.rs` instead. If tonic
+/// changes its text, the calls still work, and the compiler warns that `unary.rs` is unused.
+const UNARY_CALLS: [(&str, &str); 2] = [
+    ("self.inner.unary(", "crate::unary::call(&mut self.inner, "),
+    ("grpc.unary(", "crate::unary::serve(&mut grpc, "),
+];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `schemas` links to `proto/`, so that the packaged crate contains these files.
@@ -65,7 +71,26 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         std::fs::write(file, code)?;
     }
+    for service in pool.services() {
+        let file = out.join(format!("{}.rs", service.package_name()));
+        let mut code = std::fs::read_to_string(&file)?;
+        untype_unary_calls(&mut code).ok_or("a unary call has no codec")?;
+        std::fs::write(file, code)?;
+    }
     Ok(())
+}
+
+/// Sends each unary call through `unary.rs`, with the codec of that module.
+fn untype_unary_calls(code: &mut String) -> Option<()> {
+    let codec = "crate::codec::Codec::default()";
+    for (typed, untyped) in UNARY_CALLS {
+        while let Some(call_at) = code.find(typed) {
+            code.replace_range(call_at..call_at + typed.len(), untyped);
+            let codec_at = code[..call_at].rfind(codec)?;
+            code.replace_range(codec_at..codec_at + codec.len(), "crate::unary::Untyped");
+        }
+    }
+    Some(())
 }
 
 /// Makes a method of a server trait optional. tonic's `generate_default_stubs` would also remove the trait's stream types.

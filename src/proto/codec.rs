@@ -37,11 +37,11 @@ where
     type Decoder = Decoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(BufferSettings::new(BUFFER_BYTES, SENT_AT_BYTES))
+        ProstEncoder::new(buffer_settings())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        Decoder(ProstDecoder::new(BufferSettings::new(BUFFER_BYTES, SENT_AT_BYTES)))
+        Decoder(ProstDecoder::new(buffer_settings()))
     }
 }
 
@@ -53,15 +53,28 @@ impl<U: Message + Schema + Default> tonic::codec::Decoder for Decoder<U> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        // tonic holds a message in one chunk. The codes are its own for oversized and for malformed messages.
-        elements::check::<U>(buffer.chunk()).map_err(|error| match error {
-            CountError::TooMany { .. } => Status::out_of_range(error.to_string()),
-            CountError::Malformed => Status::internal(error.to_string()),
-        })?;
+        // tonic holds a message in one chunk.
+        check_elements::<U>(buffer.chunk())?;
         self.0.decode(buffer)
     }
 
     fn buffer_settings(&self) -> BufferSettings {
         self.0.buffer_settings()
+    }
+}
+
+pub(crate) fn buffer_settings() -> BufferSettings {
+    BufferSettings::new(BUFFER_BYTES, SENT_AT_BYTES)
+}
+
+pub(crate) fn check_elements<M: Schema>(bytes: &[u8]) -> Result<(), Status> {
+    elements::check::<M>(bytes).map_err(refusal)
+}
+
+/// The codes are tonic's own for oversized and for malformed messages.
+fn refusal(error: CountError) -> Status {
+    match error {
+        CountError::TooMany { .. } => Status::out_of_range(error.to_string()),
+        CountError::Malformed => Status::internal(error.to_string()),
     }
 }

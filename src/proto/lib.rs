@@ -14,6 +14,7 @@
 
 pub mod codec;
 pub mod elements;
+mod unary;
 
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $package:literal) => {
