@@ -19,6 +19,7 @@
 mod admin;
 mod cluster;
 pub mod config;
+#[cfg_attr(test, allow(unused, reason = "the unit tests lack `RunningController::start`"))]
 mod daemon;
 mod error;
 mod events;
@@ -37,7 +38,9 @@ pub use self::routers::{enrolment, service as router_service};
 pub use self::services::checks::attempt::Attempts;
 pub use self::transport::{accept, call_limits, listeners, rate_limits, tasks};
 
-pub use self::daemon::{ControllerParts, RunningController, run};
+#[cfg(not(test))]
+pub use self::daemon::run;
+pub use self::daemon::{ControllerParts, RunningController};
 pub use self::error::ControllerError;
 
 /// The metrics that only controllers have, for the manual.

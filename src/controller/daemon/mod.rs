@@ -58,6 +58,7 @@ pub struct ControllerParts {
 /// Runs a controller until `stop`, then drains it. The caller has bound its ports before any data is touched. The
 /// controller reports that it is ready once it can take part, with or without a leader: without a majority, a restart
 /// would not help.
+#[cfg(not(test))]
 pub async fn run(
     config: ControllerConfig,
     listeners: Listeners,
@@ -79,6 +80,8 @@ pub struct RunningController {
 
 impl RunningController {
     /// Opens the data directory, then starts Raft and the services.
+    // rustc compiles all that a public `async fn` calls, even into unit tests that never start a controller.
+    #[cfg(not(test))]
     pub async fn start(
         config: &ControllerConfig,
         listeners: Listeners,

@@ -1,0 +1,88 @@
+//! From the words of a command line to an exit status.
+
+use std::ffi::OsString;
+
+use clap::FromArgMatches as _;
+use clap::error::{ContextKind, ContextValue};
+use clap::parser::ValueSource;
+
+use crate::arguments::{Arguments, Command};
+use crate::shell::if_needed::{IF_NEEDED, IfDone};
+use crate::shell::output::console::{Console, Tone};
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::{commands, help};
+
+pub(crate) fn run(words: Vec<OsString>) -> ExitStatus {
+    let console = Console::detect();
+    let program = match words.get(1) {
+        Some(first) if first != "-h" => help::groups::program(console.style()),
+        _ => help::groups::program_with_summary(console.style()),
+    };
+    let matches = without_empty_variables(program).try_get_matches_from(words);
+    let parsed = matches.and_then(|matches| Ok((Arguments::from_arg_matches(&matches)?, matches)));
+    let (arguments, matches) = match parsed {
+        Ok(parsed) => parsed,
+        Err(mut error) => {
+            if let Some(ContextValue::String(guess)) = error.get(ContextKind::InvalidSubcommand)
+                && let Some(meant) = help::groups::meant_by(guess)
+            {
+                error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(meant.to_owned()));
+            }
+            // clap prints help and version to stdout and usage errors to stderr.
+            return match error.print() {
+                _ if error.use_stderr() => ExitStatus::Usage,
+                Err(why) if why.kind() != std::io::ErrorKind::BrokenPipe => {
+                    console.note(&format!("error: {why}"));
+                    ExitStatus::Failed
+                }
+                _ => ExitStatus::Done,
+            };
+        }
+    };
+    match execute(arguments.command, &matches, console) {
+        Ok(status) => status,
+        Err(failure) => {
+            let tone = |label: &str| if label == "error:" { Tone::Bad } else { Tone::Strong };
+            console.note(
+                failure
+                    .rendered(|label| console.err_paint(tone(label), label))
+                    .trim_end(),
+            );
+            failure.status()
+        }
+    }
+}
+
+/// Runs a command with what only the matches know.
+fn execute(mut command: Command, matches: &clap::ArgMatches, console: Console) -> Result<ExitStatus, Failure> {
+    // The parsed arguments cannot tell the default CA from the same path given on purpose.
+    if !was_typed(matches, "dir") {
+        commands::choose_authority(&mut command)?;
+    }
+    let if_done = if was_typed(matches, IF_NEEDED) {
+        IfDone::Succeed
+    } else {
+        IfDone::Refuse
+    };
+    commands::execute(command, if_done, console)
+}
+
+fn was_typed(matches: &clap::ArgMatches, flag: &str) -> bool {
+    if let Some((_, below)) = matches.subcommand() {
+        return was_typed(below, flag);
+    }
+    matches.ids().any(|id| id == flag) && matches.value_source(flag) == Some(ValueSource::CommandLine)
+}
+
+/// An empty variable counts as unset. clap would parse it as the value of its flag.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let is_empty = |flag: &clap::Arg| {
+        flag.get_env()
+            .and_then(std::env::var_os)
+            .is_some_and(|value| value.is_empty())
+    };
+    command
+        .mut_args(|flag| if is_empty(&flag) { flag.env(None) } else { flag })
+        .mut_subcommands(without_empty_variables)
+}
