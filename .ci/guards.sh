@@ -16,6 +16,8 @@ TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 COPY=$TARGET/guards/source
 # Without its guard, a test may hang.
 MINUTES_MAX=30
+# A sample of a model may lack the state in which a guard matters.
+export EXHAUSTIVE=1
 
 # In the order of the patched files: cargo then compiles the crates below one crate once, and not for each of its guards.
 mapfile -t patches < <(grep --max-count=1 '^+++' tests/guards/*/*.patch | sort --field-separator=: --key=2 | cut -d: -f1)

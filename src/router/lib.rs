@@ -29,6 +29,8 @@ pub mod agent;
 pub mod candidates;
 mod certificates;
 pub mod config;
+#[cfg(test)]
+mod effort;
 pub mod enrolling;
 #[cfg(test)]
 mod fixtures;

@@ -1,5 +1,6 @@
 //! Tests of the domain: transcripts that are readable without Rust, properties, and regression tests for known defects.
 
+pub(crate) mod effort;
 mod enumeration;
 mod interleavings;
 mod limits;

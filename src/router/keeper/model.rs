@@ -15,9 +15,12 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::SessionPeer;
 use super::held_state::HeldState;
+use crate::effort::is_exhaustive;
 use crate::fixtures::{CLUSTER, draft, id, member, update};
 use crate::list_store::{Generation, SavedState};
 use pilothouse_domain::acceptance::{self, HeldList, Offer, Offerer, Verdict};
@@ -299,8 +302,15 @@ fn search(eras: usize, step: impl Fn(&Router, usize) -> Vec<Router>) -> usize {
 #[test]
 fn one_lying_controller_cannot_mislead_or_isolate_a_router() {
     let history = history();
-    let (published, made_up) = (publications(&history), made_up());
-    let stale: Vec<Vec<Offered>> = history.iter().map(stale).collect();
+    let published = publications(&history);
+    let mut made_up = made_up();
+    let mut stale: Vec<Vec<Offered>> = history.iter().map(stale).collect();
+    if !is_exhaustive() {
+        let mut random = StdRng::seed_from_u64(1);
+        for lies in stale.iter_mut().chain([&mut made_up]) {
+            lies.retain(|_| random.random_ratio(1, 5));
+        }
+    }
     let honest: HashSet<Digest> = published.iter().flatten().map(Offered::digest).collect();
     let states = search(history.len(), |router, now| {
         if router.rank() == Rank::Majority {

@@ -29,7 +29,7 @@ use pilothouse_proto::router::{Endorsement, ListUpdate};
 use pilothouse_rpc::list_codec;
 use pilothouse_tls::TlsFile;
 
-/// Sequences per run. `PILOTHOUSE_SEQUENCES` overrides their number, `PILOTHOUSE_SEED` the first seed.
+/// Sequences in the gate. `PILOTHOUSE_SEQUENCES` overrides their number, `PILOTHOUSE_SEED` the first seed.
 const SEQUENCES: u64 = 40;
 /// Random steps per sequence.
 const STEPS: usize = 12;
@@ -311,7 +311,12 @@ fn from_environment(name: &str, usual: u64) -> u64 {
 fn router_recovers_from_random_faults_and_lies() {
     let lists = Lists::new();
     let first = from_environment("PILOTHOUSE_SEED", 1);
-    let last = first + from_environment("PILOTHOUSE_SEQUENCES", SEQUENCES);
+    let usual = if crate::effort::is_exhaustive() {
+        SEQUENCES
+    } else {
+        SEQUENCES / 10
+    };
+    let last = first + from_environment("PILOTHOUSE_SEQUENCES", usual);
     let workers = std::thread::available_parallelism().map_or(1, usize::from) as u64;
     std::thread::scope(|scope| {
         for worker in 0..workers {

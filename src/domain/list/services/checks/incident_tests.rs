@@ -13,6 +13,7 @@ use super::*;
 use crate::fixtures::id;
 use crate::services::steering::Mode;
 use crate::services::verdicts::{Verdict, View, merged};
+use crate::tests::effort::seeds;
 use Incident::*;
 use Outcome::{Dead, Passed, Rejected, Unreachable};
 
@@ -349,9 +350,7 @@ impl World {
 }
 
 #[test]
-#[allow(clippy::disallowed_methods, reason = "a long run asks for more seeds")]
 fn routers_end_right_and_in_time() {
-    let seeds = std::env::var("PILOTHOUSE_SEEDS").map_or(5, |seeds| seeds.parse().unwrap());
     let mut violations = Vec::new();
     for &incident in <Incident as strum::VariantArray>::VARIANTS {
         let (late_ms, relapse_ms) = match incident {
@@ -363,7 +362,7 @@ fn routers_end_right_and_in_time() {
             SwitchAsMostDie | SwitchBack => (7_000, 0),
             _ => (2_000, 0),
         };
-        for seed in 0..seeds {
+        for seed in seeds(5) {
             let harms = World::new(incident, seed).run();
             if harms
                 .iter()

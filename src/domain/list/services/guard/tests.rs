@@ -5,6 +5,7 @@ use crate::services::checks::Outcome;
 use crate::services::checks::tests::address;
 use crate::services::judgement::ServiceState;
 use crate::services::judgement::tests::{World, for_each_world};
+use crate::tests::effort::is_exhaustive;
 
 #[derive(Debug, Clone, Copy)]
 enum Command {
@@ -141,7 +142,8 @@ fn no_accepted_change_takes_a_working_service_down() {
             outcomes[usize::from(risk.is_some())] += 1;
         }
     });
-    assert!(outcomes.iter().all(|count| *count > 100_000), "{outcomes:?}");
+    let least = if is_exhaustive() { 100_000 } else { 1_000 };
+    assert!(outcomes.iter().all(|count| *count > least), "{outcomes:?}");
 }
 
 /// A letter for each server: the primary (P), passing, with dependent routers (d), a backup, failing, closed (x), or

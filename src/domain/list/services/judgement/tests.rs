@@ -3,6 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
 use super::*;
 use crate::controller_list::Backend;
 use crate::fixtures::id;
@@ -13,6 +16,7 @@ use crate::services::definitions::{Definition, Definitions};
 use crate::services::forwarding::Health;
 use crate::services::steering::{Candidate, Mode};
 use crate::services::verdicts::{Primary, Verdict};
+use crate::tests::effort::is_exhaustive;
 
 /// A server without an outcome has no check, or no verdict yet.
 const OUTCOMES: [Option<Outcome>; 5] = [
@@ -107,12 +111,16 @@ fn listed(kind: Kind, addresses: &[Address], drains: &[Option<Drain>]) -> Vec<Ad
     definitions.listed(&definition)
 }
 
-/// Returns the number of states.
+/// Returns the number of states. A sample has all states of one and two servers, and one in fifty of the others.
 pub(crate) fn for_each_world(mut visit: impl FnMut(&World<'_>)) -> usize {
     let mut count = 0;
+    let mut random = StdRng::seed_from_u64(1);
     for outcomes in (1..=3).flat_map(|servers| all_of(&OUTCOMES, servers)) {
         for &kind in <Kind as strum::VariantArray>::VARIANTS {
             for has_majority in [true, false] {
+                if outcomes.len() == 3 && !is_exhaustive() && !random.random_ratio(1, 50) {
+                    continue;
+                }
                 with_outcomes(kind, &outcomes, has_majority, &mut |world| {
                     count += 1;
                     visit(world);
@@ -259,7 +267,11 @@ fn the_judgement_agrees_with_routers_in_every_state() {
             panic!("{rule}: {kind:?}, majority: {has_majority}, {outcomes:?}\n{evidence:#?}\n{judgement:?}");
         }
     });
-    assert_eq!(states, 731_100);
+    if is_exhaustive() {
+        assert_eq!(states, 731_100);
+    } else {
+        assert!(states > 20_000, "{states}");
+    }
 }
 
 #[test]
