@@ -29,6 +29,8 @@ pub use health::check::Check;
 pub use health::liveness::Liveness;
 pub use health::service_manager::{ReadySignal, ServiceStatus};
 pub use health::{check, liveness, service_manager};
+#[doc(hidden)]
+pub use host::tasks::{blocking, join_all};
 pub use host::{command, descriptors, files, process};
 #[cfg(feature = "http")]
 pub use http::{HttpService, Incoming, serve};

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Extensions, Request, Status, Streaming};
 
 use self::calls::Call;
 use self::dialing::{alive, dial};
@@ -314,42 +314,55 @@ impl AdminClient {
     /// removed, or its build does not support the request, another one is asked. Repeating a request is safe: a change
     /// that was already made is rejected the second time, and all other requests can be repeated.
     async fn ask_connected<Q: Clone, A>(&mut self, question: Q, call: Call<Q, A>) -> Result<A, ClientError> {
-        let mut again = true;
+        let mut may_reconnect = true;
         loop {
             let (at, wire) = self.channel().await?;
-            let mut request = Request::new(question.clone());
-            request.metadata_mut().insert(HOPS_METADATA, self.hops.into());
-            if let Some(cluster) = &self.cluster {
-                request.metadata_mut().insert(CLUSTER_METADATA, cluster.clone());
-            }
-            if let Some((operator, through)) = &self.operator {
-                request.metadata_mut().insert(OPERATOR_METADATA, operator.clone());
-                request.metadata_mut().insert(THROUGH_METADATA, (*through).into());
-            }
-            let answer = tokio::time::timeout(self.patience, call(wire, request)).await;
-            match answer {
+            let request = Request::from_parts(self.metadata(), Extensions::new(), question.clone());
+            match tokio::time::timeout(self.patience, call(wire, request)).await {
                 Ok(Ok(answer)) => return Ok(answer.into_inner()),
-                Ok(Err(status)) if again && lost(&status) => {
-                    again = false;
-                    *self.connection() = None;
-                }
-                Ok(Err(status)) if reason_of(&status).is_some_and(others_may_know) && self.targets.len() > 1 => {
-                    self.targets.retain(|target| *target != at);
-                    *self.connection() = None;
-                    if self.channel().await.is_err() {
-                        return Err(refused(at, &status));
-                    }
-                }
-                Ok(Err(status)) => return Err(self.explained(refused(at, &status)).await),
-                Err(_) => {
-                    *self.connection() = None;
-                    return Err(ClientError::Broken {
-                        at,
-                        message: format!("no response within {:?}", self.patience),
-                    });
-                }
+                Ok(Err(status)) => self.prepare_repeat(at, status, &mut may_reconnect).await?,
+                Err(_) => return Err(self.give_up_waiting(at)),
             }
         }
+    }
+
+    fn metadata(&self) -> MetadataMap {
+        let mut metadata = MetadataMap::new();
+        metadata.insert(HOPS_METADATA, self.hops.into());
+        if let Some(cluster) = &self.cluster {
+            metadata.insert(CLUSTER_METADATA, cluster.clone());
+        }
+        if let Some((operator, through)) = &self.operator {
+            metadata.insert(OPERATOR_METADATA, operator.clone());
+            metadata.insert(THROUGH_METADATA, (*through).into());
+        }
+        metadata
+    }
+
+    /// Leaves the connection of a failed request, or returns its error if no other connection can help.
+    async fn prepare_repeat(
+        &mut self,
+        at: Target,
+        status: Status,
+        may_reconnect: &mut bool,
+    ) -> Result<(), ClientError> {
+        if *may_reconnect && lost(&status) {
+            *may_reconnect = false;
+            *self.connection() = None;
+            return Ok(());
+        }
+        if reason_of(&status).is_some_and(others_may_know) && self.targets.len() > 1 {
+            self.targets.retain(|target| *target != at);
+            *self.connection() = None;
+            return self.channel().await.map(drop).map_err(|_| refused(at, &status));
+        }
+        Err(self.explained(refused(at, &status)).await)
+    }
+
+    fn give_up_waiting(&self, at: Target) -> ClientError {
+        *self.connection() = None;
+        let message = format!("no response within {:?}", self.patience);
+        ClientError::Broken { at, message }
     }
 
     fn channel(&mut self) -> BoxFuture<'_, Result<(Target, Wire<Channel>), ClientError>> {

@@ -4,12 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use futures::future::join_all;
-
 use crate::cluster::all_sessions::{GATHER_WITHIN, members};
 use crate::list_publisher::ListPublisher;
 use crate::transport::peers;
 use pilothouse_domain::ids::RouterId;
+use pilothouse_ops::join_all;
 use pilothouse_proto::admin::ResetTrustResponse;
 use pilothouse_proto::relay::RelayResetTrust;
 use pilothouse_raft::Node;

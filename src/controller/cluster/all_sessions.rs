@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-
 use super::certificates::Certificates;
 use super::drained_use::drained_use;
 use super::presence::{ClusterSessions, grouped, is_unsaved};
@@ -19,6 +17,7 @@ use pilothouse_domain::absence::Memory;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
 use pilothouse_domain::timing::millis;
+use pilothouse_ops::join_all;
 use pilothouse_proto::relay::{LiveSession, SessionsRequest, SessionsResponse};
 use pilothouse_proto::router::ReportedEvent;
 use pilothouse_raft::off_worker;

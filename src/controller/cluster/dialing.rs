@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
 use tonic::{Code, Status};
 
 use super::maintenance::membership;
@@ -14,6 +13,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::text::excerpt;
+use pilothouse_ops::join_all;
 use pilothouse_proto::relay::{DialRequest, DialResponse};
 use pilothouse_raft::Node;
 

@@ -1,7 +1,5 @@
 //! Puts the drain or removal of a member before the guard, for each service on its host.
 
-use futures::future::join_all;
-
 use super::all_sessions::Sessions;
 use super::trials::Survey;
 use crate::services::overview::{Listed, Overview, Service};
@@ -10,6 +8,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::guard::risk;
 use pilothouse_domain::services::judgement::Drain;
+use pilothouse_ops::join_all;
 use pilothouse_proto::admin::Recheck;
 use pilothouse_rpc::errors::AdminError;
 

@@ -4,11 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::join_all;
-
 use super::serving::Serving;
 use crate::transport::peers;
 use pilothouse_domain::retry::spread;
+use pilothouse_ops::join_all;
 use pilothouse_raft::Node;
 
 /// Shortest time between two rounds. A random part of the same length is added.

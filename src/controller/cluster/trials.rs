@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
-
 use super::all_sessions::Sessions;
 use crate::services::checks::dial;
 use crate::services::overview::{Answers, Overview};
@@ -13,6 +11,7 @@ use pilothouse_domain::services::definitions::Definition;
 use pilothouse_domain::services::guard::Situation;
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, ServiceName};
 use pilothouse_domain::text::excerpt;
+use pilothouse_ops::join_all;
 use pilothouse_proto::admin::AddressTrial;
 use pilothouse_proto::relay::{TryServiceRequest, TryServiceResponse};
 use pilothouse_raft::codec::definitions::encode_service;

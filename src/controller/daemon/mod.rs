@@ -99,7 +99,7 @@ impl RunningController {
             ..pilothouse_storage::DirectoryOptions::default()
         };
         let open = move || Directory::open_with(&path, storage).map(|directory| (directory, Files::of(&path).load()));
-        let (directory, saved) = crate::transport::tasks::blocking(open).await?;
+        let (directory, saved) = pilothouse_ops::blocking(open).await?;
         let dialer = parts.dialer.unwrap_or_else(|| Arc::new(Dialer(security.clone())));
         let seams = Seams {
             check_list: Arc::new(|list| list_codec::judge(list, None)),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -13,11 +14,12 @@ use super::feed::EventFeed;
 use super::store::AuditFiles;
 use crate::cluster::leader::Origin;
 use crate::cluster::serving::own_source;
-use crate::transport::tasks::{Tasks, blocking};
+use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::Request;
 use pilothouse_domain::rate_limit::{Bucket, Rate};
 use pilothouse_domain::timing::millis;
+use pilothouse_ops::blocking;
 use pilothouse_ops::events::{AUDIT, EventRecord, Phase, Section, Severity, since_1970};
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::change::RequestedChange;
@@ -203,13 +205,13 @@ impl Audit {
     }
 
     /// Runs an operator's request to its end, and records the outcome even if the operator disconnects meanwhile.
-    pub(crate) async fn run<T: Send + 'static>(
+    pub(crate) fn run<T: Send + 'static>(
         &self,
         origin: Origin,
         action: Action,
         request: impl Future<Output = Result<T, AdminError>> + Send + 'static,
-    ) -> Result<T, AdminError> {
-        self.run_with_details(origin, action, request, |_| &[]).await
+    ) -> BoxFuture<'_, Result<T, AdminError>> {
+        Box::pin(self.run_with_details(origin, action, Box::pin(request), |_| &[]))
     }
 
     /// The same, and adds to the entry what the request has changed.
@@ -217,7 +219,7 @@ impl Audit {
         &self,
         origin: Origin,
         mut action: Action,
-        request: impl Future<Output = Result<T, AdminError>> + Send + 'static,
+        request: BoxFuture<'static, Result<T, AdminError>>,
         details: fn(&T) -> &[String],
     ) -> Result<T, AdminError> {
         let (this, (answer, answered)) = (self.clone(), oneshot::channel());

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Request;
@@ -20,6 +19,7 @@ use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::{AdminId, ControllerId};
 use pilothouse_domain::principal::Role;
 use pilothouse_ops::events::{Archive, EventRecord, Events};
+use pilothouse_ops::join_all;
 use pilothouse_proto::admin;
 use pilothouse_proto::relay::{EventsRequest, EventsResponse};
 use pilothouse_raft::Node;

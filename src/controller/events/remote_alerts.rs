@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::time::MissedTickBehavior;
 
 use super::feed::{EventFeed, router_of};
 use crate::cluster::all_sessions::Sessions;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_ops::alerts::{AlertSource, RouterLocation};
+use pilothouse_ops::join_all;
 use pilothouse_proto::relay::{SessionsRequest, SessionsResponse};
 use pilothouse_raft::Node;
 

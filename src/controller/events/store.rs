@@ -11,9 +11,9 @@ use prost::Message;
 
 use super::feed::{EventFeed, SavedEvents, router_of};
 use crate::cluster::serving::own_source;
-use crate::transport::tasks::blocking;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::LogThrottle;
+use pilothouse_ops::blocking;
 use pilothouse_ops::events::{Archive, CLUSTER, EventRecord, Events, Finding, Kind, Phase, Section, since_1970};
 use pilothouse_proto::store::KeptEvents;
 use pilothouse_raft::Node;

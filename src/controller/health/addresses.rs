@@ -8,13 +8,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use parking_lot::Mutex;
 
 use crate::cluster::serving::{Serving, Stage};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::events::Finding;
+use pilothouse_ops::join_all;
 use pilothouse_raft::Node;
 use pilothouse_tls::Security;
 

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use parking_lot::Mutex;
 
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
 use pilothouse_ops::events::Finding;
+use pilothouse_ops::join_all;
 use pilothouse_raft::{Node, PeerError, PeerRecord, recovery};
 
 /// Delay of the first round: all controllers of a host or a rack may start at the same time.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::registry::Registry;
 
@@ -17,6 +16,7 @@ use crate::list_publisher::ListPublisher;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_ops::events::Finding;
+use pilothouse_ops::join_all;
 use pilothouse_ops::{Check, log_filter, log_queue};
 use pilothouse_proto::admin::{Certificate, InspectRequest, Inspection, Probe};
 use pilothouse_proto::router::Diagnosis;

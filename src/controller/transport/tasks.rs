@@ -44,6 +44,10 @@ impl Tasks {
 
     /// Runs a task until it ends by itself or [`Tasks::stop`] is called.
     pub fn follow(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.follow_boxed(name, Box::pin(task));
+    }
+
+    fn follow_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         self.spawn(name, async move {
             stop.run_until_cancelled_owned(task).await;
@@ -64,12 +68,6 @@ impl Tasks {
             _ => std::future::pending().await,
         }
     }
-}
-
-/// Runs `work` on a blocking thread, and propagates its panic.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! What a process uses of its host: files, descriptors, commands, memory and CPU.
+//! What a process uses of its host: files, descriptors, commands, threads, memory and CPU.
 
 pub mod command;
 pub mod descriptors;
 pub mod files;
 pub mod process;
+pub(crate) mod tasks;

@@ -25,8 +25,7 @@ const SPARE_DESCRIPTORS: u32 = 1_024;
 
 async fn blocking<T: Send + 'static>(channel: &Arc<Channel>, work: impl FnOnce(&Channel) -> T + Send + 'static) -> T {
     let channel = channel.clone();
-    let done = tokio::task::spawn_blocking(move || work(&channel)).await;
-    done.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
+    pilothouse_ops::blocking(move || work(&channel)).await
 }
 
 /// The new process, as the old one sees it.

@@ -242,7 +242,7 @@ async fn write_json(path: PathBuf, before: Option<Written>, view: &ListView) -> 
         before.as_ref().map(Written::undelete).transpose()?;
         files::replace(&path, &bytes).map(|()| Written::new(&path, &bytes))
     };
-    files::blocking(write).await
+    pilothouse_ops::blocking(write).await
 }
 
 #[doc(hidden)]

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use futures::future::join_all;
-
 use super::difference;
 use super::request::{Edit, Request, invalid};
 use crate::cluster::maintenance::membership;
@@ -16,6 +14,7 @@ use pilothouse_domain::services::judgement::Drain;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::counted;
 use pilothouse_net::ServerName;
+use pilothouse_ops::join_all;
 use pilothouse_proto::admin::DefineServiceResponse;
 use pilothouse_raft::Node;
 use pilothouse_rpc::errors::AdminError;

@@ -1,11 +1,10 @@
 //! A second opinion on the new addresses of the leader, which reaches itself even at `localhost`.
 
-use futures::future::join_all;
-
 use crate::cluster::dialing::{self, Unreached};
 use crate::cluster::leader::LIVE_WITHIN;
 use pilothouse_domain::membership_change::Step;
 use pilothouse_domain::state::LogPosition;
+use pilothouse_ops::join_all;
 use pilothouse_raft::{ChangeError, Node};
 
 /// Executes a step. If it confirms addresses of this controller, one of the other live members must reach them too.

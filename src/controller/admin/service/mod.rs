@@ -397,7 +397,7 @@ impl Admin for AdminService {
             match action.clone() {
                 Some(action) => self
                     .audit
-                    .run_with_details(origin.clone(), action, serving, |done| &done.differences)
+                    .run_with_details(origin.clone(), action, serving.boxed(), |done| &done.differences)
                     .boxed(),
                 None => serving.boxed(),
             }

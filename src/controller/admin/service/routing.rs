@@ -129,7 +129,6 @@ impl AdminService {
         let here = || {
             self.audit
                 .run(origin.clone(), action.clone(), here.clone()(self.clone()))
-                .boxed()
         };
         self.on_leader(&origin, |_, client| there.clone()(client).boxed(), here)
             .await

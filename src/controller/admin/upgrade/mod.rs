@@ -15,7 +15,6 @@ pub mod watching;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::time::Instant;
 
 use self::watching::{Soak, SoakIntervals};
@@ -31,6 +30,7 @@ use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::state_digest::{Agreement, Checkpoint, Checkpoints, compare};
 use pilothouse_domain::upgrade::MemberObservation;
 use pilothouse_ops::events::Events;
+use pilothouse_ops::join_all;
 use pilothouse_proto::relay::TryLevelResponse;
 use pilothouse_raft::Node;
 
@@ -86,9 +86,9 @@ impl Upgrade {
         self.observe(&Checkpoints::from_iter([own]), theirs).await
     }
 
-    async fn observe<F>(&self, own: &Checkpoints, hashes: impl Fn(ControllerId) -> F) -> Observations
+    async fn observe<F>(&self, own: &Checkpoints, hashes: impl Fn(ControllerId) -> F + Sync) -> Observations
     where
-        F: Future<Output = Option<Checkpoints>>,
+        F: Future<Output = Option<Checkpoints>> + Send,
     {
         let observe_member = |member: Member| {
             let hashes = hashes(member.id);

@@ -4,8 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
-
 use super::{Upgrade, members};
 use crate::cluster::view::View;
 use crate::transport::peers;
@@ -15,6 +13,7 @@ use pilothouse_domain::membership::Member;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::upgrade::{RouterEffect, blockers, newest, router_effect};
+use pilothouse_ops::join_all;
 use pilothouse_proto::admin;
 use pilothouse_proto::relay::TryLevelRequest;
 use pilothouse_rpc::convert::upgrade as wire;

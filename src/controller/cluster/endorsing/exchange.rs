@@ -4,8 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-
 use super::ListSigner;
 use super::keeping::to_wire;
 use crate::transport::peers;
@@ -13,6 +11,7 @@ use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry::{Backoff, delay};
+use pilothouse_ops::join_all;
 use pilothouse_proto::relay::{EndorseRequest, EndorseResponse};
 use pilothouse_proto::router::Endorsement;
 use pilothouse_proto::store::EndorsedList;

@@ -3,11 +3,11 @@
 use prost::Message;
 
 use super::ListSigner;
-use crate::transport::tasks::blocking;
 use pilothouse_domain::acceptance::Content;
 use pilothouse_domain::controller_list::ControllerList;
 use pilothouse_domain::endorsement::{Rank, rank};
 use pilothouse_domain::negotiation::ProtocolVersion;
+use pilothouse_ops::blocking;
 use pilothouse_proto::store::{EndorsedList, EndorsedLists};
 use pilothouse_rpc::list_codec::{self, Publication, endorsement_from_wire};
 use pilothouse_tls::CredentialStore;

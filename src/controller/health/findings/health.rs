@@ -6,8 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::join_all;
-
 use super::Patience;
 use crate::cluster::all_sessions::{GATHER_WITHIN, members};
 use crate::cluster::leader::LIVE_WITHIN;
@@ -20,6 +18,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Role;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_ops::events::{EventRecord, Finding, Severity};
+use pilothouse_ops::join_all;
 use pilothouse_raft::{Node, Status};
 
 /// The health of a member at one check.

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
-
 use crate::cluster::all_sessions::GATHER_WITHIN;
 use crate::cluster::leader::LIVE_WITHIN;
 use crate::list_publisher::ListPublisher;
 use crate::transport::peers;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_ops::events::{Event, Events};
+use pilothouse_ops::join_all;
 use pilothouse_raft::Node;
 
 /// Routers that have not acknowledged a list by then are reported as behind. Most do so within a second.

@@ -3,7 +3,6 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::Checker;
@@ -14,6 +13,7 @@ use pilothouse_domain::services::checks::{CheckResult, Outcome};
 use pilothouse_domain::services::definitions::Definition;
 use pilothouse_domain::services::judgement::Checked;
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, ServiceName};
+use pilothouse_ops::join_all;
 use pilothouse_proto::admin::AddressTrial;
 use pilothouse_proto::relay::TryServiceResponse;
 

@@ -145,7 +145,7 @@ impl Server {
                 .await
                 .expect("the semaphore is never closed");
             match incoming.next().await {
-                Some(Ok(stream)) => self.spawn(caller_of(&stream), stream, slot),
+                Some(Ok(stream)) => self.spawn(caller_of(&stream), Box::new(stream), slot),
                 Some(Err(error)) => {
                     if let Some(count) = throttle.allow("accept") {
                         tracing::warn!(%error, count, "could not accept an HTTP connection; will try again");
@@ -157,7 +157,8 @@ impl Server {
         }
     }
 
-    fn spawn(&self, caller: Caller, stream: impl ByteStream, slot: OwnedSemaphorePermit) {
+    /// The stream is boxed, so that hyper's server is compiled once for all kinds of streams.
+    fn spawn(&self, caller: Caller, stream: Box<dyn ByteStream>, slot: OwnedSemaphorePermit) {
         let (app, stop, timeouts) = (self.app.clone(), self.stop.clone(), self.timeouts);
         let app = app.layer(axum::Extension(caller));
         self.connections.spawn(async move {

@@ -146,7 +146,7 @@ async fn times_out_silent_clients_and_stuck_handlers() {
     let (near, far) = tokio::io::duplex(1024);
     server.spawn(
         Caller::Anonymous,
-        far,
+        Box::new(far),
         server.slots.clone().acquire_owned().await.unwrap(),
     );
     let hung = exchange(near, b"GET /hang HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
@@ -155,7 +155,7 @@ async fn times_out_silent_clients_and_stuck_handlers() {
     let (near, far) = tokio::io::duplex(1024);
     server.spawn(
         Caller::Anonymous,
-        far,
+        Box::new(far),
         server.slots.clone().acquire_owned().await.unwrap(),
     );
     let silent = exchange(near, b"GET /livez HTT").await;

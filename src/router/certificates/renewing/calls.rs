@@ -53,11 +53,6 @@ impl Controllers {
     }
 }
 
-pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
-}
-
 async fn connect(security: Security, at: &Endpoint) -> Result<(ControllerId, Channel), String> {
     let connected = TcpConnector(security).connect(at.clone(), CONNECT_WITHIN).await;
     let connected = connected.map_err(|why| why.reason)?;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use self::calls::{Controllers, blocking};
+use self::calls::Controllers;
 use self::trial::NotRenewed;
 use crate::candidates::KnownControllers;
 use crate::certificates::credentials::PendingCredentials;
@@ -29,6 +29,7 @@ use pilothouse_domain::rate_limit::{Bucket, Rate};
 use pilothouse_domain::renewal::{clocks_differ, due, is_urgent, pause_if_clock_is_ahead, pause_max};
 use pilothouse_domain::retry::{Backoff, delay, spread};
 use pilothouse_domain::timing::millis;
+use pilothouse_ops::blocking;
 use pilothouse_ops::events::{Event, Kind, Subject};
 use pilothouse_tls::CredentialStore;
 use pilothouse_tls::certificate::Leaf;

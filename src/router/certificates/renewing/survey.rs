@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, stream};
 
-use super::calls::{self, blocking};
+use super::calls;
 use super::{CertificateRenewer, is_valid};
 use crate::reporting::mailbox::ahead_s;
 use pilothouse_domain::renewal::clock_correction;
+use pilothouse_ops::blocking;
 use pilothouse_ops::events::{Event, Kind, Subject};
 use pilothouse_tls::rotation::{Statement, Update};
 use pilothouse_tls::{CredentialStore, Security};

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt as _, stream};
 
-use super::calls::{self, Controllers, blocking};
+use super::calls::{self, Controllers};
 use crate::certificates::attempt::Attempt;
 use crate::reporting::telemetry::chain as with_causes;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::renewal::passes_trial;
+use pilothouse_ops::blocking;
 use pilothouse_tls::renewal::{RenewalError, StagedCertificate};
 use pilothouse_tls::{CredentialStore, Security};
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use nix::unistd::geteuid;
 use rustix::fs::{AtFlags, CWD, Mode, StatxAttributes, StatxFlags, statx};
 
+use pilothouse_ops::blocking;
 use pilothouse_ops::files::{NewFile, open_regular};
 
 /// Mode of a new file, less the umask: the data plane may run as another user.
@@ -126,14 +127,4 @@ pub(super) fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
         ));
     }
     Ok(Some(bytes))
-}
-
-/// Runs on a thread that may wait for a disk.
-pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(fault) if fault.is_panic() => std::panic::resume_unwind(fault.into_panic()),
-        // The runtime stops, and drops this task too.
-        Err(_) => std::future::pending().await,
-    }
 }

@@ -6,7 +6,6 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -26,6 +25,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::steering::ResetReason;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::descriptors;
+use pilothouse_ops::join_all;
 use pilothouse_proto::router::ForwardedAddress;
 
 /// Descriptors that clients cannot take, so that the router can still reach controllers and save its list. At most half

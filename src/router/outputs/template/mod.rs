@@ -14,12 +14,13 @@ use std::time::Duration;
 use self::names::{Names, Resolved};
 pub use self::rendering::{TemplateError, render};
 use self::trial::Trial;
-use super::files::{Written, blocking};
+use super::files::Written;
 use super::progress::Reporter;
 use super::{COMMAND_MAX, ListView, VERSION_VARIABLE};
 use crate::config::{Template, TemplateSource};
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::text::excerpt;
+use pilothouse_ops::blocking;
 use pilothouse_ops::command::run_captured;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 

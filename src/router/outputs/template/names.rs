@@ -5,11 +5,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use futures::future::join_all;
-
 use crate::outputs::ListView;
 use pilothouse_domain::services::Address;
 use pilothouse_net::{CachedName, Resolver};
+use pilothouse_ops::join_all;
 
 /// The IP addresses of each name with its port, or why it has none.
 pub(super) type Resolved = BTreeMap<Address, Result<Vec<SocketAddr>, String>>;
