@@ -9,8 +9,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 VERSION=27.1.0
 WORK=$(realpath -m "${CARGO_TARGET_DIR:-target}")/mutants
 EXPLAINED=tests/guards/equivalent-mutants.txt
-# The tests take less than a second, but a mutant may loop or allocate without end.
-SECONDS_MAX=20
+# The tests take seconds, but a mutant may loop or allocate without end.
+SECONDS_MAX=60
 MEMORY_BYTES_MAX=$((2 << 30))
 
 [[ $(cargo mutants --version 2>/dev/null) == "cargo-mutants $VERSION" ]] \
@@ -40,8 +40,8 @@ cargo mutants --in-place --no-shuffle --package pilothouse-domain --exclude '**/
 # Names are compared without line numbers. Two survivors of the same name need two entries.
 survivors=$(sed -E 's/:[0-9]+:[0-9]+:/:/' "$WORK/mutants.out/missed.txt" | sort)
 explained=$(awk '/^  [^ ]/ && previous ~ /^src/ { print previous } { previous = $0 }' "$EXPLAINED" | sort)
-# A shard has only some of the survivors.
-[[ $* != *--shard* ]] || explained=$(comm -12 <(echo "$explained") <(echo "$survivors"))
+# A shard or a file has only some of the survivors.
+[[ $* != *--shard* && $* != *--file* ]] || explained=$(comm -12 <(echo "$explained") <(echo "$survivors"))
 if ! diff <(echo "$explained") <(echo "$survivors"); then
     echo "==> FAILED: add a test for each survivor (>), and remove each outdated entry (<) from $EXPLAINED" >&2
     exit 1

@@ -76,6 +76,19 @@ mod tests {
     }
 
     #[test]
+    fn a_time_span_takes_its_largest_useful_unit() {
+        for (limit_ms, below, from) in [
+            (1_000, "999 ms", "1 s"),
+            (120_000, "119 s", "2 min"),
+            (7_200_000, "119 min", "2 h"),
+            (172_800_000, "47 h", "2 days"),
+        ] {
+            assert_eq!(time_span(limit_ms - 1), below);
+            assert_eq!(time_span(limit_ms), from);
+        }
+    }
+
+    #[test]
     fn only_one_is_singular() {
         assert_eq!(
             [0, 1, 11].map(|count| counted(count, "seed")),

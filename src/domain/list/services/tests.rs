@@ -306,3 +306,21 @@ fn an_address_that_members_of_different_zones_list_has_no_zone() {
         assert_eq!(zone, expected.map(|zone| zone.parse().unwrap()));
     }
 }
+
+#[test]
+fn a_catalog_names_each_change_of_an_address() {
+    let catalog = |servers: &[(&str, bool)]| {
+        Catalog::from_iter(servers.iter().map(|(address, is_drained)| {
+            let mut backend = Backend::new(address.parse().unwrap(), id(1), "one".parse().unwrap());
+            backend.drained = *is_drained;
+            (name("api"), backend)
+        }))
+    };
+    let before = catalog(&[("a:1", false), ("b:1", false), ("c:1", true), ("d:1", false)]);
+    let after = catalog(&[("b:1", true), ("c:1", false), ("d:1", false), ("e:1", false)]);
+    assert_eq!(
+        after.changes_since(&before),
+        "api loses a:1, api drains b:1, api undrains c:1, api gains e:1"
+    );
+    assert_eq!(after.changes_since(&after), "");
+}

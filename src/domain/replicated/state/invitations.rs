@@ -160,6 +160,38 @@ mod tests {
     }
 
     #[test]
+    fn an_invitation_promotes_only_its_own_learner_and_only_once() {
+        let mut state = of_three();
+        for controller in 4..=6 {
+            invite(&mut state, 0, controller).unwrap();
+        }
+        redeem(&mut state, 0, 4, 1, 1);
+        redeem(&mut state, 0, 6, 1, 1);
+        state.apply_membership(AT, membership(&[&[1, 2, 3]], &[4, 5]));
+        assert_eq!(state.promotion_of(id(4)), Some(TokenId::from_u128(4)));
+        assert_eq!(state.promotion_of(id(5)), None, "it has not used its invitation");
+        assert_eq!(state.promotion_of(id(6)), None, "it is no member yet");
+        state.apply_membership(AT, membership(&[&[1, 2, 3, 4]], &[5]));
+        assert_eq!(state.promotion_of(id(4)), None);
+    }
+
+    #[test]
+    fn an_invitation_is_spent_after_its_expiry_or_its_promotion() {
+        let mut state = of_three();
+        let [used, unused] = [4, 5].map(TokenId::from_u128);
+        invite(&mut state, 0, 4).unwrap();
+        invite(&mut state, 0, 5).unwrap();
+        redeem(&mut state, 0, 4, 1, 1);
+        state.apply_membership(AT, membership(&[&[1, 2, 3]], &[4]));
+        assert_eq!(state.spent_invitations(99), []);
+        assert_eq!(state.spent_invitations(100), [unused]);
+        state.apply_membership(AT, membership(&[&[1, 2, 3, 4]], &[]));
+        assert_eq!(state.spent_invitations(99), [used]);
+        apply(&mut state, 0, Change::RevokeToken(used));
+        assert_eq!(state.spent_invitations(100), [unused], "a revoked one holds no secret");
+    }
+
+    #[test]
     fn promotions_end_at_an_odd_number_of_voters() {
         let ready = [4, 5, 6].map(id);
         let counts = [(2, 0), (2, 3), (3, 1), (3, 3)].map(|(voters, count)| promoted(voters, &ready[..count]).len());

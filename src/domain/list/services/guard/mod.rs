@@ -4,6 +4,8 @@
 //! the trial does and no other evidence casts doubt on it.
 
 #[cfg(test)]
+mod example_tests;
+#[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;

@@ -3,6 +3,8 @@
 //! It judges by the servers that routers may use. `tests` compares it with `steering` in every state.
 
 #[cfg(test)]
+pub(super) mod example_tests;
+#[cfg(test)]
 pub(super) mod tests;
 
 /// A server is unreachable if it is down for at least one in this many of the routers that have tried it. In a large

@@ -353,3 +353,38 @@ fn a_forgotten_router_keeps_its_use_from_level_9_on() {
         assert_eq!(named, [users]);
     }
 }
+
+#[test]
+fn only_a_redeemed_id_can_be_released_from_level_7_on() {
+    let edge = router("edge-7");
+    for (level, is_released) in [
+        (FeatureLevel::SIX, false),
+        (FeatureLevel::SEVEN, true),
+        (FeatureLevel::NINE, true),
+    ] {
+        for token in [token(1), shared(1, 2)] {
+            let state = &mut ClusterState::default();
+            create(state, 1, token).unwrap();
+            state.level = Some(level);
+            assert!(!state.can_release_id(&edge));
+            redeem(state, 1, redemption(1)).unwrap();
+            assert!(!state.can_release_id(&router("edge-8")));
+            apply(state, 1, Change::Forget(router("edge-8")));
+            assert_eq!(state.can_release_id(&edge), is_released, "{level:?}");
+
+            apply(state, 1, Change::Forget(edge.clone()));
+            assert!(!state.can_release_id(&edge));
+            let is_bound = state.tokens.values().any(|token| token.key_of(&edge).is_some());
+            assert_eq!(is_bound, !is_released, "{level:?}");
+        }
+    }
+}
+
+#[test]
+fn a_certificate_begins_no_earlier_than_the_end_of_a_ban() {
+    let mut state = ClusterState::default();
+    state.certified_since_s.insert(router("edge-7"), 60);
+    assert_eq!(state.certificate_start_ms(&router("edge-7"), 5), MINUTE);
+    assert_eq!(state.certificate_start_ms(&router("edge-7"), 2 * MINUTE), 2 * MINUTE);
+    assert_eq!(state.certificate_start_ms(&router("edge-8"), 5), 5);
+}
