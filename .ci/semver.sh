@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Compares the public Rust API of each crate with that of every listed release from 0.5 on. Earlier releases had no
-# stable API: tests/it/surface compiles what a program with an embedded router used of it.
+# stable API: tests/slow/surface compiles what a program with an embedded router used of it.
 
 source "$(dirname "$0")/stages.sh"
 

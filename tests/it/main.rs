@@ -4,8 +4,7 @@
 mod agents;
 mod commands;
 mod controllers;
+mod failover;
 mod frozen;
 mod raft;
-mod services;
 mod storage;
-mod surface;

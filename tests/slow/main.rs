@@ -7,5 +7,7 @@ mod controllers;
 mod faults;
 mod lab;
 mod raft;
+mod services;
 mod setup;
 mod storage;
+mod surface;

@@ -9,6 +9,7 @@ use pilothouse::domain::timing::Timing;
 use pilothouse::raft::{Node, ProposeError};
 use tokio::time::{Instant, sleep};
 
+pub mod application;
 pub mod cli;
 pub mod clocks;
 pub mod controllers;

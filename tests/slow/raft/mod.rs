@@ -2,6 +2,7 @@
 
 mod disks;
 mod elections;
+mod interrupted_changes;
 mod latency;
 mod liar;
 mod slowness;

@@ -9,8 +9,9 @@ use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::checks::{Faults, finds, router_has, shows};
-use super::forwarder::{answering, application, connected_to, echoes, forward, until_answering};
+use super::forwarder::forward;
 use super::{cli, published, reconfigure, router_shows, serving};
+use support::application::{answering, application, connected_to, echoes, until_answering};
 use support::fleet::{Fleet, run};
 use support::ports::free_port;
 use support::process::binary;

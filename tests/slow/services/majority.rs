@@ -11,8 +11,9 @@ use pilothouse::router::{Agent, AgentParts};
 use tokio::net::TcpListener;
 
 use super::checks::{Faults, finds, router_has, shows};
-use super::forwarder::{answering, application, connected_to, echoes, forward, is_reset, until_answering};
+use super::forwarder::forward;
 use super::{cli, published, reconfigure};
+use support::application::{answering, application, connected_to, echoes, is_reset, until_answering};
 use support::fleet::{Fleet, run};
 use support::ports::free_port;
 use support::process::binary;

@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::running::{add_answer, add_routes};
 use super::{Surface, shape};
-use crate::services::forwarder::{application, connect, echoes, forward};
+use crate::services::forwarder::forward;
 use crate::services::{cli, on_router, router_shows};
+use support::application::{application, connect, echoes};
 use support::fleet::{Fleet, run};
 use support::ports::free_port;
 use support::process::{Successor, binary};

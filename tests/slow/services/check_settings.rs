@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::checks::{finds, shows};
 use super::cli;
-use super::forwarder::application;
+use support::application::application;
 use support::cli::pilothouse;
 use support::fleet::{Fleet, run};
 use support::ports::free_port;

@@ -5,8 +5,9 @@ use std::fs;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use super::forwarder::{answering, application, connect, echoes, forward};
+use super::forwarder::forward;
 use super::{applied, on_router, serving};
+use support::application::{answering, application, connect, echoes};
 use support::ports::free_port;
 use support::process::Successor;
 

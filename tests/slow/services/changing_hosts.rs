@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use super::checks::{Faults, router_has, shows};
-use super::forwarder::{answering, application, connected_to, echoes, forward, is_reset, until_answering};
+use super::forwarder::forward;
 use super::{applied, cli, published, quiet_raft, serving};
+use support::application::{answering, application, connected_to, echoes, is_reset, until_answering};
 use support::fleet::Fleet;
 use support::ports::free_port;
 use support::process::binary;

@@ -6,8 +6,9 @@ use std::path::Path;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::forwarder::{answering, application, connect, connected_to, echoes, forward, is_reset, until_answering};
+use super::forwarder::forward;
 use super::{cli, on_router, published, quiet_raft, reconfigure, router_shows, serving};
+use support::application::{answering, application, connect, connected_to, echoes, is_reset, until_answering};
 use support::fleet::{Fleet, run};
 use support::ports::free_port;
 use support::process::binary;

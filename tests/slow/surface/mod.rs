@@ -1,7 +1,7 @@
 //! What programs can rely on in the last release is still there. `tests/data/surface` has the record: each line is a
 //! subject, a colon, and its words.
 //!
-//! At a release, `RECORD_SURFACE=1 cargo test --test it surface` adds what is new. It never removes a word.
+//! At a release, `RECORD_SURFACE=1 cargo test --test slow surface` adds what is new. It never removes a word.
 
 mod declared;
 mod reference;
