@@ -284,9 +284,11 @@ def the_list_and_the_verdicts_reach_inherited_connections(_):
     until("the verdicts", lambda: "failing" in json.dumps(status()))
     client, _ = connect(7100)
     cluster.send_signal(signal.SIGSTOP)
-    # The router must still have its session, or it would have lost the verdicts anyway.
-    has_verdicts = change("router upgrade") and "failing" in json.dumps(status())
-    assert not has_verdicts or {connect(7100)[1] for _ in range(4)} == {b"2"}
+    # The frozen controller sends nothing, so the new process can only have inherited its verdicts.
+    assert "failing" in json.dumps(status()), "the session has ended before the upgrade"
+    change("router upgrade")
+    assert "failing" in json.dumps(status())
+    assert {connect(7100)[1] for _ in range(4)} == {b"2"}
     cluster.send_signal(signal.SIGCONT)
     assert echoes(client)
 
@@ -300,7 +302,6 @@ def the_list_and_the_verdicts_reach_inherited_connections(_):
     with edited("c.toml", lambda text: f"{text}[checks]\napi.url = 'http://localhost'\n"):
         assert "c.toml:" in change("controller reload --config c.toml", 1)
         until("the condition", lambda: "reload or an upgrade has failed" in operate("events"))
-    return f"verdicts inherited: {has_verdicts}"
 
 
 def a_reload_renders_an_edited_template_after_the_running_command(_):
