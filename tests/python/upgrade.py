@@ -4,7 +4,10 @@
 Usage: upgrade.py BINARY --older=ABSOLUTE_PATH
 """
 
+import contextlib
+import filecmp
 import os
+import pathlib
 import shutil
 
 import hosts
@@ -27,12 +30,24 @@ def version(binary):
     return sh(f"{binary} --version").split()[1]
 
 
+def all_run(daemon, binary):
+    """Compares the programs themselves, because between releases both builds have the same version number."""
+    wanted = pathlib.Path(binary).read_bytes()
+    are_same = []
+    for process in pathlib.Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if (process / "cmdline").read_text().split("\0")[1:3] == [daemon, "run"]:
+                are_same.append((process / "exe").read_bytes() == wanted)
+    return are_same and all(are_same)
+
+
 def move_routers(edges, binary):
     install(binary)
     for edge in edges:
         sh(f"{INSTALLED} router upgrade --home {edge.home}")
         # The HTTP port is not handed over, so it is closed for a moment.
         assert until("the status", edge.status)["software_version"] == version(binary)
+    until("the end of the former routers", lambda: all_run("router", binary))
 
 
 def move_controllers(site, edges, binary):
@@ -48,6 +63,7 @@ def move_controllers(site, edges, binary):
         assert all(edge.spread() == {1, 2} for edge in edges)
         succeed(f"cluster services undrain {addresses([3])} --wait")
     assert {member["version"] for member in report("cluster", "status")["members"]} == {version(binary)}
+    assert all_run("controller", binary)
 
 
 def restore(site):
@@ -68,7 +84,7 @@ def connection_to_first_server(edge):
 
 
 def upgrade_rollback_and_restore_fail_no_request(network):
-    assert version(OLDER) != version(BINARY), "raise the version first, or the test cannot tell the builds apart"
+    assert not filecmp.cmp(OLDER, BINARY, shallow=False), "the two builds are the same file"
     site = Site(network, older=NUMBERS)
     install(OLDER)
     sh(f"{OLDER} cluster services set api {addresses()} {check('ready')}")
