@@ -27,7 +27,8 @@ ancestor() {
 # present COMMIT: requires an ancestor; a shallow clone first fetches its history, if possible.
 present() {
     ancestor "$1" && return
-    [[ $(git rev-parse --is-shallow-repository) != true ]] || git fetch --quiet --unshallow || true
+    # The checkout of a pull request has no branch, so a clone of it would fetch nothing without `HEAD`.
+    [[ $(git rev-parse --is-shallow-repository) != true ]] || git fetch --quiet --unshallow origin HEAD || true
     ancestor "$1" && return
     [[ $(git rev-parse --is-shallow-repository) != true ]] \
         || fail "commit $1 of $LIST is not in this shallow clone: run 'git fetch --unshallow', and try again"

@@ -6,7 +6,7 @@ source "$(dirname "$0")/stages.sh"
 # Files of this commit are left out, also after they were moved.
 SINCE=420d4ef7d3ab38ab15f5a94081f6bef68ca9c07f
 
-git cat-file -e "$SINCE^{commit}" 2>/dev/null || git fetch --quiet --unshallow
+git cat-file -e "$SINCE^{commit}" 2>/dev/null || git fetch --quiet --unshallow origin HEAD
 added=$(git diff --name-only --diff-filter=A --find-renames "$SINCE")
 files=()
 sources=()

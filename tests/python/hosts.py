@@ -252,7 +252,8 @@ def main(cases):
 def run(name, report=sys.stdout, passed="ok"):
     """Returns the output of a case, or None if the case failed."""
     user = ["--map-root-user"] if os.geteuid() else []
-    command = ["unshare", *user, "--net", "--mount", "--pid", "--mount-proc", "--kill-child", sys.executable]
+    # Without `--cgroup`, daemons would take a systemd service that runs the tests, such as a CI agent, for their own.
+    command = ["unshare", *user, "--net", "--mount", "--cgroup", "--pid", "--mount-proc", "--kill-child", sys.executable]
     variables = {key: value for key, value in os.environ.items() if not key.startswith(("PILOTHOUSE_", "XDG_"))}
     with tempfile.TemporaryDirectory() as folder:
         # Some programs run as another user if root starts them.
