@@ -23,20 +23,29 @@ SELECTED=()
 
 is_selected() { ((${#SELECTED[@]} == 0)) || [[ " ${SELECTED[*]} " == *" $1 "* ]]; }
 
-# stage NAME MINUTES COMMAND...: runs the command; ends the whole run if it fails or exceeds the limit.
+# stage NAME MINUTES COMMAND...: runs the command; ends the whole run if it fails or exceeds the limit. The last lines
+# then name each failed test.
 stage() {
     is_selected "$1" || return 0
-    local name=$1 minutes=$2 began=$SECONDS status=0
+    local name=$1 minutes=$2 began=$SECONDS status=0 log copy copier
     shift 2
     printf '\n==> %s: %s\n' "$name" "$*"
+    log=$(mktemp)
+    exec {copy}> >(tee "$log")
+    copier=$!
     # `timeout` has its own process group, so it would outlive a part of .ci/long that has reached its limit.
-    setpriv --pdeathsig TERM timeout --kill-after=30 "${minutes}m" "$@" || status=$?
+    setpriv --pdeathsig TERM timeout --kill-after=30 "${minutes}m" "$@" >&"$copy" 2>&1 {copy}>&- || status=$?
+    exec {copy}>&-
+    # A process that the command has left behind would keep `tee` alive, so this wait is limited.
+    timeout 5 tail --pid="$copier" --sleep-interval=0.02 --follow /dev/null || true
     local took="$((SECONDS - began)) s"
     if ((status != 0)); then
         printf '\n==> FAILED: %s after %s (exit %d%s)\n' "$name" "$took" "$status" \
             "$( ((status == 124)) && echo ", limit $minutes min" || true)" >&2
-        exit 1
+        python3 .ci/failures.py "$log" >&2
     fi
+    rm -f "$log"
+    ((status == 0)) || exit 1
     TIMINGS+=("$(printf '%-14s %7s' "$name" "$took")")
 }
 
@@ -53,19 +62,25 @@ beside() {
 
 # together: waits for all stages that `beside` has started; ends the whole run if one of them failed.
 together() {
-    local one failed=0
+    local one failures=()
     for one in "${BESIDE[@]}"; do
-        wait "${one%%:*}" || failed=1
+        wait "${one%%:*}" || failures+=("$(grep --text '^==> FAILED' "${one#*:}" || echo '==> FAILED: a stage was killed')")
         cat "${one#*:}"
         TIMINGS+=("$(tail -n 1 "${one#*:}")")
         rm -f "${one#*:}"
     done
     BESIDE=()
-    ((failed == 0)) || exit 1
+    ((${#failures[@]} > 0)) || return 0
+    # The output of other stages may have followed that of a failed one.
+    printf '%s\n' '' "${failures[@]}" >&2
+    exit 1
 }
 
-# not_run NAMES WHY: records stages that this machine cannot run, for the summary.
-not_run() { NOT_RUN+=("$1 ($2)"); }
+# not_run NAMES WHY: records stages that this machine cannot run, for the summary. With MUST_RUN=true, it fails instead.
+not_run() {
+    [[ ${MUST_RUN:-} != true ]] || { echo "==> FAILED: $1 cannot run: $2" >&2; exit 1; }
+    NOT_RUN+=("$1 ($2)")
+}
 
 # summary: prints the stages that ran, with their times, and those that did not run.
 summary() {

@@ -8,6 +8,14 @@ permissions:
   contents: read
 
 jobs:
+  gate:
+    uses: ./.github/workflows/gate.yaml
+
+  long:
+    uses: ./.github/workflows/long.yaml
+    with:
+      parts: release
+
   build:
     strategy:
       matrix:
@@ -47,7 +55,7 @@ jobs:
           path: target/packages
 
   publish:
-    needs: build
+    needs: [gate, long, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

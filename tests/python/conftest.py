@@ -1,10 +1,14 @@
-"""Lets pytest list, select and run the scripts of suites.py. Each case still gets its own process and namespaces."""
+"""Lets pytest list, select and run the scripts of suites.py. Each case still gets its own process and namespaces.
+
+pytest collects an ordinary `test_*.py` as usual, and its tests belong to the gate.
+"""
 
 import concurrent.futures
 import functools
 import json
 import os
 import pathlib
+import re
 import subprocess
 import sys
 
@@ -25,6 +29,10 @@ ENVIRONMENT = dict(os.environ)
 
 
 def pytest_pycollect_makemodule(module_path, parent):
+    if module_path.match("test_*.py") or module_path.match("*_test.py"):
+        module = pytest.Module.from_parent(parent, path=module_path)
+        module.add_marker("gate")
+        return module
     return Script.from_parent(parent, path=module_path)
 
 
@@ -33,8 +41,19 @@ def pytest_terminal_summary(terminalreporter, exitstatus):
         terminalreporter.write_line("No test matches. For a test outside the gate, add `-m release` or `-m weekly`.")
 
 
+def first_error(output):
+    """Returns the place and the exception of the first traceback, or else the last line."""
+    traceback = re.search(r"^Traceback .*\n((?: .*\n)+)(.*)", output, re.MULTILINE)
+    if not traceback:
+        return output.strip().rpartition("\n")[2]
+    file, line = re.findall(r'File "(.*)", line (\d+)', traceback[1])[-1]
+    return f"{os.path.basename(file)}:{line}: {traceback[2]}"
+
+
 class Script(pytest.File):
     def collect(self):
+        if re.search(r"^(def test_|class Test)", self.path.read_text(), re.MULTILINE):
+            raise self.CollectError(f"{self.path.name} has a test that would never run: move it to a test_*.py")
         for suite in SUITES:
             if suite.script == self.path.stem:
                 yield from self.cases_of(suite)
@@ -75,12 +94,13 @@ class Case(pytest.Item):
             pytest.exit(f"{BINARY} is missing: run `cargo build`, or name a binary in PILOTHOUSE", returncode=1)
         # Cases mostly wait, so the selected ones of a suite run side by side, as many as its script allows.
         for case in self.session.items:
-            if case.pool is self.pool:
+            if isinstance(case, Case) and case.pool is self.pool:
                 case.start()
         ended = self.process.result()
-        print(ended.stdout.decode(errors="replace"))
+        output = ended.stdout.decode(errors="replace")
+        print(output)
         if ended.returncode:
-            pytest.fail(f"exit code {ended.returncode}", pytrace=False)
+            pytest.fail(f"exit code {ended.returncode}: {first_error(output)}", pytrace=False)
 
     def reportinfo(self):
         return self.path, None, self.name

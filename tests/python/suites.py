@@ -1,4 +1,7 @@
-"""When each end-to-end script runs, and how. A new script needs a row here; conftest.py turns the rows into tests."""
+"""When each end-to-end script runs, and how. conftest.py turns the rows into tests, and .ci/run into its stages.
+
+A new script needs a row here. An ordinary `test_*.py` does not.
+"""
 
 from typing import NamedTuple
 
@@ -16,26 +19,29 @@ class Suite(NamedTuple):
     launcher: str = ""
     # False for a script that builds its own binary, or needs none.
     takes_binary: bool = True
+    # It mostly waits, so the gate runs it beside the other scripts.
+    is_beside: bool = False
 
 
 DEMOS = "three-node empty-list liar partition grow lost-volume disaster rolling-upgrade"
 SUITES = [
-    Suite("gate", "applications", "--short"),
-    Suite("gate", "balancing"),
-    Suite("gate", "changes"),
+    # The gate starts its scripts in this order.
+    Suite("gate", "forwarder", is_beside=True),
+    Suite("gate", "two_voters", is_beside=True),
+    Suite("gate", "poor_hosts", only=("read_only",), is_beside=True),
+    Suite("gate", "templates"),
     Suite("gate", "data_planes", "--short", is_one_test=True),
-    Suite("gate", "evidence"),
+    Suite("gate", "tutorial"),
+    Suite("gate", "changes"),
+    Suite("gate", "applications", "--short"),
+    Suite("gate", "primaries"),
+    Suite("gate", "planned"),
+    Suite("gate", "waits"),
+    Suite("gate", "balancing"),
     Suite("gate", "first_hour"),
     Suite("gate", "first_start"),
-    Suite("gate", "forwarder"),
-    Suite("gate", "planned"),
-    Suite("gate", "poor_hosts", only=("read_only",)),
-    Suite("gate", "primaries"),
-    Suite("gate", "templates"),
-    Suite("gate", "tutorial"),
-    Suite("gate", "two_voters"),
     Suite("gate", "views"),
-    Suite("gate", "waits"),
+    Suite("gate", "evidence"),
     Suite("release", "alarms", is_one_test=True, launcher="alertmanager.sh"),
     Suite("release", "applications"),
     Suite("release", "balancing", "--long --older={older}"),
@@ -65,3 +71,8 @@ SUITES = [
     Suite("weekly", "random_drains"),
     Suite("weekly", "soak", "1 2 3 4 5 6 --logs={target}/soak"),
 ]
+
+if __name__ == "__main__":
+    for suite in SUITES:
+        if suite.marker == "gate":
+            print("beside" if suite.is_beside else "stage", suite.script)

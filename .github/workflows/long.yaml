@@ -1,10 +1,16 @@
-# The parts of .ci/long that no release runs. This workflow passes actionlint, but has not run on GitHub.
-name: weekly
+# Runs all parts of .ci/long once a week, and the parts of a release for a tag. The workflows pass actionlint, but have
+# not run on GitHub.
+name: long
 
 on:
   schedule:
     - cron: "17 2 * * 0"
   workflow_dispatch:
+  workflow_call:
+    inputs:
+      parts:
+        description: With `release`, only the parts of a release run, and none of their checks may be left out.
+        type: string
 
 permissions:
   contents: read
@@ -20,7 +26,11 @@ jobs:
         with:
           persist-credentials: false
       - id: list
-        run: echo "parts=$(.ci/long --list-weekly | jq --raw-input --null-input --compact-output '[inputs]')" >>"$GITHUB_OUTPUT"
+        env:
+          SELECTION: ${{ inputs.parts }}
+        run: |
+          parts=$(.ci/long --list "$SELECTION")
+          echo "parts=$(jq --raw-input --null-input --compact-output '[inputs]' <<<"$parts")" >>"$GITHUB_OUTPUT"
 
   part:
     needs: list
@@ -30,6 +40,8 @@ jobs:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 105
+    env:
+      MUST_RUN: ${{ inputs.parts == 'release' }}
     steps:
       - uses: actions/checkout@v4
         with:

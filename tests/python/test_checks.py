@@ -1,0 +1,126 @@
+"""Tests the checks themselves: every test runs somewhere, and a failed stage ends with the names of its failed tests."""
+
+import os
+import pathlib
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+from suites import SUITES
+
+HERE = pathlib.Path(__file__).resolve().parent
+ROOT = HERE.parents[1]
+RUST_TESTS = """
+#[test] fn passes() {}
+#[test] fn compares() { assert_eq!(1, 2, "the sums differ"); }
+#[test] fn panics() { panic!("no leader"); }
+"""
+
+
+@pytest.fixture
+def archive(tmp_path):
+    """Has the scripts of the checks without git, and without any test. It shares the installed tools."""
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    files = ["README.md", "tests/compat/builds.txt"]
+    files += [f"tests/python/{name}" for name in ("conftest.py", "pytest.ini", "suites.py")]
+    for file in files:
+        (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / file, tmp_path / file)
+    return tmp_path
+
+
+def run(folder, script):
+    variables = os.environ | {
+        "CARGO_TARGET_DIR": str(ROOT / os.environ.get("CARGO_TARGET_DIR", "target")),
+        "GIT_CEILING_DIRECTORIES": str(folder.parent),
+        "PILOTHOUSE": sys.executable,
+    }
+    command = ["bash", "-c", f"exec 2>&1 </dev/null; source .ci/stages.sh; {script}"]
+    return subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, timeout=120, check=False)
+
+
+def last_lines(folder, script, count):
+    done = run(folder, script)
+    assert done.returncode == 1, done.stdout
+    return "\n".join(done.stdout.splitlines()[-count:])
+
+
+def test_each_script_has_a_row_or_is_used_by_another():
+    texts = [file.read_text() for file in HERE.rglob("*.py")]
+    imported = re.findall(r"^(?:from|import) (\w+)", "\n".join(texts), re.MULTILINE)
+    launchers = [(ROOT / ".ci" / suite.launcher).read_text() for suite in SUITES if suite.launcher]
+    launched = re.findall(r"(\w+)\.py", "\n".join(launchers))
+    used = {"conftest", *imported, *launched, *(suite.script for suite in SUITES)}
+    scripts = {file.stem for file in HERE.glob("*.py") if not re.search("^test_|_test$", file.stem)}
+    assert not scripts - used, "these scripts never run: give each a row in suites.py"
+
+
+def test_each_long_row_runs_in_a_part():
+    started = re.findall(r"^ +end_to_end (\w+) (\w+)", (ROOT / ".ci/long").read_text(), re.MULTILINE)
+    assert set(started) == {(suite.marker, suite.script) for suite in SUITES if suite.marker != "gate"}
+
+
+def test_no_test_lies_outside_the_collected_folder():
+    found = [file for top in ("tests", "proto", "docker", ".ci") for file in (ROOT / top).rglob("test_*.py")]
+    ours = [file for file in found if "site-packages" not in file.parts]
+    assert all(HERE in file.parents for file in ours), f"the gate collects only tests/python: {ours}"
+
+
+def test_a_new_row_is_a_stage_of_the_gate(archive):
+    suites = archive / "tests/python/suites.py"
+    assert "new-script" not in run(archive, ".ci/run --list").stdout.split()
+    suites.write_text(suites.read_text().replace("SUITES = [", 'SUITES = [Suite("gate", "new_script"),'))
+    assert "new-script" in run(archive, ".ci/run --list").stdout.split()
+
+
+def test_a_new_pytest_file_runs_in_the_gate(archive):
+    [stage] = re.findall(r"stage pytest .*", (archive / ".ci/run").read_text())
+    planted = archive / "tests/python/test_planted.py"
+    planted.write_text("def test_sum():\n    assert 1 == 1\n")
+    assert run(archive, stage).returncode == 0
+    planted.write_text("def test_sum():\n    assert 1 == 2\n")
+    assert last_lines(archive, stage, 1).endswith("test_planted.py::test_sum: assert 1 == 2")
+
+
+def test_a_pytest_function_in_a_script_is_refused(archive):
+    (archive / "tests/python/waits.py").write_text("def test_sum():\n    pass\n")
+    assert "move it to a test_*.py" in last_lines(archive, "stage waits 1 .ci/pytest tests/python/waits.py", 1)
+
+
+def test_a_failed_script_ends_its_stage_with_its_error(archive):
+    (archive / "tests/python/data_planes.py").write_text("\nraise OSError('no route')\n")
+    last = last_lines(archive, "stage planes 1 .ci/pytest tests/python/data_planes.py", 1)
+    assert "data_planes.py::all[gate]" in last
+    assert last.endswith("data_planes.py:2: OSError: no route")
+
+
+@pytest.mark.parametrize(
+    "stages",
+    [
+        "stage rust 1 ./planted",
+        "stage rust 1 ./planted --nocapture --test-threads 1",
+        "beside rust 1 ./planted; beside long 1 seq 100; together",
+    ],
+)
+def test_failed_rust_tests_end_their_stage_with_their_errors(archive, stages):
+    (archive / "planted.rs").write_text(RUST_TESTS)
+    last = last_lines(archive, f"rustc --test planted.rs; {stages}", 3)
+    assert last.startswith("==> FAILED: rust after")
+    assert re.search(r"compares: planted.rs:3:.* the sums differ left: 1 right: 2$", last, re.MULTILINE)
+    assert re.search(r"panics: planted.rs:4:.* no leader$", last, re.MULTILINE)
+
+
+def test_without_history_the_gate_names_the_stages_that_need_it(archive):
+    reason, _, remedy = last_lines(archive, ".ci/run", 3).splitlines()
+    needing = reason.rpartition(": ")[2].split()
+    others = remedy.split()[1:]
+    assert "upgrade" in needing
+    assert sorted(needing + others) == sorted(run(archive, ".ci/run --list").stdout.split())
+
+
+def test_a_release_leaves_out_no_check(archive):
+    stages = "not_run advisories offline; summary"
+    assert "NOT RUN: advisories" in run(archive, stages).stdout
+    assert "advisories cannot run" in last_lines(archive, f"MUST_RUN=true; {stages}", 1)
