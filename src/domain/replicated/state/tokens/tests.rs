@@ -1,8 +1,9 @@
 //! Creation and redemption of tokens in the replicated state.
 
 use super::*;
-use crate::identity::ids::TokenId;
-use crate::replicated::command::{Change, Command, Outcome};
+use crate::identity::ids::{BootId, TokenId};
+use crate::identity::negotiation::ProtocolRange;
+use crate::replicated::command::{Change, Command, Outcome, Registration};
 use crate::replicated::state::LogPosition;
 
 const MINUTE: u64 = 60_000;
@@ -387,4 +388,27 @@ fn a_certificate_begins_no_earlier_than_the_end_of_a_ban() {
     assert_eq!(state.certificate_start_ms(&router("edge-7"), 5), MINUTE);
     assert_eq!(state.certificate_start_ms(&router("edge-7"), 2 * MINUTE), 2 * MINUTE);
     assert_eq!(state.certificate_start_ms(&router("edge-8"), 5), 5);
+}
+
+#[test]
+fn a_redemption_notes_the_key_and_ends_a_ban_at_its_second() {
+    let edge = router("edge-7");
+    let mut state = ClusterState::default();
+    create(&mut state, MINUTE, token(1)).unwrap();
+    state.level = Some(FeatureLevel::NINE);
+    let registration = Registration {
+        router: edge.clone(),
+        boot: BootId::from_u128(1),
+        sequence: 1,
+        software_version: String::new(),
+        protocols: ProtocolRange::SUPPORTED,
+        labels: Default::default(),
+        keys: Vec::new(),
+    };
+    state.routers.insert(&registration, &Default::default());
+    state.banned.insert(edge.clone());
+    redeem(&mut state, 61_500, redemption(1)).unwrap();
+    let noted = state.routers.get(&edge).unwrap().notes.certificate;
+    assert_eq!(noted, Some(RouterCertificate::new([1; 32], 61, 0, 0)));
+    assert_eq!(state.certificate_start_ms(&edge, 0), 61_000);
 }
