@@ -6,6 +6,7 @@ import re
 import sys
 
 ERROR_CHARACTERS_MAX = 400
+UNFINISHED = "it was still running"
 # The message of a panic ends where its backtrace, or the output of another test, begins.
 PANIC = re.compile(
     r"thread '(?P<thread>[^'\n]*)'(?: \(\d+\))? panicked at (?P<error>.*?)"
@@ -27,7 +28,7 @@ def first_rust_error(test: str, log: str) -> str:
     for panic in PANIC.finditer(log):
         if panic["thread"] == test:
             return panic["error"]
-    return "its program ended before it printed the error"
+    return "the output has no panic of this test: run it alone"
 
 
 def rust_failures(log: str) -> dict[str, str]:
@@ -40,27 +41,18 @@ def rust_failures(log: str) -> dict[str, str]:
     ended = find(r"^test (\S+)(?: - should panic)? \.\.\. ", since_last_result)
     for test in find(r"^test (\S+) has been running for over", since_last_result):
         if test not in ended:
-            errors[test] = "it was still running"
+            errors[test] = UNFINISHED
     return errors
-
-
-def collection_error(file: str, log: str) -> str:
-    """The summary of pytest does not say why a file could not be collected."""
-    name = re.escape(pathlib.Path(file).name)
-    sections = find(rf"^_+ ERROR collecting \S*{name} _+\n([\s\S]*?)^[_=-]{{3}}", log)
-    if not sections:
-        return "pytest ended before it printed the error"
-    return " ".join(find(r"^E (.*)", sections[0])) or sections[0]
 
 
 def failures(log: str) -> dict[str, str]:
     errors = rust_failures(log)
     patterns = [
-        # The summary of pytest.
-        r"^(?:FAILED|ERROR) (?P<test>\S+\.py(?:::.+?)?)(?: - (?P<error>.*))?$",
-        # A pytest that was stopped prints no summary.
-        r"^(?P<test>\S+\.py::.+?) (?:FAILED|ERROR)\b(?P<error>)",
-        r"^(?P<test>\S+\.py::\S+) (?P<error>)$",
+        # tests/python/conftest.py prints these.
+        r"^first error of (?P<test>.*)\t(?P<error>.*)",
+        # pytest names a test when it begins, and so does a Rust program that runs one test at a time.
+        r"^(?P<test>\S+\.py::.+) (?P<error>)\Z",
+        r"^test (?P<test>\S+) \.\.\. (?P<error>)\Z",
         r"^(?P<test>seed \d+) FAILED: (?P<error>.*)",
         r"^ +process didn't exit successfully: `(?P<test>[^` ]+).*` \((?P<error>signal: .*)\)",
         # The compiler and Clippy.
@@ -68,7 +60,7 @@ def failures(log: str) -> dict[str, str]:
     ]
     for pattern in patterns:
         for found in re.finditer(pattern, log, re.MULTILINE):
-            errors.setdefault(found["test"], found["error"] or collection_error(found["test"], log))
+            errors.setdefault(found["test"], found["error"] or UNFINISHED)
     return errors
 
 

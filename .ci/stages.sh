@@ -40,6 +40,7 @@ stage() {
     timeout 5 tail --pid="$copier" --sleep-interval=0.02 --follow /dev/null || true
     local took="$((SECONDS - began)) s"
     if ((status != 0)); then
+        abandon_beside
         printf '\n==> FAILED: %s after %s (exit %d%s)\n' "$name" "$took" "$status" \
             "$( ((status == 124)) && echo ", limit $minutes min" || true)" >&2
         python3 .ci/failures.py "$log" >&2
@@ -56,8 +57,23 @@ beside() {
     local output
     output=$(mktemp)
     # The subshell has its own timings; the line for the summary is the last one of its output.
-    (stage "$@" && printf '%s\n' "${TIMINGS[-1]}") >"$output" 2>&1 &
+    (BESIDE=() && stage "$@" && printf '%s\n' "${TIMINGS[-1]}") >"$output" 2>&1 &
     BESIDE+=("$!:$output")
+}
+
+# abandon_beside: ends the stages that `beside` has started, and shows those that have already failed.
+abandon_beside() {
+    local one failures=()
+    for one in "${BESIDE[@]}"; do
+        if [[ " $(jobs -pr | xargs) " == *" ${one%%:*} "* ]]; then
+            kill "${one%%:*}" || true
+        elif grep --quiet '^==> FAILED' "${one#*:}"; then
+            cat "${one#*:}"
+            failures+=("$(grep --text '^==> FAILED' "${one#*:}")")
+        fi
+        rm -f "${one#*:}"
+    done
+    ((${#failures[@]} < 2)) || printf '%s\n' '' "${failures[@]}" >&2
 }
 
 # together: waits for all stages that `beside` has started; ends the whole run if one of them failed.

@@ -36,6 +36,16 @@ def pytest_pycollect_makemodule(module_path, parent):
     return Script.from_parent(parent, path=module_path)
 
 
+def pytest_exception_interact(node, call):
+    """Prints each error at once, for .ci/failures.py. A pytest that reaches its time limit prints no summary."""
+    # The error of a collection only wraps that of the import.
+    error = call.excinfo.value.__cause__ if call.when == "collect" else None
+    error = error or call.excinfo.value
+    text = " ".join(f"{type(error).__name__}: {error}".split())
+    terminal = node.config.pluginmanager.get_plugin("terminalreporter")
+    terminal.write_line(f"\nfirst error of {node.config.cwd_relative_nodeid(node.nodeid)}\t{text}")
+
+
 def pytest_terminal_summary(terminalreporter, exitstatus):
     if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
         terminalreporter.write_line("No test matches. For a test outside the gate, add `-m release` or `-m weekly`.")
@@ -52,8 +62,6 @@ def first_error(output):
 
 class Script(pytest.File):
     def collect(self):
-        if re.search(r"^(def test_|class Test)", self.path.read_text(), re.MULTILINE):
-            raise self.CollectError(f"{self.path.name} has a test that would never run: move it to a test_*.py")
         for suite in SUITES:
             if suite.script == self.path.stem:
                 yield from self.cases_of(suite)

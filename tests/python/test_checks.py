@@ -57,6 +57,13 @@ def test_each_script_has_a_row_or_is_used_by_another():
     assert not scripts - used, "these scripts never run: give each a row in suites.py"
 
 
+def test_no_script_has_a_function_that_pytest_would_miss():
+    for file in HERE.rglob("*.py"):
+        if not re.search("^test_|_test$", file.stem):
+            missed = re.findall(r"^(?:def test_|class Test)\w*", file.read_text(), re.MULTILINE)
+            assert not missed, f"{file.name} has tests that never run: move them to a test_*.py"
+
+
 def test_each_long_row_runs_in_a_part():
     started = re.findall(r"^ +end_to_end (\w+) (\w+)", (ROOT / ".ci/long").read_text(), re.MULTILINE)
     assert set(started) == {(suite.marker, suite.script) for suite in SUITES if suite.marker != "gate"}
@@ -81,12 +88,32 @@ def test_a_new_pytest_file_runs_in_the_gate(archive):
     planted.write_text("def test_sum():\n    assert 1 == 1\n")
     assert run(archive, stage).returncode == 0
     planted.write_text("def test_sum():\n    assert 1 == 2\n")
-    assert last_lines(archive, stage, 1).endswith("test_planted.py::test_sum: assert 1 == 2")
+    assert last_lines(archive, stage, 1).endswith("test_planted.py::test_sum: AssertionError: assert 1 == 2")
 
 
-def test_a_pytest_function_in_a_script_is_refused(archive):
-    (archive / "tests/python/waits.py").write_text("def test_sum():\n    pass\n")
-    assert "move it to a test_*.py" in last_lines(archive, "stage waits 1 .ci/pytest tests/python/waits.py", 1)
+def test_a_file_that_cannot_be_imported_is_named_with_the_reason(archive):
+    (archive / "tests/python/test_planted.py").write_text("import absent\n")
+    last = last_lines(archive, "stage planted 1 .ci/pytest tests/python/test_planted.py", 1)
+    assert last.endswith("test_planted.py: ModuleNotFoundError: No module named 'absent'")
+
+
+def test_a_stopped_pytest_keeps_its_errors_and_names_its_last_test(archive):
+    tests = "import os\ndef test_sum():\n    assert 1 == 2\ndef test_stopped():\n    os._exit(3)\n"
+    (archive / "tests/python/test_planted.py").write_text(tests)
+    failed, stopped = last_lines(archive, "stage planted 1 .ci/pytest tests/python/test_planted.py", 2).splitlines()
+    assert failed.endswith("test_sum: AssertionError: assert 1 == 2")
+    assert stopped.endswith("test_stopped: it was still running")
+
+
+def test_a_failed_stage_reports_and_ends_those_beside_it(archive):
+    stages = """
+        beside early 1 false
+        wait
+        beside endless 9 flock held sh -c 'touch started; sleep 500'
+        stage late 1 sh -c 'until test -e started; do sleep 0.1; done; false'
+    """
+    assert re.findall(r"FAILED: (\w+)", last_lines(archive, stages, 3)) == ["early", "late"]
+    assert run(archive, "flock --timeout 60 held true").returncode == 0
 
 
 def test_a_failed_script_ends_its_stage_with_its_error(archive):
