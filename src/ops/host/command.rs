@@ -196,10 +196,13 @@ mod tests {
             while !std::fs::read_to_string(&file).is_ok_and(|pid| pid.ends_with('\n')) {
                 tokio::task::yield_now().await;
             }
-            tokio::time::pause();
-            tokio::time::advance(WITHIN).await;
-            tokio::time::resume();
-            std::future::pending::<()>().await;
+            // The child may run before `run` has set its deadline, so one step of the clock can come too early.
+            loop {
+                tokio::time::pause();
+                tokio::time::advance(WITHIN).await;
+                tokio::time::resume();
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
         };
         let ended = tokio::select! {
             ended = run(line, WITHIN, &variables) => ended,
