@@ -49,8 +49,13 @@ fn renewal_needs_the_same_identity_and_key_and_a_later_end() {
         refused(&issue(&until(20), &trust.routers).pem),
         RenewalError::UnexpectedCertificate(_)
     ));
+    // Without a chain, a leaf that begins even a second later counts as coming from a newer issuer.
+    let shorter = Wanted {
+        from_days: -2,
+        ..until(9)
+    };
     assert!(matches!(
-        refused(&issue_for(&until(9), &key, &trust.routers)),
+        refused(&issue_for(&shorter, &key, &trust.routers)),
         RenewalError::NoLonger
     ));
     assert!(matches!(refused("garbage"), RenewalError::UnexpectedCertificate(_)));
