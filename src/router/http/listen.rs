@@ -129,6 +129,11 @@ mod tests {
     /// Longest wait for a listener on a loaded machine.
     const SOON: Duration = Duration::from_secs(30);
 
+    /// `TMPDIR` may be too long for the path of a socket.
+    fn short_folder() -> tempfile::TempDir {
+        tempfile::tempdir_in("/tmp").unwrap()
+    }
+
     async fn wait_for(socket: &Path) {
         while UnixStream::connect(socket).is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -137,7 +142,7 @@ mod tests {
 
     #[tokio::test]
     async fn listens_again_after_a_panic() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = short_folder();
         let socket = folder.path().join("router.sock");
         let (events, stop) = (Events::default(), CancellationToken::new());
         let (metrics, random) = (Metrics::default(), Arc::new(|| 0));
@@ -167,7 +172,7 @@ mod tests {
 
     #[tokio::test]
     async fn replaces_a_stale_socket_but_not_a_live_one() {
-        let folder = tempfile::tempdir().unwrap();
+        let folder = short_folder();
         let at = HttpListen::Unix(folder.path().join("router.sock"));
         let first = listen(&at).await.unwrap();
         assert_eq!(listen(&at).await.err().unwrap().kind(), io::ErrorKind::AddrInUse);
