@@ -115,6 +115,9 @@ fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
         addresses.splice(..0, definition.addresses.iter().cloned());
         scope.backups.insert(name.clone(), definition.backups.clone());
         scope.with_primary.extend(definition.primary.then(|| name.clone()));
+        if definition.check.is_some() {
+            scope.with_stored_check.insert(name.clone());
+        }
     }
     scope.drained.extend(definitions.drained.keys().cloned());
     scope
