@@ -201,7 +201,10 @@ def replicas_die(network):
 
 
 def two_hosts_are_off(network):
-    switch_off(with_database(network), 1, 3)
+    site = with_database(network)
+    # The other two controllers can commit a service without the survivor.
+    until("both services on the survivor", lambda: "service=db-ro" in log(2))
+    switch_off(site, 1, 3)
     assert_screens("two-hosts-are-off", [2])
     assert_alarm("db", 2)
 
