@@ -184,7 +184,7 @@ async fn recorded(
 
 /// Asks for a registration that does not fit into a narrow packet. No client reads it, and its outcome does not matter.
 pub(crate) async fn write_large(world: &World, through: &Daemon) {
-    let router = new_router(world);
+    let router = format!("large-{}", rand::random::<u32>());
     let Some(channel) = world.connect(&format!("router/{router}"), through, ROUTER).await else {
         return;
     };

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use futures::future::{Either, select};
+use futures::future::{Either, join_all, select};
 use nix::sys::signal::Signal;
+use pilothouse::proto::admin::ForgetRoutersRequest;
+use pilothouse::proto::admin::admin_client::AdminClient;
 use rand::prelude::*;
 use tokio::time::Instant;
 
@@ -14,7 +16,7 @@ use crate::invariants::writes_resume::{self, AFTER_RECOVERY};
 use crate::network::between;
 use crate::plan::{Hardship, pick};
 use crate::stalls::{self, hosts};
-use crate::world::{SYNC_US, World};
+use crate::world::{ADMIN, OPERATOR, SYNC_US, World};
 use crate::{clients, operator};
 
 /// Unbroken writes renew a leader's lease, and hide that its heartbeats do not.
@@ -23,6 +25,8 @@ const IDLE_MS: u64 = 1_000;
 const DEMANDED_FOR: Duration = Duration::from_secs(8);
 /// A leader that commits nothing hands over after 10 s, and a client's last attempt before that takes time too.
 const WITHOUT_COMMITS_S: u64 = 25;
+/// Each of these commands appends 64 entries at once.
+const BULK_JOBS: usize = 4;
 
 pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut StdRng) {
     let status = operator::grow(world, voters_min(hardship, rng), rng).await;
@@ -36,11 +40,7 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
         .collect();
     let (all, head, rest) = (hosts(&voters), [leader.host.get()], hosts(&others));
     let links = between(&all, &all);
-    eprintln!("HARDSHIP {hardship}");
-    world.record().count(format!("hardship: {hardship}"), 1);
-    world
-        .record()
-        .count(format!("hardships with {} voters", voters.len()), 1);
+    count(world, hardship, voters.len());
     let writes = |within_s| demand_writes(world, &others, within_s);
     match hardship {
         Hardship::SlowLeaderLinks => {
@@ -88,6 +88,8 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
         }
         Hardship::LeaderDiskStallsAfterCut => stall_disk_after_cut(world, leader, &others).await,
         Hardship::LeaderDropsLargePackets => drop_large_packets(world, leader, &others).await,
+        Hardship::StuckLeaderIsBusy => stick_with_backlog(world, leader, &others).await,
+        Hardship::LeaderFeedsLaggard => feed_laggard(world, leader, &others).await,
         Hardship::StalledElection => stalls::in_election(world, leader, &others, rng).await,
         Hardship::StalledHandover => stalls::in_handover(world, leader, &voters, rng).await,
         Hardship::SuccessorDies => stalls::kill_successor(world, &status, &voters, rng).await,
@@ -96,11 +98,17 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
     writes_resume::demand(world, &voters, AFTER_RECOVERY).await;
 }
 
+fn count(world: &World, hardship: Hardship, voters: usize) {
+    eprintln!("HARDSHIP {hardship}");
+    world.record().count(format!("hardship: {hardship}"), 1);
+    world.record().count(format!("hardships with {voters} voters"), 1);
+}
+
 fn voters_min(hardship: Hardship, rng: &mut StdRng) -> usize {
     match hardship {
         // Among three voters, a leader that reaches one has its majority.
         Hardship::LeaderReachesOne => 4,
-        Hardship::LeaderReachesLaggard => 5,
+        Hardship::LeaderReachesLaggard | Hardship::LeaderFeedsLaggard => 5,
         Hardship::UnevenDisksAndKill | Hardship::UnevenLinksAndKill => pick(rng, &[3, 5]),
         Hardship::StalledElection | Hardship::StalledHandover | Hardship::SuccessorDies => pick(rng, &[3, 3, 3, 5]),
         _ => 3,
@@ -158,6 +166,40 @@ async fn drop_large_packets(world: &World, leader: &Daemon, others: &[&Daemon]) 
     world.network.narrow.set(Some(leader.host.get()));
     clients::write_large(world, others[0]).await;
     demand_writes(world, others, WITHOUT_COMMITS_S).await;
+}
+
+/// More entries wait behind the large one than a voter may lack and still count as caught up.
+async fn stick_with_backlog(world: &World, leader: &Daemon, others: &[&Daemon]) {
+    let channel = until("a connection", async || {
+        world
+            .connect(OPERATOR, leader, ADMIN)
+            .await
+            .ok_or("it failed".to_owned())
+    })
+    .await;
+    world.network.narrow.set(Some(leader.host.get()));
+    for job in 0..BULK_JOBS {
+        let ids = (0..64).map(|number| format!("banned-{job}-{number:050}")).collect();
+        let mut client = AdminClient::new(channel.clone());
+        tokio::task::spawn_local(async move { client.forget_routers(ForgetRoutersRequest { ids, ban: true }).await });
+    }
+    drop_large_packets(world, leader, others).await;
+}
+
+/// The leader keeps only a follower on a thin link, which lacks a megabyte. The others need that follower's vote.
+async fn feed_laggard(world: &World, leader: &Daemon, others: &[&Daemon]) {
+    let head = [leader.host.get()];
+    let rest = hosts(others);
+    world.network.thin.set(Some((head[0], rest[0])));
+    // The entries are small, so the follower gets one within each lease.
+    for _ in 0..150 {
+        join_all((0..4).map(|_| clients::write_large(world, leader))).await;
+        pause(20).await;
+    }
+    pause(rand::random_range(0..10_000)).await;
+    world.network.cut(&between(&head, &rest[1..]));
+    world.network.cut(&between(&rest[1..2], &rest));
+    demand_writes(world, &others[2..], 8).await;
 }
 
 /// Demands that another controller takes over from a leader whose firewall drops new connections.

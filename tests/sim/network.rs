@@ -22,6 +22,7 @@ const SYN_RETRIES_MAX: usize = 10;
 const RETRANSMISSION_MS: u64 = 200;
 /// The largest packet that passes a narrow link.
 pub(crate) const NARROW_BYTES: usize = 1_400;
+const THIN_BYTES_PER_MS: u64 = 50;
 
 /// From one host to another.
 pub(crate) type Link = (Host, Host);
@@ -39,6 +40,8 @@ pub(crate) struct Network {
     pub(crate) walled_in: Cell<Option<Host>>,
     /// A host whose large packets get lost, as in a tunnel.
     pub(crate) narrow: Cell<Option<Host>>,
+    /// A link on which each connection carries only [`THIN_BYTES_PER_MS`].
+    pub(crate) thin: Cell<Option<Link>>,
     /// Resets half of the connections.
     pub(crate) resets: Notify,
 }
@@ -74,6 +77,7 @@ impl Network {
         self.slow.take();
         self.walled_in.take();
         self.narrow.take();
+        self.thin.take();
     }
 
     pub(crate) async fn cut_for(&self, links: &[Link], ms: u64) {
@@ -118,7 +122,12 @@ impl Network {
     async fn carry(&self, link: Link, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
         let mut packet = vec![0; 64 * 1024];
         loop {
-            let length = from.read(&mut packet).await.unwrap_or(0);
+            let room = if self.thin.get() == Some(link) {
+                NARROW_BYTES
+            } else {
+                packet.len()
+            };
+            let length = from.read(&mut packet[..room]).await.unwrap_or(0);
             pause(self.delay_ms(link)).await;
             if self.cuts.borrow().contains(&link) {
                 drop(self.cuts.subscribe().wait_for(|cuts| !cuts.contains(&link)).await);
@@ -126,6 +135,9 @@ impl Network {
             }
             while length > NARROW_BYTES && self.narrow.get() == Some(link.0) {
                 pause(RETRANSMISSION_MS).await;
+            }
+            if self.thin.get() == Some(link) {
+                pause(length as u64 / THIN_BYTES_PER_MS).await;
             }
             if length == 0 {
                 return to.shutdown().await;

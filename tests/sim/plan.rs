@@ -93,15 +93,19 @@ pub(crate) enum Hardship {
     SuccessorDies,
     LeaderDiskStallsAfterCut,
     LeaderDropsLargePackets,
+    StuckLeaderIsBusy,
+    LeaderFeedsLaggard,
 }
 
 impl Hardship {
-    /// Those that a seed can draw. The last two have seeds of their own, so that the regressions keep their plans.
+    /// Those that a seed can draw. The last four have seeds of their own, so that the regressions keep their plans.
     fn of_seed(seed: u64, choices: &Choices) -> &'static [Self] {
-        let (usual, without_commits) = Self::VARIANTS.split_at(Self::LeaderDiskStallsAfterCut as usize);
+        let (others, with_backlog) = Self::VARIANTS.split_at(Self::StuckLeaderIsBusy as usize);
+        let (usual, without_commits) = others.split_at(Self::LeaderDiskStallsAfterCut as usize);
         match seed % 8 {
             _ if !choices.only.is_empty() => Self::VARIANTS,
             5 => without_commits,
+            6 => with_backlog,
             _ => usual,
         }
     }
@@ -189,8 +193,13 @@ impl Plan {
             setup.snapshot_every_entries = 100;
         }
         let hardship = choices.among(rng, Hardship::of_seed(seed, choices), 1).pop();
+        let hardship = hardship.filter(|_| episode.is_none() && !choices.real);
+        if hardship == Some(Hardship::LeaderFeedsLaggard) {
+            // Otherwise the follower would get a snapshot instead of entries.
+            setup.snapshot_every_entries = 20_000;
+        }
         Self {
-            hardship: hardship.filter(|_| episode.is_none() && !choices.real),
+            hardship,
             seed,
             choices: choices.clone(),
             setup,

@@ -31,7 +31,7 @@ pub(crate) const HTTP: u16 = 7004;
 pub(crate) const CALL_MS_MAX: u64 = 3_000;
 /// Disks are unequal even without a fault.
 pub(crate) const SYNC_US: [i64; 4] = [100, 500, 3_000, 15_000];
-const OPERATOR: &str = "admin/operator";
+pub(crate) const OPERATOR: &str = "admin/operator";
 
 pub(crate) struct World {
     pub(crate) plan: Plan,

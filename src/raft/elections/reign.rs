@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::limits::{DISK_BEHIND_COMMITS, DISK_BEHIND_MIN, Limits, SLOW_LINKS_MIN, SLOW_LINKS_PAUSE};
+use super::limits::{
+    COMMITS_STALL_MIN, DISK_BEHIND_COMMITS, DISK_BEHIND_MIN, Limits, SLOW_LINKS_MIN, SLOW_LINKS_PAUSE,
+};
 
 /// What a leader sees.
 #[derive(Debug, Clone, Copy)]
@@ -72,6 +74,8 @@ pub(crate) struct Reign {
     unsynced: Option<Unsynced>,
     /// The oldest entry that was not committed at the last decision.
     uncommitted: Option<u64>,
+    /// Since when that entry has kept waiting.
+    waits_since: Option<Instant>,
     /// Since when no majority has been timely.
     late_since: Option<Instant>,
     /// When it last handed over because of slow links. This outlasts the term.
@@ -92,6 +96,7 @@ impl Reign {
         if self.term != seen.term {
             self.term = seen.term;
             self.unsynced = None;
+            self.waits_since = None;
             self.late_since = None;
             self.uncommitted = seen.log.oldest_uncommitted();
         }
@@ -105,7 +110,7 @@ impl Reign {
         }
         let late_for = now - *self.late_since.get_or_insert(now);
         let has_paused = self.left_slow_links.is_none_or(|at| now >= at + SLOW_LINKS_PAUSE);
-        match self.followers(seen) {
+        match self.followers(seen, now) {
             Followers::Timely => {
                 self.late_since = None;
                 // A log that waits for nothing proves that the trouble is over.
@@ -125,10 +130,17 @@ impl Reign {
         }
     }
 
+    /// The index of the entry at which commits have stalled, if they have.
+    pub(crate) fn stalled_at(&self, now: Instant) -> Option<u64> {
+        let since = self.waits_since?;
+        self.uncommitted.filter(|_| now >= since + COMMITS_STALL_MIN)
+    }
+
     /// Heartbeats are small, and need no disk. So the followers also count as slow while one entry keeps waiting.
-    fn followers(&mut self, seen: &Seen) -> Followers {
+    fn followers(&mut self, seen: &Seen, now: Instant) -> Followers {
         let before = std::mem::replace(&mut self.uncommitted, seen.log.oldest_uncommitted());
         let keeps_waiting = before.is_some() && before == self.uncommitted;
+        self.waits_since = keeps_waiting.then_some(self.waits_since.unwrap_or(now));
         match seen.followers {
             Followers::Timely if keeps_waiting => Followers::Slow,
             others => others,

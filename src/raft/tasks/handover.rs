@@ -27,7 +27,9 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
         let Some(seen) = observe(&node, &raft).await else {
             continue;
         };
-        match reign.decide(&node.limits(), &seen, Instant::now()) {
+        let decision = reign.decide(&node.limits(), &seen, Instant::now());
+        *node.inner.stalled_at.lock() = reign.stalled_at(Instant::now());
+        match decision {
             Decision::Stay => {}
             Decision::HandOver(reason) => hand_over(&node, reason).await,
             Decision::StepDown(reason) => {
