@@ -170,6 +170,11 @@ where
             if self.input_ended && self.unsent.is_empty() && self.pending() == 0 {
                 return None;
             }
+            if self.has_outlived_its_term() {
+                *self.stream = None;
+                let reason = "this controller no longer leads".to_owned();
+                return Some((Err(convert::unreachable(reason).into()), None));
+            }
             match self.next().await {
                 Event::Request(Some(request)) => {
                     let window = self.stream.as_ref().map_or(Window::FIRST, |stream| stream.window);
@@ -254,6 +259,13 @@ where
             request = input.next(), if unsent.is_empty() && !*input_ended => Event::Request(request),
             Some(()) = OptionFuture::from(deadline.map(sleep_until)) => Event::Timeout,
         }
+    }
+
+    /// On a thin link, the parts of one request take many seconds. The follower takes each part as a sign of a live leader,
+    /// and withholds its vote meanwhile. So a leader that has stepped down must drop the rest.
+    fn has_outlived_its_term(&self) -> bool {
+        let vote = self.unsent.front().and_then(|next| next.vote);
+        vote.is_some_and(|vote| vote.term < self.pool.term())
     }
 
     fn pending(&self) -> usize {
