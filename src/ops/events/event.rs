@@ -616,4 +616,12 @@ pub enum Event {
         addresses: String,
         command: String,
     },
+
+    #[error(
+        "controller {controller} has lost its data, because {path} was deleted or replaced while it ran; it no longer votes, but still serves routers from memory"
+    )]
+    #[strum(
+        message = "do not restart it yet, because its memory may be the last copy: first run `pilothouse snapshot save --stale FILE`, then follow `pilothouse help recovery`"
+    )]
+    StorageLost { controller: ControllerId, path: String },
 }

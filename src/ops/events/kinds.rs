@@ -256,4 +256,8 @@ kinds! {
     RouterCertificatesEnd: Cluster, Lasting, Warning,
         "Disconnected routers cannot return with their certificates, or soon cannot. Ends when they return or are \
          forgotten.";
+
+    StorageLost: Controller, Lasting, Error,
+        "A file of the log was deleted or replaced under the running controller, which no longer votes. Save a snapshot \
+         before you stop it. Lasts until the process ends.";
 }

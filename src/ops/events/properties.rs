@@ -142,6 +142,7 @@ impl Event {
             | Self::EpochsDiffer { controller, .. }
             | Self::LeaderUnsteady { controller, .. }
             | Self::CheckDisagrees { controller, .. }
+            | Self::StorageLost { controller, .. }
             | Self::PromotionWaits { controller, .. } => Subject::Controller(controller.to_string()),
             _ => Subject::Itself,
         }
@@ -293,6 +294,7 @@ impl Event {
             RouterCertificatesEnd { routers, examples },
             LimitNear { what, used, limit },
             CapacityShort { sessions, capacity },
+            StorageLost { controller, path },
             BacklogShort { limit };
 
             Self::LeaderChanged { leader: controller, term, before: None } => facts![controller, term],

@@ -189,6 +189,13 @@ impl Node {
         self.inner.seams.free_space.free_bytes(self.inner.directory.path()).ok()
     }
 
+    /// A file of the log that was deleted or replaced under this process. The controller then takes no part in Raft.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lost_file(&self) -> Option<&std::path::Path> {
+        self.inner.directory.lost_file()
+    }
+
     /// The member with the least free space, if that is too little. A follower knows only its own disk.
     #[must_use]
     pub fn disk_shortage(&self) -> Option<Shortage> {
@@ -230,7 +237,8 @@ impl Node {
             }
         };
         let (core, log) = tokio::join!(core, flusher.responds());
-        core && log
+        // A restart by the watchdog would destroy what may be the last copy of the state.
+        core && log || self.lost_file().is_some()
     }
 
     /// openraft's handle, or the reason why Raft does not run.

@@ -117,6 +117,13 @@ impl Status {
         self.live(timeout).filter(move |id| Some(*id) == self.id || near(id))
     }
 
+    /// Records that Raft has stopped in a process that goes on.
+    pub(crate) fn withdraw(&mut self) {
+        self.role = RaftRole::Stopped;
+        self.leader = None;
+        self.members.clear();
+    }
+
     /// Converts openraft's metrics.
     pub(crate) fn new(metrics: &RaftMetrics<TypeConfig>, contact: &LeaderContact, links: &Links) -> Self {
         let mut status = Self {

@@ -77,6 +77,9 @@ impl PeerService {
     /// distinguishes a wiped data directory from a wrong address.
     #[allow(clippy::result_large_err, reason = "tonic's error type")]
     fn running(&self) -> Result<RaftHandle, Status> {
+        if self.node.lost_file().is_some() {
+            return Err(Status::unavailable("its data directory was deleted or replaced"));
+        }
         let incarnation = self.node.me().incarnation;
         self.node
             .running()

@@ -213,7 +213,12 @@ impl Node {
     /// Copies the applied state to a temporary file.
     pub async fn copy_of_state(&self) -> Result<Copy, snapshot::Error> {
         let (files, state) = (self.inner.directory.snapshots(), self.read(ClusterState::clone));
-        let copied = tokio::task::spawn_blocking(move || snapshot::copy(&files, &state)).await;
+        let is_lost = self.lost_file().is_some();
+        let copied = tokio::task::spawn_blocking(move || match is_lost {
+            true => snapshot::copy_in_memory(&state),
+            false => snapshot::copy(&files, &state),
+        })
+        .await;
         copied
             .unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
             .map(Copy)

@@ -13,7 +13,7 @@ use crate::codec::{CodecError, SnapshotDecoder, encode_snapshot};
 use crate::types::TypeConfig;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::state::{ClusterState, LogPosition};
-use pilothouse_storage::snapshot_file::CHUNK_BYTES_MAX;
+use pilothouse_storage::snapshot_file::{CHUNK_BYTES_MAX, SnapshotWriter};
 use pilothouse_storage::{SnapshotError, SnapshotFile, SnapshotFiles};
 
 /// openraft's description of a snapshot: last entry and membership.
@@ -123,7 +123,21 @@ fn copy_in_steps(
     after_step: &mut dyn FnMut(),
 ) -> Result<SnapshotFile, Error> {
     let position = state.applied.ok_or(Error::NothingApplied)?;
-    let mut writer = files.create(position)?;
+    encode(files.create(position)?, position, state, after_step)
+}
+
+/// As [`copy`], for a controller that has lost its data directory.
+pub(crate) fn copy_in_memory(state: &ClusterState) -> Result<SnapshotFile, Error> {
+    let position = state.applied.ok_or(Error::NothingApplied)?;
+    encode(SnapshotWriter::in_memory(position)?, position, state, &mut || ())
+}
+
+fn encode(
+    mut writer: SnapshotWriter,
+    position: LogPosition,
+    state: &ClusterState,
+    after_step: &mut dyn FnMut(),
+) -> Result<SnapshotFile, Error> {
     let path = || PathBuf::from(format!("of {}.{}", position.term, position.index));
     for record in encode_snapshot(state) {
         let failed = |source| SnapshotError::Io {

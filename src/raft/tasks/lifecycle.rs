@@ -8,7 +8,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::identify_members::MemberChecks;
-use super::{election, handover, leader_loop, log_retention};
+use super::{election, handover, leader_loop, log_retention, lost_storage};
 use crate::errors::StartError;
 use crate::network::client::Network;
 use crate::network::peer_channel::{ChannelContext, ChannelPool};
@@ -90,6 +90,7 @@ impl Node {
         self.spawn("log retention", retention);
         self.spawn("leader loop", leader_loop::run(self.clone(), raft.clone()));
         self.spawn("election", election::run(self.clone(), raft.clone()));
+        self.spawn("lost storage", lost_storage::run(self.clone(), raft.clone()));
         self.spawn("handover", handover::run(self.clone(), raft));
         self.spawn("peer checks", MemberChecks { id, applied, pool }.run());
     }
@@ -134,6 +135,7 @@ impl Node {
         let directory = self.inner.directory.clone();
         match self.runtime().spawn_blocking(move || directory.close()).await {
             Ok(Ok(())) => tracing::info!("stopping: the log is flushed"),
+            Ok(Err(_)) if self.lost_file().is_some() => tracing::error!("stopping: the log's files are lost"),
             Ok(Err(error)) => {
                 tracing::error!(%error, "cannot close the log in order; nothing that was acknowledged is lost")
             }
@@ -149,7 +151,9 @@ impl Node {
 async fn watch_status(node: Node, raft: RaftHandle) {
     let inner = &node.inner;
     let stopped = |reason| {
-        if !inner.stop.is_cancelled() {
+        if node.lost_file().is_some() {
+            inner.status.send_modify(|status| Arc::make_mut(status).withdraw());
+        } else if !inner.stop.is_cancelled() {
             node.fail(reason);
         }
     };

@@ -7,3 +7,4 @@ pub(crate) mod identify_members;
 pub(crate) mod leader_loop;
 pub(crate) mod lifecycle;
 pub(crate) mod log_retention;
+mod lost_storage;

@@ -21,8 +21,9 @@ use crate::fatal::OnFatal;
 use crate::files::disk;
 use crate::files::free_space::DISK_RESERVE_BYTES;
 use crate::files::free_space::{FreeSpace, SyncDelay};
-use crate::log::flusher::{Flusher, IoMode};
-use crate::log::journaled_log::{JournalSettings, JournaledLog};
+use crate::files::presence::WatchedFiles;
+use crate::log::flusher::{Flusher, IoMode, SYNC_TIMEOUT};
+use crate::log::journaled_log::{JournalSettings, JournaledLog, journal};
 use crate::log::sled_log::SledLog;
 use crate::log::{Log, MetaKey};
 use crate::snapshots::snapshot_files::SnapshotFiles;
@@ -85,6 +86,7 @@ struct Inner {
     journaled_log: Arc<JournaledLog>,
     snapshots: SnapshotFiles,
     settings: DirectoryOptions,
+    log_files: Arc<WatchedFiles>,
     _lock: File,
 }
 
@@ -98,7 +100,7 @@ impl Directory {
         Self::lock_and_open(path, settings).map_err(|error| explained(path, error))
     }
 
-    fn lock_and_open(path: &Path, settings: DirectoryOptions) -> Result<Self, OpenError> {
+    fn lock_and_open(path: &Path, mut settings: DirectoryOptions) -> Result<Self, OpenError> {
         // It contains the name of every router and the hashes of join tokens.
         files::make_private(path).map_err(failed(path, "create", path))?;
         let lock = lock(path)?;
@@ -143,7 +145,10 @@ impl Directory {
             write_marker(path, &marker)?;
         }
         let snapshots = open_snapshots(path)?;
-        let flusher = Flusher::start(log.clone(), settings.io_mode, settings.on_fatal.clone());
+        let log_files = watch_log(&log_path).map_err(failed(path, "find the files in", &log_path))?;
+        settings.on_fatal = unless_lost(settings.on_fatal, log_files.clone());
+        let on_fatal = settings.on_fatal.clone();
+        let flusher = Flusher::start_with(log.clone(), log_files.clone(), io_mode, on_fatal, SYNC_TIMEOUT);
         let flusher = flusher.map_err(failed(path, "start the flusher of", path))?;
         files::write_lock_holder(&lock);
         // Last, so that only a successful start counts.
@@ -157,6 +162,7 @@ impl Directory {
             journaled_log: log,
             snapshots,
             settings,
+            log_files,
             _lock: lock,
         };
         Ok(Self { inner: Arc::new(inner) })
@@ -170,6 +176,11 @@ impl Directory {
             return Ok(());
         }
         self.inner.flusher.stop();
+        if self.lost_file().is_some() {
+            // The path may hold other data by now, and even dropping the log would write a mark there.
+            std::mem::forget(self.inner.journaled_log.clone());
+            return Err(OpenError::LogLost { path: path.clone() });
+        }
         self.inner
             .journaled_log
             .close()
@@ -182,6 +193,12 @@ impl Directory {
         write_marker(path, &closed)?;
         *marker = closed;
         Ok(())
+    }
+
+    /// A file of the log that was deleted or replaced since the start. The log then acknowledges nothing any more.
+    #[doc(hidden)]
+    pub fn lost_file(&self) -> Option<&Path> {
+        self.inner.log_files.lost()
     }
 
     pub fn path(&self) -> &Path {
@@ -242,6 +259,20 @@ impl Directory {
         *marker = assigned;
         Ok(())
     }
+}
+
+fn watch_log(log_path: &Path) -> std::io::Result<Arc<WatchedFiles>> {
+    let names = journal::FILES.into_iter().chain(["db"]);
+    WatchedFiles::new(names.map(|name| log_path.join(name))).map(Arc::new)
+}
+
+/// Once the log is lost, the memory of this process may be the last copy. Errors that follow must not end the process.
+fn unless_lost(on_fatal: OnFatal, log_files: Arc<WatchedFiles>) -> OnFatal {
+    OnFatal::call(move |error| {
+        if log_files.lost().is_none() {
+            on_fatal.raise(error);
+        }
+    })
 }
 
 pub(super) fn lock(directory: &Path) -> Result<File, OpenError> {

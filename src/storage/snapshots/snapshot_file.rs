@@ -65,16 +65,16 @@ impl Drop for RemoveOnDrop {
 impl SnapshotFile {
     /// Opens a snapshot and verifies all of it.
     pub fn open(path: &Path) -> Result<Self, SnapshotError> {
-        Self::open_in_steps(path, &mut || ())
+        let file = File::open(path).map_err(failed("read", path))?;
+        Self::verified(file, path, &mut || ())
     }
 
-    fn open_in_steps(path: &Path, after_step: &mut dyn FnMut()) -> Result<Self, SnapshotError> {
+    fn verified(mut file: File, path: &Path, after_step: &mut dyn FnMut()) -> Result<Self, SnapshotError> {
         let damaged = |reason: &str| SnapshotError::Damaged {
             path: path.to_path_buf(),
             reason: reason.to_owned(),
         };
         let read = failed("read", path);
-        let mut file = File::open(path).map_err(&read)?;
         if !file.metadata().map_err(&read)?.is_file() {
             file = spooled(&file).map_err(&read)?;
         }
@@ -190,14 +190,31 @@ pub struct SnapshotWriter {
 
 impl SnapshotWriter {
     pub(crate) fn create(path: PathBuf, free_space: FreeSpace, position: LogPosition) -> Result<Self, SnapshotError> {
-        let partial = PartialFile::create(path, free_space)?;
-        let buffer = header(position).to_vec();
-        Ok(Self {
+        Ok(Self::new(PartialFile::create(path, free_space)?, position))
+    }
+
+    /// Starts a snapshot that needs no disk, and cannot be installed.
+    #[doc(hidden)]
+    pub fn in_memory(position: LogPosition) -> Result<Self, SnapshotError> {
+        let path = PathBuf::from("in memory");
+        let partial = PartialFile {
+            file: memory_file().map_err(failed("create", &path))?,
+            path,
+            length_bytes: 0,
+            synced_bytes: 0,
+            free_space: FreeSpace::from_fn(|_| Ok(u64::MAX)),
+            uninstalled: None,
+        };
+        Ok(Self::new(partial, position))
+    }
+
+    fn new(partial: PartialFile, position: LogPosition) -> Self {
+        Self {
             partial,
             hash: Sha256::new(),
-            buffer,
+            buffer: header(position).to_vec(),
             content_bytes: 0,
-        })
+        }
     }
 
     /// Makes the snapshot durable and verifies it. Until the caller installs it, its file is removed with the last clone.
@@ -282,13 +299,13 @@ struct PartialFile {
     length_bytes: u64,
     synced_bytes: u64,
     free_space: FreeSpace,
-    uninstalled: Arc<RemoveOnDrop>,
+    uninstalled: Option<Arc<RemoveOnDrop>>,
 }
 
 impl PartialFile {
     fn create(path: PathBuf, free_space: FreeSpace) -> Result<Self, SnapshotError> {
         let file = File::create_new(&path).map_err(failed("create", &path))?;
-        let uninstalled = Arc::new(RemoveOnDrop(path.clone()));
+        let uninstalled = Some(Arc::new(RemoveOnDrop(path.clone())));
         Ok(Self {
             path,
             file,
@@ -316,11 +333,12 @@ impl PartialFile {
         Ok(())
     }
 
-    fn finish(self, after_step: &mut dyn FnMut()) -> Result<SnapshotFile, SnapshotError> {
+    fn finish(mut self, after_step: &mut dyn FnMut()) -> Result<SnapshotFile, SnapshotError> {
         self.file.sync_all().map_err(failed("sync", &self.path))?;
+        io::Seek::rewind(&mut self.file).map_err(failed("read", &self.path))?;
         Ok(SnapshotFile {
-            _uninstalled: Some(self.uninstalled),
-            ..SnapshotFile::open_in_steps(&self.path, after_step)?
+            _uninstalled: self.uninstalled,
+            ..SnapshotFile::verified(self.file, &self.path, after_step)?
         })
     }
 }
@@ -334,9 +352,13 @@ fn header(position: LogPosition) -> [u8; HEADER_BYTES] {
     header
 }
 
+fn memory_file() -> io::Result<File> {
+    Ok(File::from(memfd_create(c"snapshot", MFdFlags::MFD_CLOEXEC)?))
+}
+
 /// Reads a pipe into memory, because a snapshot is read twice. Stops after the header if that is not a snapshot's.
 fn spooled(pipe: &File) -> io::Result<File> {
-    let mut file = File::from(memfd_create(c"snapshot", MFdFlags::MFD_CLOEXEC)?);
+    let mut file = memory_file()?;
     io::copy(&mut pipe.take(FRAME_BYTES), &mut file)?;
     let mut magic = [0; MAGIC.len()];
     if file.read_exact_at(&mut magic, 0).is_ok() && magic == *MAGIC {

@@ -1,4 +1,4 @@
-//! Finds whether the disk of this controller fills up, hangs, or is too slow for its election timeouts.
+//! Finds whether the disk of this controller has lost the log, fills up, hangs, or is too slow for elections.
 
 use std::time::Duration;
 
@@ -31,6 +31,10 @@ impl Room {
 }
 
 pub(super) fn findings(node: &Node) -> Vec<Finding> {
+    if let Some((controller, path)) = node.me().id.zip(node.lost_file()) {
+        let path = path.display().to_string();
+        return vec![Finding::StorageLost { controller, path }];
+    }
     judge(node.sync_times(), node.settings().election_min_ms)
 }
 

@@ -26,6 +26,10 @@ impl Leadership {
         now: Duration,
         patience: &Patience,
     ) -> Option<Finding> {
+        // The others may well have a leader, and the advice to start controllers would be dangerous.
+        if serving.node().lost_file().is_some() {
+            return None;
+        }
         let me = serving.node().me();
         let by = me.id.filter(|_| me.cluster.is_some() && !serving.is_removed())?;
         // A leader counts as heard by itself while a majority responds to it.

@@ -371,6 +371,10 @@ pub(super) fn cluster_events() -> Vec<Event> {
             before: ControllerId::new(1),
             term: 7,
         },
+        Event::StorageLost {
+            controller,
+            path: "/data/log/db".into(),
+        },
         member(MemberChange::Added),
         member(MemberChange::Promoted),
         member(MemberChange::Demoted),

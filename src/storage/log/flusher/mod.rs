@@ -5,7 +5,8 @@
 //!
 //! While the disk is full, syncs are retried and nothing is acknowledged. Any other failure is final, because the
 //! kernel may have dropped the dirty pages: all waiting callers get the error, and the process exits ([`OnFatal`]). A
-//! sync that takes longer than a minute counts as failed.
+//! sync that takes longer than a minute counts as failed. Once the log's files are deleted or replaced, no request is
+//! answered any more.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,6 +21,7 @@ use super::sync_watch::{SyncTimes, SyncWatch};
 use crate::error::LogError;
 use crate::error::engine;
 use crate::fatal::OnFatal;
+use crate::files::presence::WatchedFiles;
 use pilothouse_ops::Latency;
 
 /// Largest number of waiting requests; beyond that, Raft blocks. Large, so that a leader with a hung disk can still
@@ -28,7 +30,7 @@ const QUEUE_MAX: usize = 65_536;
 /// Largest number of requests that share one sync.
 const GROUP_MAX: usize = 4_096;
 /// A sync that takes longer counts as a disk failure.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often the running sync is checked.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,6 +96,19 @@ struct Syncer {
     log: Arc<dyn Log>,
     counts: FlushCounts,
     health: Arc<Health>,
+    files: Arc<WatchedFiles>,
+    withheld: Withheld,
+}
+
+/// The requests since the loss of the files. An error would stop a leader before it can hand over. They are few, because
+/// Raft is stopped right after that.
+#[derive(Default)]
+struct Withheld(Mutex<Vec<SyncCallback>>);
+
+impl std::fmt::Debug for Withheld {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Withheld")
+    }
 }
 
 /// State that the watching thread shares. Does not include the log, which that thread must not keep open.
@@ -108,11 +123,12 @@ struct Health {
 
 impl Flusher {
     pub fn start(log: Arc<dyn Log>, io_mode: IoMode, on_fatal: OnFatal) -> std::io::Result<Self> {
-        Self::start_with_timeout(log, io_mode, on_fatal, SYNC_TIMEOUT)
+        Self::start_with(log, Arc::default(), io_mode, on_fatal, SYNC_TIMEOUT)
     }
 
-    fn start_with_timeout(
+    pub(crate) fn start_with(
         log: Arc<dyn Log>,
+        files: Arc<WatchedFiles>,
         io_mode: IoMode,
         on_fatal: OnFatal,
         timeout: Duration,
@@ -128,6 +144,8 @@ impl Flusher {
             log,
             counts: FlushCounts::default(),
             health: Arc::clone(&health),
+            files,
+            withheld: Withheld::default(),
         });
         let (stop_watching, stop) = std::sync::mpsc::sync_channel(0);
         let (queue, thread) = match io_mode {
@@ -291,6 +309,10 @@ impl Syncer {
     }
 
     fn mark(&self) {
+        // Marks are written by their paths, which may now belong to another log.
+        if self.files.lost().is_some() {
+            return;
+        }
         if !self.health.has_stopped() && self.health.unmarked.swap(false, Ordering::AcqRel) {
             if self.log.checkpoint() {
                 self.health.unmarked.store(true, Ordering::Release);
@@ -300,6 +322,10 @@ impl Syncer {
     }
 
     fn answer(&self, waiting: Vec<SyncCallback>, result: &Result<(), LogError>) {
+        if self.files.lost().is_some() {
+            self.withheld.0.lock().extend(waiting);
+            return;
+        }
         self.counts.requests.fetch_add(waiting.len() as u64, Ordering::Relaxed);
         // A full disk is not fatal: either the flusher is being dropped, or the writers can retry.
         if let Some(error) = result

@@ -54,7 +54,14 @@ impl Disk {
             bytes: bytes::Bytes::from_static(b"entry"),
         }])
         .unwrap();
-        Flusher::start_with_timeout(Arc::new(log), IoMode::Threads, self.on_fatal.clone(), timeout).unwrap()
+        Flusher::start_with(
+            Arc::new(log),
+            Arc::default(),
+            IoMode::Threads,
+            self.on_fatal.clone(),
+            timeout,
+        )
+        .unwrap()
     }
 }
 

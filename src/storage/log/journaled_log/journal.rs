@@ -29,7 +29,7 @@ pub(crate) const JOURNAL_BYTES_MAX: u64 = 8 * 1024 * 1024;
 const _: () = assert!(DISK_RESERVE_BYTES + JOURNAL_BYTES_MAX + GROWTH_BYTES < SNAPSHOT_LEAVES_BYTES);
 /// Files grow in steps of this size.
 const GROWTH_BYTES: u64 = 1024 * 1024;
-const FILES: [&str; 2] = ["journal-0", "journal-1"];
+pub(crate) const FILES: [&str; 2] = ["journal-0", "journal-1"];
 /// Contains the number of the last group known to be acknowledged. Never ahead of the journal.
 const MARK_FILE: &str = "journal-reaches";
 const MARK_TITLE: &str = "pilothouse journal reaches";
