@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::LIVE_WITHIN;
+use crate::cluster::maintenance::tolerance;
 use crate::cluster::serving::Serving;
 use crate::cluster::view::View;
 use crate::services::overview::{Answers, Overview};
@@ -92,7 +93,7 @@ impl ClusterStatus {
             leader: view.leader.map_or(0, ControllerId::get),
             term: raft.term,
             answered_by: me.id.map_or(0, ControllerId::get),
-            failure_tolerance: u32::try_from(membership.failure_tolerance(&counted)).unwrap_or(u32::MAX),
+            failure_tolerance: tolerance(self.node(), &membership, &counted),
             feature_level: level,
             routers: routers as u64,
             members: members(&membership, healths, self.node()),

@@ -142,7 +142,8 @@ async fn place(
             // A restarted voter reports itself fit only after it has dialed the leader.
             fit.extend(voters.iter().filter(|id| **id != me).map(|id| (*id, 0)));
         }
-        let moved = (sessions.serving.has_moved() || is_walled_in) && tolerance(&node.read(membership), &voters) > 0;
+        let moved =
+            (sessions.serving.has_moved() || is_walled_in) && tolerance(node, &node.read(membership), &voters) > 0;
         let drained = node.read(|state| state.drained.contains(&me));
         let own = (!moved && !drained).then_some(sessions.config.priority);
         let short = |id| reigns.lock().short_in_a_row(id);

@@ -24,6 +24,7 @@ use pilothouse_domain::timing::millis;
 use pilothouse_ops::blocking;
 use pilothouse_proto::admin::{ChangePlan, DrainRequest, MoveSessionsResponse, Recheck};
 use pilothouse_proto::router::{Outputs, Providers};
+use pilothouse_raft::Node;
 use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::fleet::EXAMPLES;
 use pilothouse_rpc::session::STAYS_AFTER_GOODBYE;
@@ -43,8 +44,9 @@ pub(crate) fn membership(state: &ClusterState) -> Membership {
         .unwrap_or_default()
 }
 
-pub(crate) fn tolerance(membership: &Membership, present: &BTreeSet<ControllerId>) -> u32 {
-    u32::try_from(membership.failure_tolerance(present)).unwrap_or(u32::MAX)
+/// How many of the `present` voters may fail, given the links between them.
+pub(crate) fn tolerance(node: &Node, membership: &Membership, present: &BTreeSet<ControllerId>) -> u32 {
+    u32::try_from(membership.failure_tolerance_without(present, &node.links().broken())).unwrap_or(u32::MAX)
 }
 
 /// Checks, on the leader, that every service, and every recently seen router with its outputs, can do without `leaving`.
@@ -209,8 +211,8 @@ pub(crate) async fn drain(
     Ok(ChangePlan {
         steps: vec![step],
         warning: String::new(),
-        failure_tolerance_before: tolerance(&members, &before),
-        failure_tolerance_after: tolerance(&members, &after),
+        failure_tolerance_before: tolerance(node, &members, &before),
+        failure_tolerance_after: tolerance(node, &members, &after),
     })
 }
 

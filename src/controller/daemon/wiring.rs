@@ -38,6 +38,7 @@ use crate::events::store::{EventSaver, Files};
 use crate::health::epochs;
 use crate::health::epochs::OtherEpochs;
 use crate::health::findings::{Arrivals, Checks, Patience};
+use crate::health::follower_links;
 use crate::health::gauges;
 use crate::health::inspection::Inspector;
 use crate::list_publisher::ListPublisher;
@@ -230,6 +231,7 @@ impl Controller {
             "placement",
             placement::follow(self.membership_changes(), patience.steady, events.clone()),
         );
+        tasks.follow("links", follower_links::follow(leader.clone(), events.clone()));
         tasks.follow("crowding", crowding::follow(self.sessions.clone()));
         tasks.follow(
             "invitations",

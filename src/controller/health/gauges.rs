@@ -107,7 +107,7 @@ impl Source {
 
     fn tolerance(&self) -> Option<f64> {
         let leads = self.node().status().leads();
-        leads.then(|| tolerance(&self.node().read(membership), &self.leader.present()).into())
+        leads.then(|| tolerance(self.node(), &self.node().read(membership), &self.leader.present()).into())
     }
 
     fn convergence_s(&self) -> Option<f64> {

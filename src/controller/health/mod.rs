@@ -3,6 +3,7 @@
 pub(crate) mod addresses;
 pub(crate) mod epochs;
 pub mod findings;
+pub(crate) mod follower_links;
 pub(crate) mod gauges;
 pub(crate) mod inspection;
 pub(crate) mod status_line;

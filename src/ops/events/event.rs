@@ -624,4 +624,14 @@ pub enum Event {
         message = "do not restart it yet, because its memory may be the last copy: first run `pilothouse snapshot save --stale FILE`, then follow `pilothouse help recovery`"
     )]
     StorageLost { controller: ControllerId, path: String },
+
+    #[error("{message}{}", if *.urgent { "; if the leader fails, the others may be unable to elect a new one" } else { "" })]
+    #[strum(message = "both controllers are running: open the peer port between their hosts, in both directions")]
+    LinkDown {
+        one: ControllerId,
+        other: ControllerId,
+        message: String,
+        /// Whether broken links have lowered the failure tolerance to 0.
+        urgent: bool,
+    },
 }

@@ -260,4 +260,8 @@ kinds! {
     StorageLost: Controller, Lasting, Error,
         "A file of the log was deleted or replaced under the running controller, which no longer votes. Save a snapshot \
          before you stop it. Lasts until the process ends.";
+
+    LinkDown: Leader, Measured, Warning,
+        "A running voter has failed three times in a row to connect to another. Ends when it connects, or when another \
+         controller leads. It is an error if it lowers the failure tolerance to 0.";
 }

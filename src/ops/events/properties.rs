@@ -84,6 +84,7 @@ impl Event {
             | Self::RunningOnSeeds { first: true, .. } => Severity::Info,
             Self::CertificateExpires { over: true, .. }
             | Self::NotRenewed { urgent: true, .. }
+            | Self::LinkDown { urgent: true, .. }
             | Self::MemberDown { urgent: true, .. } => Severity::Error,
             _ => row(self.kind()).severity,
         }
@@ -94,6 +95,7 @@ impl Event {
     pub fn subject(&self) -> Subject {
         match self {
             Self::OfferRefused { from, .. } => from.clone(),
+            Self::LinkDown { one, other, .. } => Subject::Controller(format!("{one} to {other}")),
             Self::LimitNear { what, .. } => Subject::Limit(what),
             Self::ServiceDown { service, .. }
             | Self::SeveralPrimaries { service, .. }
@@ -294,7 +296,7 @@ impl Event {
             RouterCertificatesEnd { routers, examples },
             LimitNear { what, used, limit },
             CapacityShort { sessions, capacity },
-            StorageLost { controller, path },
+            StorageLost { controller, path }, LinkDown { one, other, urgent },
             BacklogShort { limit };
 
             Self::LeaderChanged { leader: controller, term, before: None } => facts![controller, term],

@@ -25,6 +25,7 @@ const LINKS_MAX: usize = 2 * CONTROLLERS_MAX;
 pub struct Links {
     pub(crate) transfers: SnapshotTransfers,
     observed: Mutex<BTreeMap<ControllerId, Link>>,
+    broken: Mutex<Vec<[ControllerId; 2]>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +44,17 @@ struct Link {
 }
 
 impl Links {
+    /// The pairs of followers that cannot connect to each other, as far as this leader knows.
+    #[doc(hidden)]
+    pub fn broken(&self) -> Vec<[ControllerId; 2]> {
+        self.broken.lock().clone()
+    }
+
+    #[doc(hidden)]
+    pub fn set_broken(&self, pairs: Vec<[ControllerId; 2]>) {
+        *self.broken.lock() = pairs;
+    }
+
     /// Records that a member has accepted a message of this leader.
     pub(crate) fn record_answer(&self, member: ControllerId) {
         let now = Instant::now();

@@ -113,8 +113,8 @@ impl MembershipChanges {
                 Request::Remove(id) => left_behind(&self.sessions, id).await,
                 _ => String::new(),
             },
-            failure_tolerance_before: tolerance(&now, &present),
-            failure_tolerance_after: tolerance(plan.memberships.last().unwrap_or(&now), &present),
+            failure_tolerance_before: tolerance(self.leader.node(), &now, &present),
+            failure_tolerance_after: tolerance(self.leader.node(), plan.memberships.last().unwrap_or(&now), &present),
         })
     }
 
@@ -338,7 +338,7 @@ impl MembershipChange<'_> {
                 None => left_behind(&self.changes.sessions, member).await,
                 Some(_) => String::new(),
             },
-            failure_tolerance: tolerance(&now, &self.changes.leader.present()),
+            failure_tolerance: tolerance(self.changes.leader.node(), &now, &self.changes.leader.present()),
         }
     }
 

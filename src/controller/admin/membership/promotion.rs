@@ -140,7 +140,7 @@ fn pending(leader: &Leader, id: ControllerId) -> Option<TokenId> {
 /// What `cluster demote` does to a learner that waits for its promotion; `None` for any other member.
 pub(super) fn plan_to_cancel(leader: &Leader, id: ControllerId) -> Option<ChangePlan> {
     pending(leader, id)?;
-    let unchanged = tolerance(&leader.node().read(membership), &leader.present());
+    let unchanged = tolerance(leader.node(), &leader.node().read(membership), &leader.present());
     Some(ChangePlan {
         steps: vec![format!("ending the wait of controller {id} for its promotion")],
         warning: String::new(),

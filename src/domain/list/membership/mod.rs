@@ -1,5 +1,6 @@
 //! The members of a cluster: their records, and which of them vote. `membership_change` plans safe changes.
 
+mod links;
 mod numbering;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -126,6 +126,16 @@ fn operational_events() -> Vec<Event> {
         Event::BackupFailed {
             message: text("the disk is full"),
         },
+        Event::StorageLost {
+            controller: ControllerId::new(4).unwrap(),
+            path: "/data/log/db".into(),
+        },
+        Event::LinkDown {
+            one: ControllerId::new(4).unwrap(),
+            other: ControllerId::new(5).unwrap(),
+            message: "controller 4 cannot connect to controller 5".into(),
+            urgent: false,
+        },
         Event::HomeDiffers {
             message: "the home is unused".into(),
             remedy: "edit the file".into(),
@@ -370,10 +380,6 @@ pub(super) fn cluster_events() -> Vec<Event> {
             leader: controller,
             before: ControllerId::new(1),
             term: 7,
-        },
-        Event::StorageLost {
-            controller,
-            path: "/data/log/db".into(),
         },
         member(MemberChange::Added),
         member(MemberChange::Promoted),
