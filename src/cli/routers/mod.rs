@@ -230,10 +230,19 @@ async fn unban(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console) 
 }
 
 async fn forget(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let only = ListRoutersRequest {
+        only: id.to_string(),
+        ..Default::default()
+    };
+    let before = request(reach, async |mut client| {
+        Ok(client.list_routers(only).await.unwrap_or_default())
+    })
+    .await?;
     let asking = async { Ok(connect(reach).await?.forget(id).await?) };
     if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
         return if_done.end(unknown(id), reach, console);
     }
+    selection::warn_of_connected(&before.routers, console);
     console.note(selection::ENDS_GRACE);
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "forgotten": id.to_string() })),

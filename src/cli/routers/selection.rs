@@ -20,7 +20,7 @@ use crate::shell::output::text::listed;
 use crate::shell::output::view::View;
 use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, request};
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::text::{counted, time_span};
+use pilothouse_domain::text::{counted, routers_that, time_span};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{
     FindRoutersRequest, ForgetRoutersRequest, ListRoutersRequest, ListRoutersResponse, RouterFilter, RouterStatus,
@@ -145,7 +145,8 @@ pub(crate) fn selection(filter: Filter) -> Result<Selection, Failure> {
         source,
         software_version,
         controller: controller.map_or(0, ControllerId::get),
-        silent_ms: silent_for.map_or(0, millis),
+        // On the wire, 0 means that there is no condition.
+        silent_ms: silent_for.map_or(0, |time| millis(time).max(1)),
         ..RouterFilter::default()
     };
     let selection = Selection::of_labels(&selector, filter);
@@ -299,6 +300,19 @@ pub(super) fn refuse_ambiguous(selectors: &[Selector], selected: &[RouterStatus]
     }
 }
 
+/// An operator who forgets a running router usually wants to keep it out.
+pub(super) fn warn_of_connected(selected: &[RouterStatus], console: Console) {
+    let connected = Vec::from_iter(selected.iter().filter(|router| !router.controllers.is_empty()));
+    if connected.is_empty() {
+        return;
+    }
+    let examples = Vec::from_iter(connected.iter().take(EXAMPLES).map(|router| &router.id));
+    console.note(&format!(
+        "warning: {} still connected, and will register again; to keep a router out, use `pilothouse routers ban`",
+        routers_that(connected.len(), &listed(&examples), "is", "are")
+    ));
+}
+
 /// Deletes or bans exactly the routers that the operator has confirmed, even if others match by then.
 pub(crate) async fn forget(
     targets: Targets,
@@ -307,10 +321,16 @@ pub(crate) async fn forget(
     reach: &Reach,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
+    let is_any_silence = targets.filter.silent_for.is_some_and(|time| time.is_zero());
     let selection = selection(targets.filter)?;
     let filter = &selection.filter;
-    if *filter == RouterFilter::default() && selection.selectors.is_empty() {
-        return Err(Failure::usage("this filter matches every router").hint("give a condition"));
+    // In an outage, `--silent-for 0s` alone would select the whole fleet.
+    let unconditional = RouterFilter {
+        silent_ms: is_any_silence.into(),
+        ..RouterFilter::default()
+    };
+    if *filter == unconditional && selection.selectors.is_empty() {
+        return Err(Failure::usage("this filter can match every router").hint("give a condition, such as --prefix"));
     }
     let mut found = selection.find(reach, "", None).await?;
     refuse_ambiguous(&selection.selectors, &found.routers)?;
@@ -322,6 +342,9 @@ pub(crate) async fn forget(
     let is_complete = View::of(&found).current && found.unreachable.is_empty();
     if found.routers.is_empty() && is_complete && if_done == IfDone::Succeed {
         return unchanged(reach, console);
+    }
+    if !ban {
+        warn_of_connected(&found.routers, console);
     }
     if targets.dry_run || found.routers.is_empty() {
         return selection.print(&found, reach, console);

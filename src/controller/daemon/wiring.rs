@@ -44,6 +44,7 @@ use crate::health::inspection::Inspector;
 use crate::list_publisher::ListPublisher;
 use crate::metrics::Metrics;
 use crate::routers::enrolment::Enroller;
+use crate::routers::forgotten;
 use crate::routers::registrar::Registrar;
 use crate::routers::service::RouterService;
 use crate::routers::traces::Traces;
@@ -213,6 +214,7 @@ impl Controller {
             "duplicate sessions",
             duplicate_sessions::follow(node.clone(), publisher.clone()),
         );
+        tasks.follow("forgotten routers", forgotten::follow(node.clone(), publisher.clone()));
         tasks.follow("bans", bans::follow(node.clone(), publisher.clone()));
         tasks.follow(
             "remote alerts",

@@ -39,7 +39,7 @@ const LEAVING_RETRY_MS: u64 = 1_000;
 /// Most sessions and watchers of one controller: below the usual limit of 20,000 file descriptors.
 pub const SESSIONS_MAX: usize = 16_000;
 /// Time by which each session lengthens the spread of farewells of a draining controller.
-const FAREWELL_SPREAD_PER_SESSION: Duration = Duration::from_micros(500);
+pub(crate) const FAREWELL_SPREAD_PER_SESSION: Duration = Duration::from_micros(500);
 /// Default for the longest spread of farewells; with it, a stop takes at most 8 s.
 pub const FAREWELL_SPREAD: Duration = Duration::from_millis(1_500);
 

@@ -3,6 +3,7 @@
 pub(crate) mod bans;
 pub(crate) mod duplicate_sessions;
 pub mod enrolment;
+pub(crate) mod forgotten;
 pub(crate) mod registrar;
 pub mod service;
 pub(crate) mod session;

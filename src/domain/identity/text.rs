@@ -17,6 +17,22 @@ pub fn counted(count: impl ToString, noun: &str) -> String {
     format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
+/// Some routers as the subject of a sentence, with the verb that fits: `router a is`, or `5 routers (a, b, c, …) are`.
+/// `examples` are ids with commas between them.
+#[doc(hidden)]
+#[must_use]
+pub fn routers_that(count: impl ToString, examples: &str, singular: &str, plural: &str) -> String {
+    let count = count.to_string();
+    if count == "1" {
+        return format!("router {examples} {singular}");
+    }
+    let names_all = examples.split(',').count().to_string() == count;
+    format!(
+        "{count} routers ({examples}{}) {plural}",
+        if names_all { "" } else { ", …" }
+    )
+}
+
 /// Whether a character controls a terminal, breaks a line, or changes the direction of the text around it.
 #[must_use]
 pub fn is_unprintable(c: char) -> bool {
@@ -94,5 +110,12 @@ mod tests {
             [0, 1, 11].map(|count| counted(count, "seed")),
             ["0 seeds", "1 seed", "11 seeds"]
         );
+    }
+
+    #[test]
+    fn routers_are_named_or_counted() {
+        assert_eq!(routers_that(1, "a", "is", "are"), "router a is");
+        assert_eq!(routers_that(2, "a, b", "is", "are"), "2 routers (a, b) are");
+        assert_eq!(routers_that(9, "a, b", "is", "are"), "9 routers (a, b, …) are");
     }
 }

@@ -135,6 +135,12 @@ impl Node {
         self.inner.applied.registrations.subscribe()
     }
 
+    /// Sends the id of each router whose registration a log entry deletes.
+    #[doc(hidden)]
+    pub fn forgotten_routers(&self) -> broadcast::Receiver<RouterId> {
+        self.inner.applied.forgotten.subscribe()
+    }
+
     /// The newest applied changes of members and feature level, in order. After a restart, replayed entries appear
     /// again.
     pub fn changes(&self) -> watch::Receiver<VecDeque<StateChange>> {

@@ -267,6 +267,11 @@ fn lives_of_controllers_and_routers() -> String {
                 "--forward api=127.0.0.1:6443",
                 "--id edge-7 2> edge-7.log &\nuntil pilothouse routers list | grep '^edge-7 .* newest'; do sleep 0.2; done",
             ),
+            ("$INSTANCE_ID", "i-0a1b"),
+            (
+                "--forward api=8080",
+                "--home auto 2> auto.log &\nuntil pilothouse routers list | grep '^auto-i-0a1b '; do sleep 0.2; done",
+            ),
             (
                 "token revoke ID",
                 "token revoke $(pilothouse token create --id spare -o json | grep -oP 'token_id\": \"\\K[^\"]+')",

@@ -72,6 +72,8 @@ pub struct AppliedState {
     pub(crate) access_changes: watch::Sender<u64>,
     /// The id of each router whose registration was replaced; `None` after a snapshot.
     pub(crate) registrations: broadcast::Sender<Option<RouterId>>,
+    /// The id of each router whose registration was deleted.
+    pub(crate) forgotten: broadcast::Sender<RouterId>,
     /// The newest changes of members and feature level, in order: at most [`CHANGES_KEPT_MAX`].
     pub(crate) changes: watch::Sender<VecDeque<StateChange>>,
     /// How many members the newest membership entry removed; 0 after a snapshot, which does not show single entries.
@@ -117,6 +119,15 @@ impl AppliedState {
                 // There may be no subscriber.
                 let _ = self.registrations.send(Some(registration.router.clone()));
             }
+        }
+    }
+
+    fn notify_forgotten(&self, change: &Change, before: &ClusterState) {
+        if let Change::Forget(router) = change
+            && before.routers.contains(router)
+        {
+            // There may be no subscriber.
+            let _ = self.forgotten.send(router.clone());
         }
     }
 
@@ -235,6 +246,7 @@ impl StateMachine {
             defects: watch::Sender::new(None),
             access_changes: watch::Sender::new(0),
             registrations: broadcast::Sender::new(REGISTRATIONS_BUFFERED_MAX),
+            forgotten: broadcast::Sender::new(REGISTRATIONS_BUFFERED_MAX),
             changes: watch::Sender::default(),
             removed_at_once: AtomicUsize::new(0),
             snapshot: RwLock::new(snapshot),
@@ -287,6 +299,7 @@ impl StateMachine {
             }
             EntryPayload::Normal(command) => {
                 let (identity, level) = (state.identity, state.level);
+                self.applied.notify_forgotten(&command.change, state);
                 let outcome = state.apply(position, &command);
                 self.applied.notify_registrations(&command.change, &outcome);
                 let raised = state

@@ -1,0 +1,40 @@
+//! Ends the session of a router when its record is deleted, because a router registers only when a session opens.
+//!
+//! A missing record ends no session: a router may never register, or the cluster may be unable to write.
+
+use std::sync::Arc;
+
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::Instant;
+
+use crate::list_publisher::{FAREWELL_SPREAD_PER_SESSION, ListPublisher};
+use pilothouse_raft::Node;
+use pilothouse_rpc::session::Farewell;
+
+/// Runs until the node stops.
+pub(crate) async fn follow(node: Node, publisher: Arc<ListPublisher>) {
+    let mut forgotten = node.forgotten_routers();
+    let mut spread_until = Instant::now();
+    loop {
+        let session = match forgotten.recv().await {
+            Ok(router) => publisher.session_of(&router),
+            Err(RecvError::Lagged(routers)) => {
+                tracing::warn!(
+                    routers,
+                    "some forgotten routers may keep their sessions with this controller"
+                );
+                None
+            }
+            Err(RecvError::Closed) => return,
+        };
+        if let Some(session) = session {
+            // One command can forget a whole fleet, which must not reconnect at once.
+            let now = Instant::now();
+            spread_until = spread_until.max(now) + FAREWELL_SPREAD_PER_SESSION;
+            session.end(Farewell::Move {
+                spread: spread_until - now,
+                to: None,
+            });
+        }
+    }
+}
