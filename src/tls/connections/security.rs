@@ -199,8 +199,12 @@ impl Security {
         let issuers = &credentials.anchors().router_issuers;
         let identified = leaf.and_then(|leaf| issuers.identify(leaf, UnixTime::now().as_secs()));
         let (caller, certificate) = identified.unwrap_or((Caller::Anonymous, None));
-        // The cluster judges a router by the certificate that it would have after a restart.
-        let certificate = certificate.filter(|_| !is_unsaved);
+        // The cluster judges a router by the certificate that it would have after a restart. Of that one, only the key is
+        // known, because a renewal keeps the key.
+        let certificate = match certificate {
+            Some(shown) if is_unsaved => Some(RouterCertificate::new(shown.key_sha256, 0, 0, 0)),
+            shown => shown,
+        };
         Ok((Stream::Tls(Box::new(stream)), caller, certificate))
     }
 }

@@ -38,7 +38,15 @@ impl PendingNotes {
         Self { node, routers }
     }
 
-    pub(crate) fn observe(&self, router: &RouterId, observed: RouterNotes) {
+    pub(crate) fn observe(&self, router: &RouterId, mut observed: RouterNotes) {
+        // The bare key of an unsaved certificate only fills a gap. It must not erase the time of an enrolment.
+        if self
+            .node
+            .read(|state| state.routers.get(router)?.notes.certificate)
+            .is_some()
+        {
+            observed.certificate.take_if(|shown| shown.made_s == 0);
+        }
         if self
             .node
             .read(|state| !state.takes_notes() || is_news(state, router, observed) == Some(false))
