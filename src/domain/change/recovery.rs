@@ -98,11 +98,13 @@ const SKIPPED_IDS_MIN: u64 = 50;
 
 /// Prepares a state that may be old, such as that of a snapshot. It cannot know which tokens were used or revoked since,
 /// so it drops all. Nor can it know which ids were used since, so the next one follows a gap: 101 for a small cluster.
+/// Routers that were gone may have returned since, so their silence counts anew.
 #[must_use]
 pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
     state.tokens = Default::default();
     let last_skipped = (state.next_id().get() + SKIPPED_IDS_MIN).next_multiple_of(100);
     state.invitations.clear();
+    state.routers.clear_gone_times();
     state.used_ids.extend(ControllerId::new(last_skipped));
     state
 }

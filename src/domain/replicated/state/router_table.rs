@@ -148,6 +148,16 @@ impl RouterTable {
         }
     }
 
+    /// Forgets since when routers have been gone.
+    pub(crate) fn clear_gone_times(&mut self) {
+        for record in self.clone().iter().filter(|record| record.notes.gone_since_ms != 0) {
+            self.note(record.router, |known| RouterNotes {
+                gone_since_ms: 0,
+                ..known
+            });
+        }
+    }
+
     /// All records, sorted by id.
     pub fn iter(&self) -> impl Iterator<Item = RouterRecord<'_>> {
         self.after("")
@@ -454,5 +464,21 @@ mod tests {
         assert!(one != other && one != RouterTable::default() && !one.is_empty());
         assert!(format!("{one:?}").contains(r#"RouterId("a")"#));
         assert!(one.remove("a") && one.is_empty() && one.chunks.is_empty());
+    }
+
+    #[test]
+    fn a_restore_forgets_only_since_when_a_router_is_gone() {
+        let mut state = crate::state::ClusterState::default();
+        insert(&mut state.routers, "edge", 1);
+        state.routers.note("edge", |known| RouterNotes {
+            newest_controller: 3,
+            ..known
+        });
+        let expected = state.routers.clone();
+        state.routers.note("edge", |known| RouterNotes {
+            gone_since_ms: 9,
+            ..known
+        });
+        assert_eq!(crate::recovery::without_stale_grants(state).routers, expected);
     }
 }
