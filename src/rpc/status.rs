@@ -21,6 +21,18 @@ pub const LEADER_TOO_OLD: &str = "leader_too_old";
 pub const LEADER_UNREACHABLE: &str = "leader_unreachable";
 #[doc(hidden)]
 pub const NO_WORKING_ADDRESS: &str = "no_working_address";
+#[doc(hidden)]
+pub const STRANDS_ROUTERS: &str = "strands_routers";
+#[doc(hidden)]
+pub const REACH_UNKNOWN: &str = "reach_unknown";
+#[doc(hidden)]
+pub const CHANGE_IN_PROGRESS: &str = "change_in_progress";
+#[doc(hidden)]
+pub const NOT_INSTALLED: &str = "not_installed";
+#[doc(hidden)]
+pub const LOSES_QUORUM: &str = "loses_quorum";
+#[doc(hidden)]
+pub const ALREADY_MEMBER: &str = "already_member";
 /// The reason of a request that found no leader with a majority.
 pub const NO_LEADER: &str = "no_leader";
 const REASON: &str = pilothouse_proto::REASON_KEY;
@@ -283,7 +295,7 @@ const STRANDS: &str =
 const AT_RISK: &str = "see `pilothouse cluster services`; to do it anyway, add `--accept-risk strand-routers`";
 const NOT_WORKING: &str = "see `pilothouse cluster services`: make another server work, or switch the primary \
                            over, and repeat the command; to continue anyway, add --accept-risk strand-routers";
-const REACH_UNKNOWN: &str = "repeat the command; to continue anyway, add --accept-risk strand-routers";
+const REPEAT_OR_ACCEPT: &str = "repeat the command; to continue anyway, add --accept-risk strand-routers";
 
 impl From<AdminError> for Status {
     fn from(error: AdminError) -> Self {
@@ -293,7 +305,7 @@ impl From<AdminError> for Status {
             AdminError::Command(why) => (FailedPrecondition, why.code(), why.hint()),
             AdminError::Token(why) => (FailedPrecondition, why.code(), why.hint()),
             AdminError::NoTrust => (FailedPrecondition, "no_trust", NO_TRUST),
-            AdminError::NotInstalled { .. } => (FailedPrecondition, "not_installed", ""),
+            AdminError::NotInstalled { .. } => (FailedPrecondition, NOT_INSTALLED, ""),
             AdminError::Invalid { .. } => (InvalidArgument, "invalid", ""),
             AdminError::NoLeader => (
                 Unavailable,
@@ -319,7 +331,7 @@ impl From<AdminError> for Status {
             AdminError::Forwarded(passed) => (passed.code, &passed.reason, &passed.hint),
             AdminError::ChangeInProgress => (
                 FailedPrecondition,
-                "change_in_progress",
+                CHANGE_IN_PROGRESS,
                 "wait until it is complete: `pilothouse cluster status` shows one voter set then",
             ),
             AdminError::NotAddable { hint, .. } => (FailedPrecondition, "not_addable", hint),
@@ -328,12 +340,12 @@ impl From<AdminError> for Status {
                 "step_failed",
                 "earlier steps stay in effect: check `pilothouse cluster status`, then repeat the command",
             ),
-            AdminError::StrandsRouters { .. } => (FailedPrecondition, "strands_routers", STRANDS),
-            AdminError::StrandsOutputs { .. } => (FailedPrecondition, "strands_routers", STRANDS),
+            AdminError::StrandsRouters { .. } => (FailedPrecondition, STRANDS_ROUTERS, STRANDS),
+            AdminError::StrandsOutputs { .. } => (FailedPrecondition, STRANDS_ROUTERS, STRANDS),
             AdminError::NoWorkingAddress { .. } => (FailedPrecondition, NO_WORKING_ADDRESS, NOT_WORKING),
             AdminError::InvalidDefinition { hint, .. } => (FailedPrecondition, "invalid_definition", *hint),
             AdminError::ServiceAtRisk { .. } => (FailedPrecondition, "service_at_risk", AT_RISK),
-            AdminError::ReachUnknown { .. } => (FailedPrecondition, "reach_unknown", REACH_UNKNOWN),
+            AdminError::ReachUnknown { .. } => (FailedPrecondition, REACH_UNKNOWN, REPEAT_OR_ACCEPT),
             AdminError::NotAsked { .. } => (Unavailable, "not_asked", "`pilothouse check` shows why"),
             AdminError::CopyGone => (NotFound, "copy_gone", "save it again from the beginning"),
             AdminError::TooManyCopies { .. } => (ResourceExhausted, "too_many_copies", COPIES),
@@ -388,5 +400,14 @@ mod tests {
         );
         assert_eq!(status.message(), "too often; try again in 500 ms");
         assert_eq!(retry_after_of(&Status::unavailable("")), None);
+    }
+
+    #[test]
+    fn reasons_that_commands_act_on_are_those_of_the_refusals() {
+        use pilothouse_domain::membership_change::Refusal;
+        let id = pilothouse_domain::fixtures::id(1);
+        assert_eq!(Refusal::LosesQuorum { needed: 2, live: 1 }.code(), LOSES_QUORUM);
+        assert_eq!(Refusal::AlreadyMember { id }.code(), ALREADY_MEMBER);
+        assert_eq!(Refusal::ChangeInProgress.code(), CHANGE_IN_PROGRESS);
     }
 }

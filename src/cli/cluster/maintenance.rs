@@ -22,6 +22,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::placement::{Move, next_move};
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{DrainRequest, MoveSessionsRequest, StatusResponse};
+use pilothouse_rpc::convert::status::MemberState;
 
 /// Default time limit of a rebalance. A controller hands over 2,000 sessions a second.
 const BALANCED_WITHIN: Duration = Duration::from_secs(600);
@@ -87,7 +88,8 @@ async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Fai
         }
         let sessions = member.map_or(0, |member| member.sessions);
         // All numbers of a member are 0 if it was too busy to report.
-        let is_known = member.is_none_or(|member| member.applied_index > 0 || member.state == "down");
+        let is_known =
+            member.is_none_or(|member| member.applied_index > 0 || MemberState::of(member) == MemberState::Down);
         if is_known && sessions == 0 && ![0, id].contains(&status.leader) {
             return Ok(());
         }
@@ -106,7 +108,7 @@ fn next(status: &StatusResponse) -> Option<Move> {
     for member in status
         .members
         .iter()
-        .filter(|member| member.state == "up" && !member.drained)
+        .filter(|member| MemberState::of(member) == MemberState::Up && !member.drained)
     {
         zones
             .entry(&member.zone)

@@ -12,6 +12,7 @@ use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, request};
 use pilothouse_domain::retry::spread;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_rpc::status::CHANGE_IN_PROGRESS;
 
 /// Default time limit for a controller or a server to start, for a switchover, and for connections to end.
 pub(super) const OPERATOR_TIMEOUT: Duration = Duration::from_secs(300);
@@ -55,7 +56,7 @@ async fn repeat_while_busy<T>(
             Err(error) => error,
         };
         match &error {
-            ClientError::Refused { reason, .. } if reason == "change_in_progress" && Instant::now() < deadline => {}
+            ClientError::Refused { reason, .. } if reason == CHANGE_IN_PROGRESS && Instant::now() < deadline => {}
             ClientError::Refused { reason, .. } => return Ok(Reply::Refused(reason.clone(), error.into())),
             _ => return Err(error.into()),
         }

@@ -26,7 +26,7 @@ use pilothouse_proto::admin::{
     FindRoutersRequest, ForgetRoutersRequest, ListRoutersRequest, ListRoutersResponse, RouterFilter, RouterStatus,
     RouterSummary,
 };
-use pilothouse_rpc::fleet::{EXAMPLES, matches, summarize};
+use pilothouse_rpc::fleet::{EXAMPLES, RouterState, matches, summarize};
 
 pub(crate) const ENDS_GRACE: &str =
     "note: a forgotten router cannot renew a certificate that has expired, and another host can enroll under its id";
@@ -247,13 +247,17 @@ fn has_converged(summary: &RouterSummary, percent: f64) -> bool {
     let missing = summary
         .by_state
         .iter()
-        .find(|group| in_doubt && group.name == "disconnected")
+        .find(|group| in_doubt && group.name == RouterState::Disconnected.as_str())
         .map_or(0, |group| group.count);
     View::of(summary).current && summary.current as f64 * 100.0 >= (summary.connected + missing) as f64 * percent
 }
 
 fn name_disconnected(summary: &RouterSummary, console: Console) {
-    for group in summary.by_state.iter().filter(|group| group.name == "disconnected") {
+    for group in summary
+        .by_state
+        .iter()
+        .filter(|group| group.name == RouterState::Disconnected.as_str())
+    {
         console.note(&format!(
             "note: no session with {}",
             super::render_fleet::some_routers(group)

@@ -12,7 +12,6 @@ use tonic::{Code, Status, Streaming};
 use super::Context;
 use super::connector::Connected;
 use crate::keeper::SessionPeer;
-use crate::reporting::telemetry::chain;
 use crate::session_registry::{ControllerIdentity, Reservation};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
@@ -32,8 +31,6 @@ use pilothouse_rpc::status::reason_of;
 pub const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 /// Capacity of the queue of messages to a controller: responses, a heartbeat and events.
 const OUTGOING_MESSAGES_MAX: usize = 8;
-/// How TLS reports that the peer has rejected an expired certificate. Only this text passes through the layers above it.
-const EXPIRED_ALERT: &str = "received fatal alert: CertificateExpired";
 
 pub(super) struct OpenSession {
     pub(super) reservation: Reservation,
@@ -94,7 +91,6 @@ impl DialError {
         match self {
             Self::Barred(_) => true,
             Self::Refused(refused) => refused.reason == Denial::Banned.code(),
-            Self::Unreachable(reason) => reason.contains(EXPIRED_ALERT),
             _ => false,
         }
     }
@@ -245,7 +241,7 @@ fn ended(status: Status) -> DialError {
     let is_denied = reason_of(&status).is_some_and(|reason| lasting.contains(&reason));
     match status.code() {
         Code::Unimplemented => DialError::Ended("this is not a router port: check the address".into()),
-        _ if is_denied || chain(&status).contains(EXPIRED_ALERT) => DialError::Barred(text),
+        _ if is_denied => DialError::Barred(text),
         _ => DialError::Ended(text),
     }
 }

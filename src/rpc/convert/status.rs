@@ -29,6 +29,21 @@ pub enum MemberState {
 }
 
 impl MemberState {
+    /// A state that only a newer build knows is unknown.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of(member: &admin::MemberStatus) -> Self {
+        let mut known = [Self::Up, Self::Down, Self::Unreachable].into_iter();
+        known.find(|state| state.as_str() == member.state).unwrap_or_default()
+    }
+
+    /// Whether the member does not answer the controller that was asked.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_silent(self) -> bool {
+        matches!(self, Self::Down | Self::Unreachable)
+    }
+
     /// Stable code. New ones are added; existing ones never change.
     #[must_use]
     pub const fn as_str(self) -> &'static str {

@@ -7,6 +7,10 @@ use pilothouse_domain::state_digest::{Agreement, Checkpoint, Checkpoints, StateH
 use pilothouse_domain::upgrade::{Blocker, MemberObservation, RouterEffect};
 use pilothouse_proto::{admin, relay};
 
+/// The values of `Build::state` that are a problem.
+pub(crate) const STATE_DIFFERS: &str = "differs";
+pub(crate) const STATE_UNKNOWN: &str = "unknown";
+
 #[must_use]
 pub fn checkpoints(kept: &Checkpoints) -> relay::CheckpointsResponse {
     let wire = |kept: &Checkpoint| relay::Checkpoint {
@@ -49,8 +53,8 @@ pub fn build(
     let running = observation.and_then(|observation| observation.runs.as_ref());
     let (state, compared_at) = match observation.map_or(Agreement::Unknown, |observation| observation.agreement) {
         Agreement::Equal { index } => ("equal", index),
-        Agreement::Differs { index } => ("differs", index),
-        Agreement::Unknown => ("unknown", 0),
+        Agreement::Differs { index } => (STATE_DIFFERS, index),
+        Agreement::Unknown => (STATE_UNKNOWN, 0),
     };
     let known = running.or(announced);
     admin::Build {

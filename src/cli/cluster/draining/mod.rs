@@ -24,6 +24,7 @@ use pilothouse_domain::services::judgement::ServiceState;
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{AddressStatus, DrainQuery, DrainRequest, RouterFilter, StatusResponse};
+use pilothouse_rpc::convert::status::MemberState;
 use pilothouse_rpc::convert::verdicts;
 
 /// Default time limit for the routers to follow. It leaves room for a controller that restarts while a router is away.
@@ -280,7 +281,7 @@ impl Draining<'_> {
         cluster
             .members
             .iter()
-            .any(|member| member.id == id && member.state == "down")
+            .any(|member| member.id == id && MemberState::of(member) == MemberState::Down)
             && !servers.any(|server| verdicts::named(&server.verdict) == Some(Verdict::Passing))
     }
 }

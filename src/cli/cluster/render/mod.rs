@@ -17,6 +17,7 @@ use pilothouse_domain::invitation::promoted;
 use pilothouse_domain::transfer::Transfer;
 use pilothouse_proto::admin::{self, MemberStatus, StatusResponse, VoterSet};
 use pilothouse_proto::router::Service;
+use pilothouse_rpc::convert::status::MemberState;
 use pilothouse_rpc::view::Respondent;
 
 /// The cluster, as `cluster status -o json` prints it.
@@ -125,8 +126,8 @@ pub fn write_blocker(answer: &StatusResponse) -> String {
 /// The last log index that a member applied, and the number of entries that it is behind; `None` if unknown.
 fn progress(member: &MemberStatus) -> (Option<u64>, Option<u64>) {
     // A member that rejects the responding controller is up, but reports nothing.
-    let refuses = member.state == "unknown" && member.applied_index == 0;
-    let silent = refuses || ["down", "unreachable"].contains(&member.state.as_str());
+    let refuses = MemberState::of(member) == MemberState::Unknown && member.applied_index == 0;
+    let silent = refuses || MemberState::of(member).is_silent();
     let applied = Some(member.applied_index).filter(|index| !silent || *index > 0);
     // The log keeps growing while the member does not respond, so any lag would be outdated.
     (applied, Some(member.lag_entries).filter(|_| !silent))
@@ -137,9 +138,9 @@ fn state(member: &MemberStatus) -> String {
 }
 
 fn tone(member: &MemberStatus) -> Tone {
-    match member.state.as_str() {
-        "down" | "unreachable" => Tone::Bad,
-        "up" if !member.drained => Tone::Plain,
+    match MemberState::of(member) {
+        MemberState::Down | MemberState::Unreachable => Tone::Bad,
+        MemberState::Up if !member.drained => Tone::Plain,
         _ => Tone::Doubtful,
     }
 }

@@ -29,7 +29,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry::Backoff;
 use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{ChangePlan, ChangeRequest, DrainRequest, MemberStatus, StatusResponse};
-use pilothouse_rpc::status::NO_WORKING_ADDRESS;
+use pilothouse_rpc::status::{LOSES_QUORUM, NO_WORKING_ADDRESS, REACH_UNKNOWN, STRANDS_ROUTERS};
 
 pub(super) const INTERRUPTED: &str = "error: interrupted: the controllers finish only the current step of the replacement, \
     and what is drained stays drained\n\
@@ -241,7 +241,7 @@ impl Replacement {
                 let before = self.cluster().await?;
                 match self.drain(plan, false).await? {
                     // Controllers of 0.6 do not drain one of two voters.
-                    Reply::Refused(reason, _) if reason == "loses_quorum" => Ok(()),
+                    Reply::Refused(reason, _) if reason == LOSES_QUORUM => Ok(()),
                     Reply::Refused(_, failure) => Err(failure),
                     Reply::Done(_) => {
                         let host = Drained::Host(self.drain_request(plan));
@@ -315,7 +315,7 @@ impl Replacement {
     async fn until_reached(&self, plan: &Plan) -> Result<(), Failure> {
         let mut wait = Wait::new(2 * Backoff::DIAL.cap, self.console);
         while let Reply::Refused(reason, obstacle) = self.drain(plan, true).await?
-            && ["strands_routers", "reach_unknown"].contains(&reason.as_str())
+            && [STRANDS_ROUTERS, REACH_UNKNOWN].contains(&reason.as_str())
         {
             wait.saying(format!("waiting for routers to reach {}", named(&plan.new)), obstacle)
                 .await?;

@@ -9,6 +9,7 @@ use pilothouse_proto::admin::change_request::Change;
 use pilothouse_proto::admin::{
     AddMember, ChangePlan, ChangeRequest, ListTokensRequest, MemberStatus, StatusResponse, TokenStatus,
 };
+use pilothouse_rpc::status::ALREADY_MEMBER;
 
 const STILL_INVITED: &str = "nothing has moved, and the invitation is still valid: run `pilothouse controller run --invitation \
                              FILE` on that host, and repeat this command";
@@ -53,7 +54,7 @@ impl Replacement {
             (Some(member), _) => Ok(Newcomer::Member(member.id)),
             (None, Reply::Done(plan)) => Ok(Newcomer::Blank(plan)),
             (None, Reply::Refused(_, failure)) if is_invited => Ok(Newcomer::Invited(failure)),
-            (None, Reply::Refused(reason, failure)) if reason == "already_member" => Err(failure.hint(OTHER_NAME)),
+            (None, Reply::Refused(reason, failure)) if reason == ALREADY_MEMBER => Err(failure.hint(OTHER_NAME)),
             (None, Reply::Refused(_, failure)) => Err(failure),
         }
     }

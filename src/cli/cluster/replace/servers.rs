@@ -17,6 +17,7 @@ use pilothouse_domain::services::judgement::ServerState;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin::define_service_request::Change;
 use pilothouse_proto::admin::{AddressTrial, DefineServiceRequest, ServiceStatus, SetService, StatusResponse};
+use pilothouse_rpc::convert::status::MemberState;
 
 const SERVICE_AT_RISK: &str = "service_at_risk";
 pub(super) const START_IT: &str = "start or repair that server; to continue anyway, add --accept-risk strand-routers";
@@ -130,7 +131,7 @@ impl Replacement {
         let cluster = self.cluster().await?;
         plan.require_voters(&cluster)?;
         let new = member(&cluster, plan.new.id)?;
-        Ok((new.state != "up").then(|| format!("{} does not respond", named(&new))))
+        Ok((MemberState::of(&new) != MemberState::Up).then(|| format!("{} does not respond", named(&new))))
     }
 
     /// Waits while the guard refuses, as before a switchover. It asks with dry runs, which leave no audit entries.

@@ -15,6 +15,7 @@ use pilothouse_domain::renewal::due;
 use pilothouse_proto::admin::{InstallCertificatesRequest, InstalledCertificates, MemberStatus};
 use pilothouse_rpc::client::{AdminClient, ClientError};
 use pilothouse_rpc::convert::certificates;
+use pilothouse_rpc::status::NOT_INSTALLED;
 use pilothouse_tls::authority::{
     CLOCK_SKEW, CertificateInfo, LeafSpec, Request, ValidityPeriod, describe, leaf_issued_by,
 };
@@ -83,7 +84,7 @@ pub(super) fn explained(error: ClientError) -> Failure {
             code: tonic::Code::Unimplemented,
             ..
         } => Failure::new("its version is older than 0.6").hint("upgrade it, or use `pilothouse pki renew`"),
-        ClientError::Refused { reason, message, .. } if reason == "not_installed" => Failure::new(message)
+        ClientError::Refused { reason, message, .. } if reason == NOT_INSTALLED => Failure::new(message)
             .hint("mend that and repeat the command, or use `pilothouse pki renew` and copy the files"),
         error @ ClientError::Unreachable { .. } => Failure::from(error).hint(
             "start it, or name its admin port with --endpoint; if its certificate has expired, add --accept-risk \
