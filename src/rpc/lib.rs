@@ -8,6 +8,7 @@
 //! | [`errors`], [`status`] | why a controller refuses something, and how gRPC says it |
 //! | [`client`] | the client for operators |
 //! | [`fleet`] | filters and counts routers |
+//! | `problems` | what needs repair, for `check` and the dashboard |
 //! | [`session`] | the state of a router's session |
 //! | [`join_token`] | the text form of a join token |
 //! | [`view`] | how current a response to an operator is |
@@ -18,6 +19,8 @@ pub mod errors;
 pub mod fleet;
 pub mod join_token;
 pub mod list_codec;
+#[doc(hidden)]
+pub mod problems;
 pub mod session;
 pub mod status;
 pub mod view;

@@ -1,5 +1,6 @@
 //! How current a response to an operator is, given the role of the controller that responded.
 
+use pilothouse_domain::text::time_span;
 use pilothouse_proto::admin;
 
 /// The role of the controller that responded, in order of increasing reliability.
@@ -38,6 +39,27 @@ impl Respondent {
     pub const fn is_current(self) -> bool {
         matches!(self, Self::Follower | Self::Leader)
     }
+
+    /// A warning that the response of this controller may be outdated; `None` if it is current.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn warning(self, controller: Option<u64>, leader_heard_ms: Option<u64>) -> Option<String> {
+        let who = match controller {
+            None | Some(0) => "the controller that responded".to_owned(),
+            Some(id) => format!("controller {id}"),
+        };
+        let heard = match leader_heard_ms {
+            None => "no contact since its start".to_owned(),
+            Some(ms) => format!("last contact {} ago", time_span(ms)),
+        };
+        Some(match self {
+            Self::Leader | Self::Unstated => return None,
+            Self::Follower => format!("{who} could not reach its leader: the latest changes may be missing"),
+            Self::WithoutLeader => format!("{who} has no leader ({heard}): its data may be outdated"),
+            Self::Removed => format!("{who} was removed from the cluster: it shows the state from before its removal"),
+            Self::Blank => format!("{who} is blank: it has not joined a cluster yet"),
+        })
+    }
 }
 
 /// A response with the state of the cluster.
@@ -48,6 +70,11 @@ pub trait HasView {
 
     /// The view as it was stated; `None` from older builds.
     fn view(&self) -> Option<&admin::View>;
+}
+
+pub(crate) fn warning_of(answer: &impl HasView) -> Option<String> {
+    let view = answer.view().cloned().unwrap_or_default();
+    answer.respondent().warning(Some(view.controller), view.leader_heard_ms)
 }
 
 fn stated(view: Option<&admin::View>) -> Respondent {

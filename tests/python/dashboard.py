@@ -193,6 +193,7 @@ def use(cluster, servers, browser):
     # The controllers arrive independently of the routers.
     browser.shows("#figures", "3 of 3")
     browser.shows("#services", cluster.address(2, "router"))
+    browser.shows("#routine:enabled", "Show")
     check_keyboard(browser)
     first = browser.text("#routers td")
     browser.press(ENTER, on="#next")
@@ -213,7 +214,10 @@ def use(cluster, servers, browser):
     act(browser, "Demote controller-3", "pilothouse cluster demote 3", "1 now, 0 afterwards")
     browser.shows("#controllers", "learner")
     act(browser, "Promote controller-3", "pilothouse cluster promote 3", "0 now, 1 afterwards")
+    assert "asked to promote" not in browser.text("#events")
+    browser.press(ENTER, on="#routine")
     browser.shows("#events", "asked to promote controller 3: done")
+    browser.press(ENTER, on="#routine")
     browser.shows("#timeline li", "last acknowledged after")
     browser.shows("#spread", "that acknowledged")
     converges(browser)
@@ -228,14 +232,20 @@ def use(cluster, servers, browser):
     took = time.monotonic() - began
     print(f"the killed leader is shown after {took:.2f} s")
     assert took < 2
-    browser.shows("#verdict", "attention. The controllers accept no changes if")
+    browser.shows("#problems", "0 voters may fail")
     browser.looks("light", 375, None)
     browser.looks("dark", 375, None)
     assert not (errors := browser.errors()), errors
 
+    cluster.kill(2)
+    browser.shows("#verdict", "Only 1 of 3 voters is up")
+    browser.shows("#advice", "First start the missing controllers")
+    assert browser.run("return document.title").startswith("Only 1 of 3 voters is up")
+    browser.looks("light", 1200, "dashboard-without-majority")
+
     cluster.kill(1)
     browser.shows("#verdict", "This page is outdated")
-    for place in (0, 1):
+    for place in (0, 1, 2):
         cluster.start(place, cluster.founders[place])
     browser.shows("#verdict", "survives the failure of 1 voter")
     act(browser, "Demote controller-1", "pilothouse cluster demote 1", "")

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::arguments::Status;
-use super::render::{members, members_json, members_without, status, status_json, status_without, write_blocker};
+use super::render::{members, members_json, members_without, status, status_json, status_without};
 use super::render_daemon;
 use super::render_daemon::InspectionResult;
 use crate::shell::flags::{Output, Reach};
@@ -21,6 +21,7 @@ use crate::shell::reach::{endpoints, repeat, request};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::admin::{InspectRequest, Inspection, StatusResponse};
 use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_rpc::problems::majority;
 
 /// Longest wait for one of several controllers, so that one that hangs leaves time to show the others.
 const EACH_WITHIN: Duration = Duration::from_secs(6);
@@ -136,11 +137,7 @@ async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Fail
     if answer.leader > 0 {
         return Ok(ExitStatus::Done);
     }
-    Err(
-        Failure::new(format!("the cluster has no leader, {}", write_blocker(&answer))).hint(
-            "an election takes a few seconds; if it fails, start controllers until a majority of the voters is up",
-        ),
-    )
+    Err(Failure::new(majority::message(&answer)).hint(majority::hint(&answer)))
 }
 
 pub(crate) async fn show_members(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {

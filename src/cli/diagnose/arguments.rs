@@ -15,10 +15,10 @@ pub struct Check {
     /// Check this host for the controller or router that --config describes: disk, clock, ports, names, files, limits
     #[arg(long, conflicts_with = "routers")]
     pub pre: bool,
-    /// Check which routers lag, refuse lists, run on a fallback or use an old protocol
+    /// Check only the routers, and more strictly: which lag, refuse lists, run on a fallback or use an old protocol
     #[arg(long)]
     pub routers: bool,
-    /// Repeat the checks until none fails, for 5 minutes or until --timeout; a fault of an application only warns
+    /// Repeat the checks until none fails, for 5 minutes or until --timeout; a broken service or link only warns
     #[arg(long)]
     pub wait: bool,
     /// How to reach the cluster.

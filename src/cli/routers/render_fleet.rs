@@ -11,17 +11,7 @@ use pilothouse_proto::router::Diagnosis;
 /// How far the committed list has spread, in one line.
 #[must_use]
 pub fn spread(summary: &RouterSummary) -> String {
-    let RouterSummary {
-        current,
-        connected,
-        list,
-        ..
-    } = summary;
-    let held = format!("{current} of {connected} connected routers hold list {list}");
-    match summary.unapplied {
-        0 => held,
-        others => format!("{held} and have applied it; the outputs of {others} have not"),
-    }
+    pilothouse_rpc::problems::routers::spread(summary)
 }
 
 /// As in `5 routers (a, b, c, …)`.

@@ -36,6 +36,14 @@ impl Kind {
         all.map(Self::as_str).contains(&code)
     }
 
+    /// Whether several controllers may report one condition of the kind with this name.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_the_cluster(code: &str) -> bool {
+        let mut all = <Self as strum::VariantArray>::VARIANTS.iter();
+        all.any(|kind| kind.as_str() == code && row(*kind).reporter == Reporter::Cluster)
+    }
+
     /// Whether it is a condition, which lasts until the process that raised it resolves it.
     pub(super) fn is_condition(self) -> bool {
         row(self).nature != Nature::Once

@@ -15,9 +15,10 @@ use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::invitation::promoted;
 use pilothouse_domain::transfer::Transfer;
-use pilothouse_proto::admin::{self, MemberStatus, StatusResponse, VoterSet};
+use pilothouse_proto::admin::{self, MemberStatus, StatusResponse};
 use pilothouse_proto::router::Service;
 use pilothouse_rpc::convert::status::MemberState;
+use pilothouse_rpc::problems::majority;
 use pilothouse_rpc::view::Respondent;
 
 /// The cluster, as `cluster status -o json` prints it.
@@ -102,25 +103,10 @@ fn voters(answer: &StatusResponse) -> BTreeSet<u64> {
         .collect()
 }
 
-/// Why the cluster accepts no writes, as in `no quorum: 1 of 3 voters is up`.
+/// Why the cluster accepts no writes, as in `only 1 of 3 voters is up`.
 #[must_use]
 pub fn write_blocker(answer: &StatusResponse) -> String {
-    let answers = |id: &&u64| {
-        let member = answer.members.iter().find(|member| member.id == **id);
-        member.is_some_and(|member| ["up", "unknown"].contains(&member.state.as_str()))
-    };
-    let lacks = |set: &&VoterSet| set.ids.iter().filter(answers).count() <= set.ids.len() / 2;
-    match answer.voter_sets.iter().find(lacks) {
-        Some(VoterSet { ids }) => {
-            let (up, all) = (ids.iter().filter(answers).count(), ids.len());
-            let (voters, are) = (
-                if all == 1 { "voter" } else { "voters" },
-                if up == 1 { "is" } else { "are" },
-            );
-            format!("no quorum: {up} of {all} {voters} {are} up")
-        }
-        None => "an election is pending".to_owned(),
-    }
+    majority::cause(answer)
 }
 
 /// The last log index that a member applied, and the number of entries that it is behind; `None` if unknown.
@@ -280,7 +266,7 @@ fn tolerance(answer: &StatusResponse) -> String {
         0 if !view.current && view.respondent != Respondent::Unstated.as_str() => {
             "unknown: the leader did not respond".to_owned()
         }
-        0 => "0 (no change is accepted if one more voter fails)".to_owned(),
+        0 => "0 (the next failure of a voter can stop all changes)".to_owned(),
         1 => "1 (the cluster survives the failure of one voter)".to_owned(),
         many => format!("{many} (the cluster survives the failure of {many} voters)"),
     }

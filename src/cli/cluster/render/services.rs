@@ -9,25 +9,8 @@ use crate::shell::output::table::fold;
 use crate::shell::output::text::known;
 use pilothouse_domain::services::judgement::ServiceState;
 use pilothouse_domain::text::is_unprintable;
-use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{ServiceStatus, StatusResponse};
-use pilothouse_proto::router::ReportedEvent;
-
-pub(crate) fn state(service: &ServiceStatus) -> ServiceState {
-    service.state.parse().unwrap_or_default()
-}
-
-/// The problems of all services.
-pub(crate) fn conditions(cluster: &StatusResponse) -> impl Iterator<Item = &ReportedEvent> {
-    let all = cluster.members.iter().flat_map(|member| &member.conditions);
-    all.filter(|condition| Kind::is_of_a_service(&condition.code))
-}
-
-/// Controllers before 0.9 send only the state.
-pub(crate) fn summary(service: &ServiceStatus) -> String {
-    let summary = known(&service.summary).cloned();
-    summary.unwrap_or_else(|| format!("{} is {}", service.name, service.state))
-}
+pub(crate) use pilothouse_rpc::problems::services::{conditions, state, summary};
 
 /// A line for each service. Outages come first, with their hints.
 pub(crate) fn summaries<'a>(services: impl IntoIterator<Item = &'a ServiceStatus>, style: Style) -> String {

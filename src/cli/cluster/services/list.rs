@@ -220,8 +220,11 @@ pub(super) async fn show(reach: &Reach, console: Console) -> Result<(), Failure>
     ]
     .map(Kind::as_str);
     let conditions = cluster.members.iter().flat_map(|member| &member.conditions);
+    // A former leader reports the same conditions.
+    let mut seen = std::collections::BTreeSet::new();
     let warnings: Vec<_> = conditions
         .filter(|condition| shown.contains(&condition.code.as_str()))
+        .filter(|condition| seen.insert((&condition.code, &condition.subject)))
         .collect();
     for warning in &warnings {
         console.note(&format!("warning: {}\nhint: {}", warning.message, warning.hint));

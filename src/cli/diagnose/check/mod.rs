@@ -1,9 +1,9 @@
-//! `check`: collects what the checks need. `host` judges this host; `cluster` judges the responses of controllers.
+//! `check`: collects what the checks need. `pilothouse_rpc::problems` judges the cluster, as it does for the dashboard.
+//! `cluster` and `anchors` add what only the command can check, and `host` judges this host.
 
 mod anchors;
 mod cluster;
 mod host;
-mod services;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,9 +23,13 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::report::report;
-use crate::shell::reach::{REPEAT_EVERY, request};
+use crate::shell::reach::{ANSWER_MAX, REPEAT_EVERY, request};
 use pilothouse_ops::events::Kind;
+use pilothouse_ops::join_all;
 use pilothouse_proto::admin::{InspectRequest, RouterFilter, UpgradeRequest};
+use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_rpc::problems;
+use pilothouse_rpc::problems::routers::Fleet;
 use pilothouse_tls::store::unix_now;
 
 /// Default time limit of `--wait`.
@@ -44,7 +48,7 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
         let findings = match asked {
             Check { pre: true, .. } => or_failed("configuration", of_host(&asked.reach).await),
             Check { routers: true, .. } => of_routers(&asked.reach).await,
-            Check { wait: true, .. } => excusing_applications(of_cluster(&asked.reach).await),
+            Check { wait: true, .. } => between_restarts(of_cluster(&asked.reach).await),
             _ => of_cluster(&asked.reach).await,
         };
         if findings.result == Grade::Fail {
@@ -53,7 +57,7 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
         let unhashed = findings
             .checks
             .iter()
-            .find(|line| line.check == cluster::HASHES && line.result == Grade::Warn);
+            .find(|line| line.check == problems::HASHES && line.result == Grade::Warn);
         let Some(failed) = findings
             .failures()
             .next()
@@ -68,12 +72,13 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
     }
 }
 
-/// `--wait` is the step between two restarts of controllers, which a stopped application must not hold up.
-fn excusing_applications(findings: Findings) -> Findings {
-    let of_applications = [Kind::ServiceDown, Kind::SeveralPrimaries].map(Kind::as_str);
+/// `--wait` is the step between two restarts of controllers. A stopped application or a broken link must not hold it up,
+/// because no waiting repairs them.
+fn between_restarts(findings: Findings) -> Findings {
+    let tolerated = [Kind::ServiceDown, Kind::SeveralPrimaries, Kind::LinkDown].map(Kind::as_str);
     let mut excused = Findings::default();
     for line in findings.checks {
-        let grade = if of_applications.contains(&line.check.as_str()) {
+        let grade = if tolerated.contains(&line.check.as_str()) {
             Grade::Warn
         } else {
             line.result
@@ -101,9 +106,21 @@ async fn of_host(reach: &Reach) -> Result<Findings, Failure> {
     }
 }
 
+async fn fleet(client: &mut AdminClient) -> Result<Fleet, ClientError> {
+    let summary = client.summarize_routers(RouterFilter::default()).await?;
+    let asked = problems::routers::questions(&summary).into_iter().map(|question| {
+        let mut client = client.clone();
+        async move { client.list_routers(question).await }
+    });
+    // Without its example, a condition is still listed.
+    let answers = join_all(asked).await.into_iter().flatten();
+    let examples = answers.flat_map(|answer| answer.routers).collect();
+    Ok(Fleet { summary, examples })
+}
+
 pub(crate) async fn of_routers(reach: &Reach) -> Findings {
     let findings = request(reach, async |mut client| {
-        let mut findings = cluster::routers(&client.summarize_routers(RouterFilter::default()).await?);
+        let mut findings = Findings::of(problems::routers::list(&fleet(&mut client).await?));
         // Only controllers know of a router that has the id of another, because it gets no session.
         let status = client.status().await.unwrap_or_default();
         let members = inspect_members(&client, &status, InspectRequest::default()).await;
@@ -124,22 +141,30 @@ pub(crate) async fn of_routers(reach: &Reach) -> Findings {
 }
 
 pub(crate) async fn of_cluster(reach: &Reach) -> Findings {
-    let findings = request(reach, async |mut client| {
-        let (status, mut other) = (client.status().await?, client.clone());
-        let members = inspect_members(
-            &client,
-            &status,
-            InspectRequest {
-                probe: true,
-                ..InspectRequest::default()
-            },
-        );
+    let of_controllers = request(reach, async |mut client| {
+        let status = client.status().await?;
+        let mut other = client.clone();
+        let probing = InspectRequest {
+            probe: true,
+            ..InspectRequest::default()
+        };
+        let members = inspect_members(&client, &status, probing);
         let (upgrade, members) = tokio::join!(other.upgrade(UpgradeRequest::default()), members);
-        let own = client.security().store().map(|store| store.current());
-        let validity = own.as_ref().and_then(|own| Some(own.validities().first()?.1));
-        let mut findings = cluster::controllers(&status, &upgrade?, &members, validity, unix_now());
-        anchors::compare(&members, own.as_ref().map_or(&[], |own| own.trusted()), &mut findings);
-        Ok(findings)
+        Ok((client, status, upgrade?, members))
     });
-    or_failed("connection", findings.await)
+    let deadline = Instant::now() + reach.deadline_or(ANSWER_MAX);
+    let (mut client, status, upgrade, members) = match of_controllers.await {
+        Ok(responses) => responses,
+        Err(failure) => return or_failed("connection", Err(failure)),
+    };
+    // A fleet that takes too long to count must not fail the check.
+    let counted = tokio::time::timeout_at(deadline, fleet(&mut client)).await;
+    let fleet = counted.ok().and_then(Result::ok);
+    let mut findings = Findings::of(problems::list(&status, Some(&upgrade), fleet.as_ref()));
+    let own = client.security().store().map(|store| store.current());
+    let validity = own.as_ref().and_then(|own| Some(own.validities().first()?.1));
+    cluster::certificate_ends(&members, validity, unix_now(), &mut findings);
+    cluster::addresses(&status, &members, &mut findings);
+    anchors::compare(&members, own.as_ref().map_or(&[], |own| own.trusted()), &mut findings);
+    findings
 }

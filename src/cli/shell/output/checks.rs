@@ -6,6 +6,8 @@ use super::console::{Style, Tone, paint};
 use super::table::fold;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_domain::text::xml_escaped;
+use pilothouse_ops::events::Severity;
+use pilothouse_rpc::problems::Finding;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -33,6 +35,19 @@ pub struct Findings {
 }
 
 impl Findings {
+    pub(crate) fn of(listed: Vec<Finding>) -> Self {
+        let mut findings = Self::default();
+        for finding in listed {
+            let grade = match finding.severity {
+                Severity::Info => Grade::Ok,
+                Severity::Warning => Grade::Warn,
+                Severity::Error => Grade::Fail,
+            };
+            findings.push(grade, &finding.code, &finding.message, &finding.hint);
+        }
+        findings
+    }
+
     pub fn push(&mut self, result: Grade, check: &str, finding: &str, hint: &str) {
         // Texts of other processes may contain line breaks and escape sequences.
         let [check, finding, hint] = [check, finding, hint].map(|text| text.replace(is_unprintable, " "));

@@ -4,18 +4,19 @@ use super::console::{Console, Tone};
 use super::failure::Failure;
 use super::text::listed;
 use super::view::View;
+use pilothouse_rpc::view::Respondent;
 
 /// Hint that leads to a current response.
 const ELSEWHERE: &str = "name the cluster's other controllers with --endpoint, or in the file of --config";
 
 /// Prints a note if the data in a response may be outdated.
 pub(crate) fn warn(view: &View, console: Console) {
-    if let Some(warning) = view.warning() {
-        console.note(&format!(
-            "{} {warning}; {ELSEWHERE}",
-            console.err_paint(Tone::Doubtful, "note:")
-        ));
+    let Some(mut warning) = view.warning() else { return };
+    // A member without a leader usually means that the others are down, and not that they were left out.
+    if view.is_outside() {
+        warning += &format!("; {ELSEWHERE}");
     }
+    console.note(&format!("{} {warning}", console.err_paint(Tone::Doubtful, "note:")));
 }
 
 /// Rejects a response of a controller that is not a member of a cluster.
@@ -24,8 +25,8 @@ pub(crate) fn check(view: &View) -> Result<(), Failure> {
         return Ok(());
     }
     Err(
-        Failure::new("no member of a cluster responded").hint(match view.respondent {
-            "blank" => {
+        Failure::new("no member of a cluster responded").hint(match Respondent::from_name(view.respondent) {
+            Respondent::Blank => {
                 "start all founders (the logs say which is missing); a later controller needs an invitation, or `pilothouse cluster add`"
             }
             _ => ELSEWHERE,

@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 
-use super::text::ago;
 use pilothouse_rpc::view::{HasView, Respondent};
 
 /// The field `view` in every JSON output that shows the cluster.
@@ -35,27 +34,7 @@ impl View {
     /// A warning that the data may be outdated; `None` if it is current.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        let who = self.controller.map_or_else(
-            || "the controller that responded".to_owned(),
-            |id| format!("controller {id}"),
-        );
-        let heard = match self.leader_heard_ms {
-            None => "no contact since its start".to_owned(),
-            heard => format!("last contact {}", ago(heard)),
-        };
-        Some(match Respondent::from_name(self.respondent) {
-            Respondent::Leader | Respondent::Unstated => return None,
-            Respondent::Follower => {
-                format!("{who} could not reach its leader: the latest changes may be missing")
-            }
-            Respondent::WithoutLeader => {
-                format!("{who} has no leader ({heard}): its data may be outdated")
-            }
-            Respondent::Removed => {
-                format!("{who} was removed from the cluster: it shows the state from before its removal")
-            }
-            Respondent::Blank => format!("{who} is blank: it has not joined a cluster yet"),
-        })
+        Respondent::from_name(self.respondent).warning(self.controller, self.leader_heard_ms)
     }
 
     /// Whether the controller that responded is not a member of a cluster.

@@ -9,8 +9,6 @@ const FILTERS = ["search", "state", "words", "severity"];
 /** A connection that is silent for this long is broken, even if the browser has not noticed. */
 const SILENT_MS = 8000;
 const REQUEST_MS = 15000;
-/** The headline says these. */
-const LEADERLESS = ["no_leader", "quorum_lost"];
 const TONES = {
   up: "ok", current: "ok", working: "ok",
   warning: "warn", behind: "warn", disconnected: "warn", drained: "warn", unknown: "warn", degraded: "warn",
@@ -25,6 +23,7 @@ let menu = null;
 /** The routers whose rows are open. */
 let opened = new Set();
 let events = new Map();
+let showsRoutine = false;
 /** The router id after which each visited page begins. */
 let pages = [""];
 
@@ -80,23 +79,26 @@ async function api(path, options) {
 }
 
 /** Without a status, what was known about the services is outdated. */
-function showVerdict(tone, text, status) {
+function showVerdict({ tone, text, hint }, status) {
   showSummaries(status ?? { services: [], members: [] });
   $("verdict").className = tone;
   show($("verdict"), text);
+  show($("advice"), hint && withCommands(sentence(hint)));
+  document.title = tone === "ok" ? "Pilothouse" : `${text} · Pilothouse`;
 }
 
+const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
+const withCommands = (text) => text.split("`").map((part, place) => (place % 2 ? h("code", "", part) : part));
+
+/** The controller sends the gravest problem first. A lost majority is the headline itself. */
 function verdict(status, problems) {
-  const respondent = status.view?.respondent ?? "leader";
-  if (respondent === "blank") return ["warn", "This controller belongs to no cluster yet."];
-  if (respondent === "removed") return ["fail", "This controller was removed. Open the dashboard of a member."];
-  if (!status.leader) return ["fail", "This controller knows no leader. Routers keep their lists."];
-  if (respondent !== "leader") return ["warn", "The leader does not respond. This may be outdated."];
+  const majority = problems.find(({ code }) => code === "quorum");
+  if (majority) return { tone: "fail", text: sentence(majority.message), hint: majority.hint };
   const spare = status.failure_tolerance;
-  const risk = spare ? `The cluster survives the failure of ${count(spare, "voter")}.` : "The controllers accept no changes if one more voter fails.";
-  if (!problems.length) return [spare ? "ok" : "warn", `No problems. ${risk}`];
+  const risk = spare ? ` The cluster survives the failure of ${count(spare, "voter")}.` : "";
+  if (!problems.length) return { tone: "ok", text: `No problems.${risk}` };
   const needs = `${count(problems.length, "problem")} need${problems.length === 1 ? "s" : ""} attention.`;
-  return [problems[0][0] === "error" ? "fail" : "warn", `${needs} ${risk}`];
+  return { tone: TONES[problems[0].severity], text: needs + risk };
 }
 
 function figures({ members, services }, problems) {
@@ -109,50 +111,26 @@ function figures({ members, services }, problems) {
   const cutOff = services.map((service) => service.cut_off?.count ?? 0);
   const worst = ["down", "degraded", "unknown", "working"].find((state) => services.some((one) => one.state === state));
   return [
-    worst && figure(services.every(({ checked }) => checked) ? "addresses work" : "addresses seem to work", 1, TONES[worst], `${working} of ${addresses.length}`),
+    worst && figure(services.every(({ checked }) => checked) ? "servers work" : "servers seem to work", 1, TONES[worst], `${working} of ${addresses.length}`),
     figure("controllers up", 1, up < members.length ? "fail" : "ok", `${up} of ${members.length}`),
     figure("routers up to date", of("current"), fleet?.unreachable.length ? "warn" : "ok"),
     figure("behind", of("behind"), "warn"),
     figure("routers failing", Math.max(of("refusing"), ...cutOff, failing().reduce((most, group) => Math.max(most, group.count), 0)), "fail"),
     figure("disconnected", of("disconnected"), "warn"),
-    figure(problems.length === 1 ? "problem" : "problems", problems.length, "fail"),
+    figure(problems.length === 1 ? "problem" : "problems", problems.length, TONES[problems[0]?.severity]),
   ];
 }
 
 const failing = () => fleet?.by_condition.filter(({ name }) => name === "output_stale") ?? [];
 
-const withReporter = ({ message, subject, by }) => (subject.startsWith("service ") ? message : `${message} (reported by ${by})`);
-
-/** Each as severity, message, hint and code; the errors first. */
-function problemsOf({ members, leader, services }) {
-  const drained = services.flatMap((service) => service.addresses).filter((one) => one.drained_for_ms !== null);
-  const reported = members.flatMap((member) => member.conditions.map((one) => ({ ...one, by: member.name })));
-  const isReported = ({ id }) => reported.some((one) => one.code === "member_down" && one.subject === `controller ${id}`);
-  const silent = members.filter((member) => TONES[member.state] === "fail" && !isReported(member));
-  const some = (group, what) => `${count(group.count, "router")} ${what}, among them ${group.examples.join(", ")}`;
-  const groups = (by, ...names) => fleet?.[by].filter(({ name }) => !names.length || names.includes(name)) ?? [];
-  const fallbacks = fleet?.by_source.filter(({ name }) => !["newest", "unknown"].includes(name)) ?? [];
-  return [
-    ...silent.map(({ name }) => ["error", `${name} does not respond`, "start it, or repair the network to it"]),
-    ...reported.filter((one) => one.severity !== "info" && (leader || !LEADERLESS.includes(one.code))).map((one) => [one.severity, withReporter(one), one.hint, one.code]),
-    ...[...new Set(drained.map((one) => one.address))].map((at) => ["warning", `${at} is drained`, `after the maintenance: pilothouse cluster services undrain ${at}`]),
-    ...(fleet?.by_refusal ?? []).map((group) => ["error", some(group, `refusing the list (${group.name})`), "pilothouse events --router ID"]),
-    ...fallbacks.map((group) => ["warning", some(group, `on a fallback (${group.name})`), "pilothouse routers show ID --live"]),
-    ...groups("by_condition").map((group) => [failing().includes(group) ? "error" : "warning", some(group, `with ${group.name}`), "pilothouse routers show ID"]),
-    ...groups("by_state", "behind", "disconnected").map((group) => ["warning", some(group, group.name), "pilothouse check --routers"]),
-    ...groups("by_certificate", "expired", "untrusted").map((group) => ["error", some(group, `whose certificate is ${group.name}`), "pilothouse routers show ID"]),
-    ...(fleet?.unreachable ?? []).filter((id) => members.some((one) => one.id === id && one.state === "up"))
-      .map((id) => ["warning", `controller ${id} did not report its routers`, "pilothouse check"]),
-  ].sort(([one], [other]) => SEVERITIES.indexOf(other) - SEVERITIES.indexOf(one));
-}
-
 function showCluster(next = cluster) {
-  const { id, status, lists, problem } = (cluster = next);
-  if (problem) return showVerdict("fail", problem.message);
-  const problems = problemsOf(status);
-  showVerdict(...verdict(status, problems), status);
+  const { id, status, lists, problem, problems } = (cluster = next);
+  if (problem) return showVerdict({ tone: "fail", text: problem.message });
+  // After a rollback, an older controller sends no problems, and has a page that finds them itself.
+  if (!problems) return location.reload();
+  showVerdict(verdict(status, problems), status);
   show($("figures"), figures(status, problems));
-  show($("problems"), problems.filter(([, , , code]) => code !== "service_down" || !status.services[0]?.summary).map(([severity, message, hint]) => h("li", "", tag(severity), message, h("p", "quiet", hint))));
+  show($("problems"), problems.map(({ severity, message, hint }) => h("li", "", tag(severity), withCommands(message), h("p", "quiet", withCommands(hint)))));
   show($("session"), `cluster ${id?.slice(0, 8) ?? "unknown"} · through ${session.controller} · as ${session.caller}`);
   showServices(status);
   const zones = [...new Set(status.members.map((member) => member.zone))].sort();
@@ -171,8 +149,7 @@ function showSummaries({ services, members }) {
   const tone = (service) => (isGrave(service) ? "fail" : service.unconfirmed ? "warn" : TONES[service.state]);
   const sorted = ["fail", "warn", "ok"].flatMap((wanted) => services.filter((service) => tone(service) === wanted));
   show($("summaries"), sorted.map((service) => h("li", "",
-    h("strong", tone(service), service.summary || `${service.name} is ${service.state}`),
-    service.state === "down" && h("p", "", service.hint))));
+    h("strong", tone(service), service.summary || `${service.name} is ${service.state}`))));
 }
 
 /** Without a check, "working" rests on connections that may be old. */
@@ -395,6 +372,9 @@ function turnTo(visited) {
   showRouters();
 }
 
+/** A failover needs no action, but explains what clients have seen. */
+const isRoutine = ({ severity, code }) => severity === "info" && code !== "primary_changed";
+
 function showEvents(page = { events: [] }) {
   // Several controllers report the same event, and all of them repeat theirs after a reconnect.
   for (const { source, instance, told } of page.events) {
@@ -403,9 +383,16 @@ function showEvents(page = { events: [] }) {
   events = new Map([...events].sort(([, a], [, b]) => b.at_ms - a.at_ms).slice(0, EVENTS_KEPT));
   const [words, least] = [$("words").value.trim().toLowerCase(), SEVERITIES.indexOf($("severity").value)];
   const matches = (one) => SEVERITIES.indexOf(one.severity) >= least && `${one.source} ${one.code} ${one.message}`.toLowerCase().includes(words);
-  show($("events"), [...events.values()].filter(matches).slice(0, EVENTS_SHOWN).map(({ phase, severity, message, hint, source, at_ms }) => h("li", "",
-    phase === "over" ? tag("resolved", "ok") : tag(severity), message,
-    h("p", "quiet", `${time(at_ms)} · ${source}`, phase !== "over" && severity !== "info" && ` · ${hint}`))));
+  const matching = [...events.values()].filter(matches);
+  // A search shows all that it finds.
+  const routine = words ? [] : matching.filter(isRoutine);
+  const shown = words || showsRoutine ? matching : matching.filter((one) => !isRoutine(one));
+  show($("events"), shown.slice(0, EVENTS_SHOWN).map(({ phase, severity, message, hint, source, at_ms }) => h("li", "",
+    phase === "over" ? tag("resolved", "ok") : tag(severity), withCommands(message),
+    h("p", "quiet", `${time(at_ms)} · ${source}`, phase !== "over" && severity !== "info" && withCommands(` · ${hint}`)))));
+  $("routine").disabled = !routine.length;
+  $("routine").ariaExpanded = showsRoutine;
+  show($("routine"), `${showsRoutine ? "Hide" : "Show"} ${count(routine.length, "routine event")}`);
 }
 
 /** Follows the controller until the connection ends. */
@@ -458,6 +445,10 @@ onhashchange = () => {
 };
 onkeydown = ({ key }) => key !== "Escape" || closeMenu();
 onclick = ({ target }) => target.closest("h3 button, .menu") || closeMenu();
+$("routine").onclick = () => {
+  showsRoutine = !showsRoutine;
+  showEvents();
+};
 $("cancel").onclick = () => $("dialog").close();
 
 for (;;) {
@@ -473,6 +464,6 @@ for (;;) {
     if (problem.reason) reason = problem.message;
   }
   document.body.className = "offline";
-  showVerdict("fail", `${reason}. This page is outdated; retrying.`);
+  showVerdict({ tone: "fail", text: `${reason}. This page is outdated; retrying.` });
   await new Promise((resume) => setTimeout(resume, 500 + 1000 * Math.random()));
 }

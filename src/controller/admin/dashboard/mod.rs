@@ -3,6 +3,7 @@
 mod gate;
 mod live;
 mod problem;
+mod reports;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,15 +28,15 @@ use tonic::metadata::MetadataMap;
 use self::gate::Gate;
 use self::live::Feed;
 use self::problem::Problem;
+use self::reports::Reports;
 use super::service::AdminService;
 use crate::config::ControllerConfig;
 use crate::transport::guard::caller;
-use pilothouse_domain::ids::ClusterId;
 use pilothouse_proto::admin::admin_server::Admin;
 use pilothouse_proto::admin::change_request::Change;
 use pilothouse_proto::admin::{
     ChangePlan, ChangeRequest, DrainRequest, EventsRequest, EventsResponse, FindRoutersRequest, RouterFilter,
-    StatusRequest, TransferRequest, UpgradeRequest,
+    TransferRequest,
 };
 use pilothouse_rpc::convert::events::concerns;
 
@@ -65,6 +66,7 @@ const FILES: [(&str, &str, &str); 4] = [
 struct Dashboard {
     admin: AdminService,
     gate: Arc<Gate>,
+    reports: Reports,
     feeds: [Feed; 2],
     streams: Arc<Semaphore>,
     stop: CancellationToken,
@@ -75,24 +77,21 @@ type Answer = Result<Json<Value>, Problem>;
 
 pub(crate) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: CancellationToken) -> Router {
     let gate = Arc::new(Gate::new(admin.leader.node().clone(), config.dashboard_hosts.clone()));
-    let text = |answer: Answer| {
-        answer
-            .map_or_else(|problem| json!({ "problem": problem }), |json| json.0)
-            .to_string()
-    };
-    let (for_status, for_fleet) = (admin.clone(), admin.clone());
+    let reports = Reports::new(admin.clone());
+    let for_status = reports.clone();
+    let for_fleet = reports.clone();
     let feeds = [
         Feed::start(
             "cluster",
             &admin.tasks,
             |_| STATUS_EVERY,
-            move || cluster(for_status.clone()).map(text).boxed(),
+            move || for_status.clone().cluster_with_problems().map(text).boxed(),
         ),
         Feed::start(
             "fleet",
             &admin.tasks,
             |took| FLEET_EVERY.max(took * 4),
-            move || fleet(for_fleet.clone()).map(text).boxed(),
+            move || for_fleet.clone().fleet().map(text).boxed(),
         ),
     ];
     let file = |routes: Router<_>, (path, kind, content)| routes.route(path, get(([(CONTENT_TYPE, kind)], content)));
@@ -100,8 +99,8 @@ pub(crate) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: C
         .into_iter()
         .fold(Router::new(), file)
         .route("/api/v1/session", get(session))
-        .route("/api/v1/cluster", get(|this: Shared| cluster(this.admin.clone())))
-        .route("/api/v1/fleet", get(|this: Shared| fleet(this.admin.clone())))
+        .route("/api/v1/cluster", get(cluster))
+        .route("/api/v1/fleet", get(fleet))
         .route("/api/v1/routers", get(routers))
         .route("/api/v1/events", get(events))
         .route("/api/v1/events/stream", get(follow_events))
@@ -111,6 +110,7 @@ pub(crate) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: C
         .with_state(Arc::new(Dashboard {
             admin,
             gate,
+            reports,
             feeds,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             stop,
@@ -122,22 +122,18 @@ async fn session(this: Shared, extensions: Extensions) -> Json<Value> {
     Json(json!({ "caller": caller(&extensions).to_string(), "controller": controller, "token": token }))
 }
 
-async fn cluster(admin: AdminService) -> Answer {
-    let status = admin.status(Request::new(StatusRequest {})).await?.into_inner();
-    let (id, lists) = (
-        ClusterId::from_slice(&status.cluster_id),
-        admin.sessions.publisher.history(),
-    );
-    Ok(Json(json!({ "id": id, "status": status, "lists": lists })))
+async fn cluster(this: Shared) -> Answer {
+    Ok(Json(this.reports.clone().cluster().await?))
 }
 
-async fn fleet(admin: AdminService) -> Answer {
-    let routers = admin.summarize_routers(Request::new(RouterFilter::default()));
-    let (routers, upgrade) = tokio::try_join!(routers, admin.upgrade(Request::new(UpgradeRequest::default())))?;
-    let upgrade = upgrade.into_inner();
-    let blockers: Vec<_> = upgrade.blockers.iter().map(|blocker| &blocker.message).collect();
-    let upgrade = json!({ "feature_level": upgrade.feature_level, "target": upgrade.target, "blockers": blockers });
-    Ok(Json(json!({ "routers": routers.get_ref(), "upgrade": upgrade })))
+async fn fleet(this: Shared) -> Answer {
+    Ok(Json(this.reports.clone().fleet().await?))
+}
+
+fn text(report: Result<Value, tonic::Status>) -> String {
+    report
+        .unwrap_or_else(|status| json!({ "problem": Problem::from(status) }))
+        .to_string()
 }
 
 #[derive(Default, Deserialize)]

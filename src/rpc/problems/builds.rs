@@ -1,0 +1,69 @@
+//! Whether the controllers have the same data, and run the same version.
+
+use super::controllers::is_out;
+use super::{Findings, HASHES};
+use crate::convert::upgrade::{STATE_DIFFERS, STATE_UNKNOWN};
+use pilothouse_proto::admin::{StatusResponse, UpgradeResponse};
+
+pub(super) fn add(upgrade: &UpgradeResponse, status: &StatusResponse, findings: &mut Findings) {
+    add_hashes(upgrade, status, findings);
+    add_versions(upgrade, findings);
+}
+
+fn add_hashes(upgrade: &UpgradeResponse, status: &StatusResponse, findings: &mut Findings) {
+    let mut different = Vec::new();
+    let mut unknown = Vec::new();
+    for build in &upgrade.builds {
+        let is_excused = status
+            .members
+            .iter()
+            .any(|member| member.name == build.name && is_out(member));
+        match build.state.as_str() {
+            STATE_DIFFERS => different.push(build.name.as_str()),
+            STATE_UNKNOWN if !is_excused => unknown.push(build.name.as_str()),
+            _ => {}
+        }
+    }
+    if !different.is_empty() {
+        let message = format!("the data of {} differs from the leader's", different.join(", "));
+        let hint = "replace the controller that `pilothouse cluster upgrade status` shows to differ from the majority";
+        findings.fail(HASHES, message, hint);
+    } else if !unknown.is_empty() {
+        let message = format!(
+            "the data of {} was not compared with a leader's yet",
+            unknown.join(", ")
+        );
+        findings.warn(
+            HASHES,
+            message,
+            "no action is needed: a leader repeats this comparison by itself",
+        );
+    }
+    findings.otherwise_pass(HASHES, "the members that are up have the same state");
+}
+
+fn add_versions(upgrade: &UpgradeResponse, findings: &mut Findings) {
+    let mut versions = Vec::from_iter(upgrade.builds.iter().map(|build| build.software_version.as_str()));
+    versions.retain(|version| !version.is_empty());
+    // As text, 0.10 would come before 0.9.
+    versions.sort_by_key(|version| {
+        (
+            Vec::from_iter(version.split('.').map(|part| part.parse::<u64>().ok())),
+            *version,
+        )
+    });
+    versions.dedup();
+    if versions.is_empty() {
+        versions.push("-");
+    }
+    let running = format!("{} at feature level {}", versions.join(", "), upgrade.feature_level);
+    if versions.len() > 1 || upgrade.target > upgrade.feature_level {
+        let message = format!("an upgrade is unfinished: the controllers run {running}");
+        findings.warn(
+            "versions",
+            message,
+            "complete it as `pilothouse help upgrades` describes",
+        );
+    }
+    findings.otherwise_pass("versions", running);
+}

@@ -1,0 +1,136 @@
+//! The problems of the controllers: their majority, each member, and the conditions that they report.
+
+use std::collections::BTreeSet;
+
+use super::majority::{self, has_lost_its_data};
+use super::{Findings, is_reported, severity_of};
+use crate::convert::status::MemberState;
+use crate::view::{HasView as _, Respondent, warning_of};
+use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
+use pilothouse_domain::text::counted;
+use pilothouse_ops::events::{Kind, Severity, Subject};
+use pilothouse_proto::admin::{MemberStatus, StatusResponse};
+use pilothouse_proto::router::ReportedEvent;
+
+pub(super) fn add(status: &StatusResponse, findings: &mut Findings) {
+    add_majority(status, findings);
+    add_members(status, findings);
+    if has_confirmed_leader(status) {
+        add_tolerance(status, findings);
+        add_lag(status, findings);
+    }
+}
+
+pub(super) fn has_confirmed_leader(status: &StatusResponse) -> bool {
+    status.leader != 0 && warning_of(status).is_none()
+}
+
+/// Such a member is one problem, whatever else follows from it.
+pub(super) fn is_out(member: &MemberStatus) -> bool {
+    MemberState::of(member).is_silent() || has_lost_its_data(member)
+}
+
+fn add_majority(status: &StatusResponse, findings: &mut Findings) {
+    let hint = match status.respondent() {
+        Respondent::Blank => "start all controllers of a new cluster; this controller's log says what it waits for",
+        Respondent::Removed => "ask a controller that is still a member",
+        _ if status.leader == 0 => return findings.fail("quorum", majority::message(status), majority::hint(status)),
+        _ => "if this lasts, check that the leader runs, and that the other controllers reach its admin port",
+    };
+    if let Some(warning) = warning_of(status) {
+        findings.fail("quorum", warning, hint);
+    }
+    findings.otherwise_pass(
+        "quorum",
+        format!("controller {} leads in term {}", status.leader, status.term),
+    );
+}
+
+fn add_members(status: &StatusResponse, findings: &mut Findings) {
+    // A replacement needs a leader.
+    let hint = match status.leader {
+        0 => "start it, or repair the network to it",
+        _ => "start it, or repair the network to it; if it is lost for good, follow `pilothouse help recovery`",
+    };
+    for member in status
+        .members
+        .iter()
+        .filter(|member| is_out(member) && !has_lost_its_data(member))
+    {
+        findings.fail("members", format!("{} does not respond", member.name), hint);
+    }
+    findings.otherwise_pass("members", "all members respond");
+    for member in status.members.iter().filter(|member| member.drained) {
+        let hint = format!("after the maintenance, run `pilothouse cluster undrain {}`", member.id);
+        findings.warn("members", format!("{} is drained", member.name), hint);
+    }
+}
+
+fn add_tolerance(status: &StatusResponse, findings: &mut Findings) {
+    if status.failure_tolerance == 0 {
+        let hint = if status.voter_sets.iter().any(|set| set.ids.len() < 3) {
+            "a cluster needs three voters to survive a failure: add controllers with `pilothouse cluster invite`"
+        } else {
+            "stop no other controller until all voters are in service and reach each other"
+        };
+        findings.warn(
+            "tolerance",
+            "0 voters may fail: the next failure can stop all changes, but not the routers' forwarding",
+            hint,
+        );
+    }
+    findings.otherwise_pass(
+        "tolerance",
+        format!("{} may fail", counted(status.failure_tolerance, "voter")),
+    );
+}
+
+fn add_lag(status: &StatusResponse, findings: &mut Findings) {
+    for member in status
+        .members
+        .iter()
+        .filter(|member| MemberState::of(member) == MemberState::Up)
+    {
+        if member.lag_entries <= CAUGHT_UP_LAG_ENTRIES_MAX {
+            continue;
+        }
+        // All members lack what a stuck leader cannot commit.
+        if is_reported(status, Kind::WritesStalled) {
+            return;
+        }
+        let hint = "wait until it has caught up; if it does not, check its disk and its network";
+        findings.fail("lag", format!("{} lags far behind the leader", member.name), hint);
+    }
+    findings.otherwise_pass("lag", "the members that are up have caught up");
+}
+
+pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
+    // Former leaders still report what they have found about the cluster, but the leader's report is the newest.
+    let mut members = Vec::from_iter(&status.members);
+    members.sort_by_key(|member| member.id != status.leader);
+    let mut shown = BTreeSet::new();
+    for member in members {
+        for condition in &member.conditions {
+            let severity = severity_of(condition);
+            if severity == Severity::Info || has_own_check(condition, status) {
+                continue;
+            }
+            if Kind::is_of_the_cluster(&condition.code) && !shown.insert((&condition.code, &condition.subject)) {
+                continue;
+            }
+            let message = format!("{} (reported by {})", condition.message, member.name);
+            findings.add(severity, &condition.code, message, &condition.hint);
+        }
+    }
+}
+
+/// Whether another finding says what this condition does.
+fn has_own_check(condition: &ReportedEvent, status: &StatusResponse) -> bool {
+    let code = condition.code.as_str();
+    if code == Kind::MemberDown.as_str() {
+        let mut out = status.members.iter().filter(|member| is_out(member));
+        return out.any(|member| condition.subject == Subject::Controller(member.id.to_string()).to_string());
+    }
+    Kind::is_of_a_service(code)
+        || status.leader == 0 && [Kind::NoLeader, Kind::QuorumLost].map(Kind::as_str).contains(&code)
+}

@@ -1,0 +1,63 @@
+//! Why a cluster has no leader, and what to do about it.
+
+use crate::convert::status::MemberState;
+use pilothouse_domain::text::counted;
+use pilothouse_ops::events::Kind;
+use pilothouse_proto::admin::{MemberStatus, StatusResponse};
+
+/// Describes a cluster without a leader.
+#[must_use]
+pub fn message(status: &StatusResponse) -> String {
+    format!(
+        "{}, so the cluster has no leader and accepts no changes; routers keep forwarding",
+        cause(status)
+    )
+}
+
+/// As in `only 1 of 3 voters is up`.
+#[must_use]
+pub fn cause(status: &StatusResponse) -> String {
+    shortage(status).unwrap_or_else(|| "an election is pending".to_owned())
+}
+
+#[must_use]
+pub fn hint(status: &StatusResponse) -> &'static str {
+    if status.members.iter().any(has_lost_its_data) {
+        "do not restart a controller that has lost its data: first run `pilothouse snapshot save --stale FILE`, then \
+         follow `pilothouse help recovery`"
+    } else if shortage(status).is_some() {
+        "first start the missing controllers, or repair the network to them; only if they are lost for good, follow \
+         `pilothouse help recovery`"
+    } else {
+        "an election takes a few seconds; if this lasts, check the controllers' logs and the network between them"
+    }
+}
+
+pub(super) fn has_lost_its_data(member: &MemberStatus) -> bool {
+    member
+        .conditions
+        .iter()
+        .any(|condition| condition.code == Kind::StorageLost.as_str())
+}
+
+fn shortage(status: &StatusResponse) -> Option<String> {
+    for set in &status.voter_sets {
+        let voters = status.members.iter().filter(|member| set.ids.contains(&member.id));
+        let up = Vec::from_iter(voters.filter(|member| !MemberState::of(member).is_silent()));
+        let lost = up.iter().filter(|member| has_lost_its_data(member)).count();
+        if up.len() - lost > set.ids.len() / 2 {
+            continue;
+        }
+        let all = counted(set.ids.len(), "voter");
+        return Some(match (lost, up.len()) {
+            (0, 1) => format!("only 1 of {all} is up"),
+            (0, up) => format!("only {up} of {all} are up"),
+            (lost, up) => format!(
+                "the data of {} is lost, and {} of {all} can vote",
+                counted(lost, "controller"),
+                up - lost
+            ),
+        });
+    }
+    None
+}

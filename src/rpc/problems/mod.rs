@@ -1,0 +1,86 @@
+//! Answers whether anything needs repair, from what the controllers report. Pure.
+//!
+//! `check` and the dashboard both show the result of [`list`]. The command calls it itself, so the reports may come from
+//! older controllers. A message says what is wrong and whom that affects, and its hint says what to do.
+
+mod builds;
+mod controllers;
+pub mod majority;
+pub mod routers;
+pub mod services;
+#[cfg(test)]
+mod tests;
+
+use self::routers::Fleet;
+use pilothouse_ops::events::{Kind, Severity};
+use pilothouse_proto::admin::{StatusResponse, UpgradeResponse};
+use pilothouse_proto::router::ReportedEvent;
+
+/// The code of the comparison of the members' data.
+pub const HASHES: &str = "hashes";
+
+/// A problem. With the severity `Info`, it is a check that has passed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    /// The stable name of a check, or of a kind of event.
+    pub code: String,
+    pub severity: Severity,
+    pub message: String,
+    pub hint: String,
+}
+
+/// Judges a cluster with its services and its routers. `fleet` is `None` if the routers could not be counted.
+#[must_use]
+pub fn list(status: &StatusResponse, upgrade: Option<&UpgradeResponse>, fleet: Option<&Fleet>) -> Vec<Finding> {
+    let mut findings = Findings::default();
+    services::add(status, &mut findings);
+    controllers::add(status, &mut findings);
+    if let Some(upgrade) = upgrade {
+        builds::add(upgrade, status, &mut findings);
+    }
+    controllers::add_conditions(status, &mut findings);
+    routers::add_as_warnings(fleet, status, &mut findings);
+    findings.0
+}
+
+#[derive(Default)]
+struct Findings(Vec<Finding>);
+
+impl Findings {
+    fn add(&mut self, severity: Severity, code: &str, message: impl Into<String>, hint: impl Into<String>) {
+        self.0.push(Finding {
+            code: code.to_owned(),
+            severity,
+            message: message.into(),
+            hint: hint.into(),
+        });
+    }
+
+    fn fail(&mut self, code: &str, message: impl Into<String>, hint: impl Into<String>) {
+        self.add(Severity::Error, code, message, hint);
+    }
+
+    fn warn(&mut self, code: &str, message: impl Into<String>, hint: impl Into<String>) {
+        self.add(Severity::Warning, code, message, hint);
+    }
+
+    /// Records that a check has passed, unless it has found a problem.
+    fn otherwise_pass(&mut self, code: &str, message: impl Into<String>) {
+        if self.0.iter().all(|finding| finding.code != code) {
+            self.add(Severity::Info, code, message, "");
+        }
+    }
+}
+
+fn conditions(status: &StatusResponse) -> impl Iterator<Item = &ReportedEvent> {
+    status.members.iter().flat_map(|member| &member.conditions)
+}
+
+fn is_reported(status: &StatusResponse, kind: Kind) -> bool {
+    conditions(status).any(|condition| condition.code == kind.as_str())
+}
+
+/// A severity that only a newer build knows counts as a warning.
+fn severity_of(condition: &ReportedEvent) -> Severity {
+    Severity::from_name(&condition.severity).unwrap_or(Severity::Warning)
+}

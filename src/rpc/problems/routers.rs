@@ -1,0 +1,221 @@
+//! The problems of routers. Routers with the same problem share one finding, so the list does not grow with the fleet.
+
+use super::controllers::{has_confirmed_leader, is_out};
+use super::{Finding, Findings, is_reported};
+use crate::fleet::RouterState;
+use crate::view::warning_of;
+use pilothouse_domain::certificates::grace::Standing;
+use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_domain::text::routers_that;
+use pilothouse_ops::events::{Kind, Severity};
+use pilothouse_proto::admin::{ListRoutersRequest, RouterGroup, RouterStatus, RouterSummary, StatusResponse};
+
+/// Most conditions of routers whose cause is looked up. Each costs a request to every controller.
+const CAUSES_MAX: usize = 8;
+const REPORTS: &str = "reports";
+const SESSIONS: &str = "sessions";
+
+/// What the controllers report about the routers.
+#[derive(Debug, Default)]
+pub struct Fleet {
+    pub summary: RouterSummary,
+    /// The routers of [`questions`]. Only a response about one router has the messages of its conditions.
+    pub examples: Vec<RouterStatus>,
+}
+
+/// Asks for one router with each of the most common conditions.
+#[must_use]
+pub fn questions(summary: &RouterSummary) -> Vec<ListRoutersRequest> {
+    let groups = summary.by_condition.iter().take(CAUSES_MAX);
+    groups
+        .map(|group| ListRoutersRequest {
+            only: example(group).to_owned(),
+            ..ListRoutersRequest::default()
+        })
+        .collect()
+}
+
+/// How far the committed list has spread, in one line.
+#[must_use]
+pub fn spread(summary: &RouterSummary) -> String {
+    let held = format!(
+        "{} of {} connected routers hold list {}",
+        summary.current, summary.connected, summary.list
+    );
+    match summary.unapplied {
+        0 => held,
+        others => format!("{held} and have applied it; the outputs of {others} have not"),
+    }
+}
+
+/// The checks of `check --routers`, with their own severities.
+#[must_use]
+pub fn list(fleet: &Fleet) -> Vec<Finding> {
+    let mut findings = Findings::default();
+    add_reports(&fleet.summary, &mut findings);
+    add_lists(&fleet.summary, &mut findings);
+    add_conditions(fleet, &mut findings);
+    add_certificates(&fleet.summary, &mut findings);
+    add_sources(&fleet.summary, &mut findings);
+    findings.0
+}
+
+/// A router must never change the exit code of a plain `check`.
+pub(super) fn add_as_warnings(fleet: Option<&Fleet>, status: &StatusResponse, findings: &mut Findings) {
+    let Some(fleet) = fleet else {
+        if has_confirmed_leader(status) {
+            let message = "the routers could not be counted, so their problems are unknown";
+            findings.warn("router_reports", message, "`pilothouse check --routers` shows why");
+        }
+        return;
+    };
+    for finding in list(fleet) {
+        let is_explained = match finding.code.as_str() {
+            REPORTS => !has_confirmed_leader(status) || status.members.iter().any(is_out),
+            SESSIONS => is_reported(status, Kind::RoutersLost),
+            _ => false,
+        };
+        if finding.severity != Severity::Info && !is_explained {
+            findings.warn(&format!("router_{}", finding.code), finding.message, finding.hint);
+        }
+    }
+}
+
+fn add_reports(summary: &RouterSummary, findings: &mut Findings) {
+    let hint = "`pilothouse cluster status` shows the controllers";
+    for id in &summary.unreachable {
+        findings.warn(
+            REPORTS,
+            format!("controller {id} did not report its routers, so they may appear as disconnected"),
+            hint,
+        );
+    }
+    if let Some(warning) = warning_of(summary) {
+        findings.warn(REPORTS, warning, hint);
+    }
+    findings.otherwise_pass(REPORTS, "all controllers reported their routers");
+    if let Some(group) = in_state(summary, RouterState::Disconnected) {
+        let message = format!("{} disconnected from the controllers", subject(group, "is", "are"));
+        let hint = "run `pilothouse status` on the router's host; if that host is gone for good, run \
+                    `pilothouse routers forget ID`";
+        findings.warn(SESSIONS, message, hint);
+    }
+    findings.otherwise_pass(SESSIONS, "every router has a session");
+}
+
+fn add_lists(summary: &RouterSummary, findings: &mut Findings) {
+    if let Some(group) = in_state(summary, RouterState::Behind) {
+        let message = format!(
+            "{} not applied the newest list of controllers and servers",
+            subject(group, "has", "have")
+        );
+        findings.fail("lists", message, show(group, " --live"));
+    }
+    findings.otherwise_pass("lists", spread(summary));
+    for group in &summary.by_refusal {
+        let message = format!(
+            "{} the newest list ({}), so the previous list stays in use",
+            subject(group, "refuses", "refuse"),
+            group.name
+        );
+        findings.fail(
+            "refusals",
+            message,
+            format!("`pilothouse events --router {}` shows why", example(group)),
+        );
+    }
+    findings.otherwise_pass("refusals", "no router refuses the list");
+}
+
+fn add_conditions(fleet: &Fleet, findings: &mut Findings) {
+    for group in &fleet.summary.by_condition {
+        let message = format!("{} {}", subject(group, "reports", "report"), group.name);
+        let asked = fleet.examples.iter().filter(|router| router.id == example(group));
+        let cause = asked
+            .flat_map(|router| &router.conditions)
+            .find(|one| one.code == group.name);
+        match cause {
+            None => findings.warn("conditions", message, show(group, "")),
+            Some(cause) if group.count == 1 => {
+                findings.warn("conditions", format!("{message}: {}", cause.message), &cause.hint)
+            }
+            Some(cause) => findings.warn(
+                "conditions",
+                format!("{message}; on {}: {}", example(group), cause.message),
+                &cause.hint,
+            ),
+        }
+    }
+}
+
+fn add_certificates(summary: &RouterSummary, findings: &mut Findings) {
+    for (standing, severity, fault) in [
+        (
+            Standing::Untrusted,
+            Severity::Error,
+            "from a CA that the controllers no longer trust",
+        ),
+        (
+            Standing::Expired,
+            Severity::Warning,
+            "that has expired, and can no longer be renewed",
+        ),
+        (
+            Standing::Expiring,
+            Severity::Warning,
+            "that soon can no longer be renewed",
+        ),
+    ] {
+        for group in summary
+            .by_certificate
+            .iter()
+            .filter(|group| group.name.parse() == Ok(standing))
+        {
+            let message = format!("{} a certificate {fault}", subject(group, "has", "have"));
+            let hint = format!("`pilothouse routers show {}` says what to do", example(group));
+            findings.add(severity, "certificates", message, hint);
+        }
+    }
+}
+
+fn add_sources(summary: &RouterSummary, findings: &mut Findings) {
+    for group in summary
+        .by_source
+        .iter()
+        .filter(|group| !["newest", "unknown"].contains(&group.name.as_str()))
+    {
+        let message = format!(
+            "{} a fallback ({}) instead of the newest list",
+            subject(group, "uses", "use"),
+            group.name
+        );
+        findings.warn("fallbacks", message, show(group, " --live"));
+    }
+    findings.otherwise_pass("fallbacks", "no router runs on a fallback");
+    let newest = ProtocolRange::SUPPORTED.max().get().to_string();
+    for group in summary.by_protocol.iter().filter(|group| group.name != newest) {
+        let message = format!(
+            "{} the old protocol {}, and cannot verify lists",
+            subject(group, "speaks", "speak"),
+            group.name
+        );
+        findings.warn("protocols", message, "upgrade the router's software");
+    }
+    findings.otherwise_pass("protocols", "no router uses an old protocol");
+}
+
+fn in_state(summary: &RouterSummary, state: RouterState) -> Option<&RouterGroup> {
+    summary.by_state.iter().find(|group| group.name == state.as_str())
+}
+
+fn subject(group: &RouterGroup, singular: &str, plural: &str) -> String {
+    routers_that(group.count, &group.examples.join(", "), singular, plural)
+}
+
+fn example(group: &RouterGroup) -> &str {
+    group.examples.first().map_or("ID", String::as_str)
+}
+
+fn show(group: &RouterGroup, flags: &str) -> String {
+    format!("`pilothouse routers show {}{flags}` shows why", example(group))
+}

@@ -1,0 +1,87 @@
+//! The problems of services, as the controllers have judged and worded them.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::{Findings, severity_of};
+use pilothouse_domain::services::judgement::ServiceState;
+use pilothouse_domain::text::time_span;
+use pilothouse_ops::events::{Kind, Severity, Subject};
+use pilothouse_proto::admin::{ServiceStatus, StatusResponse};
+use pilothouse_proto::router::ReportedEvent;
+
+const HINT: &str = "`pilothouse cluster services` shows each server";
+
+#[must_use]
+pub fn state(service: &ServiceStatus) -> ServiceState {
+    service.state.parse().unwrap_or_default()
+}
+
+/// The problems of all services.
+pub fn conditions(status: &StatusResponse) -> impl Iterator<Item = &ReportedEvent> {
+    super::conditions(status).filter(|condition| Kind::is_of_a_service(&condition.code))
+}
+
+/// Controllers before 0.9 send only the state.
+#[must_use]
+pub fn summary(service: &ServiceStatus) -> String {
+    if service.summary.is_empty() {
+        return format!("{} is {}", service.name, service.state);
+    }
+    service.summary.clone()
+}
+
+pub(super) fn add(status: &StatusResponse, findings: &mut Findings) {
+    // A controller of 0.8 without a leader has the state, but no condition.
+    for service in status
+        .services
+        .iter()
+        .filter(|service| is_down_without_condition(service, status))
+    {
+        findings.fail(Kind::ServiceDown.as_str(), summary(service), HINT);
+    }
+    let mut problems = Vec::from_iter(conditions(status));
+    problems.sort_by_key(|problem| Reverse(severity_of(problem)));
+    for problem in problems {
+        findings.add(severity_of(problem), &problem.code, &problem.message, &problem.hint);
+    }
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for service in &status.services {
+        let has_verdicts = service.addresses.iter().any(|server| !server.verdict.is_empty());
+        let group = match state(service) {
+            ServiceState::Working if !has_verdicts => (Severity::Info, "these are unchecked"),
+            ServiceState::Working if service.unconfirmed => (
+                Severity::Warning,
+                "these services seem to work, but too few controllers confirm it",
+            ),
+            ServiceState::Working => (Severity::Info, "these work"),
+            ServiceState::Unknown => (Severity::Info, "no check or client has shown yet whether these work"),
+            ServiceState::Degraded | ServiceState::Down => continue,
+        };
+        groups.entry(group).or_default().push(service.name.as_str());
+    }
+    for ((severity, words), names) in groups {
+        findings.add(severity, "services", format!("{words}: {}", names.join(", ")), HINT);
+    }
+    add_drains(status, findings);
+}
+
+fn is_down_without_condition(service: &ServiceStatus, status: &StatusResponse) -> bool {
+    let subject = Subject::Service(service.name.clone()).to_string();
+    state(service) == ServiceState::Down
+        && !conditions(status).any(|one| one.code == Kind::ServiceDown.as_str() && one.subject == subject)
+}
+
+fn add_drains(status: &StatusResponse, findings: &mut Findings) {
+    let servers = status.services.iter().flat_map(|service| &service.addresses);
+    let drained: BTreeMap<_, _> = servers
+        .filter_map(|server| Some((&server.address, server.drained_for_ms?)))
+        .collect();
+    for (address, for_ms) in drained {
+        findings.warn(
+            "servers",
+            format!("server {address} has been drained for {}", time_span(for_ms)),
+            format!("after the maintenance, run `pilothouse cluster services undrain {address}`"),
+        );
+    }
+}
