@@ -64,7 +64,7 @@ impl Console {
     pub fn style(&self) -> Style {
         Style {
             colour: self.out_colour,
-            columns: terminal_columns().unwrap_or(Style::PLAIN.columns),
+            columns: terminal_columns(io::stdout()).unwrap_or(Style::PLAIN.columns),
         }
     }
 
@@ -118,9 +118,11 @@ impl Console {
         }
     }
 
-    /// Writes a line to stderr. Failures are ignored, because there is no other place to report them.
+    /// Writes a line to stderr, and wraps it on a terminal. Failures are ignored, because there is no other place to
+    /// report them.
     pub fn note(&self, line: &str) {
-        let _ = writeln!(io::stderr().lock(), "{line}");
+        let wrapped = terminal_columns(io::stderr()).map(|columns| super::wrap::note(line, columns));
+        let _ = writeln!(io::stderr().lock(), "{}", wrapped.as_deref().unwrap_or(line));
     }
 
     #[must_use]
@@ -129,9 +131,9 @@ impl Console {
     }
 }
 
-/// The width of stdout if it is a terminal. `COLUMNS` overrides what the terminal reports.
-fn terminal_columns() -> Option<usize> {
-    let terminal = Some(io::stdout()).filter(IsTerminal::is_terminal)?;
+/// The width of an output if it is a terminal. `COLUMNS` overrides what the terminal reports.
+fn terminal_columns(output: impl IsTerminal + AsFd) -> Option<usize> {
+    let terminal = Some(output).filter(IsTerminal::is_terminal)?;
     let stated = std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok());
     let reported = || terminal_size::terminal_size_of(terminal).map(|(width, _)| width.0.into());
     stated.filter(|columns| *columns > 0).or_else(reported)

@@ -11,3 +11,4 @@ pub(crate) mod staleness;
 pub mod table;
 pub(crate) mod text;
 pub mod view;
+mod wrap;

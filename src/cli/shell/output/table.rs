@@ -3,6 +3,7 @@
 use comfy_table::presets::NOTHING;
 
 use super::console::{Style, Tone, paint};
+use super::wrap;
 use pilothouse_domain::text::is_unprintable;
 
 /// A narrower column of text is harder to read than lines that are too long.
@@ -112,18 +113,38 @@ pub fn facts(style: Style, facts: &[(&str, String)]) -> String {
 }
 
 /// Appends `text` to `label`, and continues below its start if the line is full. It breaks only words that are longer
-/// than a line.
+/// than a line. A command that does not fit moves to the left, unless it is wider than the terminal.
 #[must_use]
 pub fn fold(style: Style, label: &str, mut text: &str) -> String {
     let indent = label.chars().count();
     let room = style.columns.saturating_sub(indent).max(FOLDED_CHARS_MIN);
     let mut folded = label.to_owned();
-    while let Some((full, next)) = text.char_indices().nth(room) {
-        let (line, rest) = text.split_at(text[..full + next.len_utf8()].rfind(' ').unwrap_or(full));
-        folded += &format!("{}\n{:indent$}", line.trim_end(), "");
+    let mut is_first = true;
+    while !text.is_empty() {
+        let (line, rest) = text.split_at(line_end(text, room, style.columns));
+        let overhang = line.chars().count().saturating_sub(room);
+        if !is_first || overhang > 0 && indent > 0 {
+            folded.truncate(folded.trim_end().len());
+            folded += &format!("\n{:1$}", "", indent.saturating_sub(overhang));
+        }
+        folded += line;
         text = rest.trim_start();
+        is_first = false;
     }
-    folded + text
+    folded
+}
+
+fn line_end(text: &str, room: usize, columns: usize) -> usize {
+    let Some((full, _)) = text.char_indices().nth(room) else {
+        return text.len();
+    };
+    let first = &text[..wrap::first_break(text)];
+    let is_command = first.contains(' ') && first.chars().count() <= columns;
+    match wrap::last_break(text, room) {
+        Some(end) => end,
+        None if is_command => first.len(),
+        None => text[..full].rfind(' ').unwrap_or(full),
+    }
 }
 
 /// Remote text may contain line breaks and escape sequences.
@@ -162,6 +183,18 @@ mod tests {
         assert_eq!(
             shown,
             "ID     1\nSTATE  down since\n       last week\n\nID     2\nSTATE  éééééééééé\n       éé\n"
+        );
+    }
+
+    #[test]
+    fn keeps_a_command_on_one_line() {
+        let style = Style {
+            columns: 20,
+            ..Style::PLAIN
+        };
+        assert_eq!(
+            fold(style, "hint: ", "run `pilothouse check` now"),
+            "hint: run\n  `pilothouse check`\n      now"
         );
     }
 }
