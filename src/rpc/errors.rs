@@ -9,6 +9,7 @@ use pilothouse_domain::endpoint::InvalidEndpoint;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ControllerId, InvalidId, RouterId};
 use pilothouse_domain::membership_change;
+use pilothouse_domain::text::routers_that;
 use pilothouse_domain::token::TokenRefusal;
 use pilothouse_domain::upgrade::Blocker;
 
@@ -131,7 +132,7 @@ pub enum EnrolmentError {
     NoGrace(#[from] pilothouse_domain::certificates::grace::GraceRefusal),
     #[error("this controller cannot reach the invited host at {peer}: {reason}")]
     NotReached { peer: String, reason: String },
-    #[error("an issuer was replaced after the invitation was made")]
+    #[error("a CA was replaced after the invitation was made")]
     OutdatedInvitation,
 }
 
@@ -190,7 +191,7 @@ pub enum AdminError {
     /// The request was forwarded too often, because the controllers disagree about the leader.
     #[error("the request was forwarded {hops} times without reaching the leader")]
     TooManyHops { hops: u32 },
-    #[error("controller {leader}, the last leader that this one knows of, could not be asked: {reason}")]
+    #[error("controller {leader}, the last known leader, could not be asked: {reason}")]
     LeaderUnreachable { leader: ControllerId, reason: String },
     #[error(transparent)]
     Forwarded(ForwardedError),
@@ -216,7 +217,10 @@ pub enum AdminError {
     LeaderTooOld { leader: ControllerId },
     #[error("leadership was not handed over: {reason}")]
     TransferFailed { reason: String },
-    #[error("routers that have lately reached no serving controller but {leaving}: {routers}, among them {examples}")]
+    #[error(
+        "{} no controller in service except controller {leaving}, and would be cut off",
+        routers_that(.routers, .examples, "reaches", "reach")
+    )]
     StrandsRouters {
         leaving: ControllerId,
         routers: usize,
@@ -230,7 +234,10 @@ pub enum AdminError {
     #[error("{whom} could not be asked: {reason}")]
     NotAsked { whom: String, reason: String },
     /// The data planes of routers use an older list, in which they would have no address left.
-    #[error("routers whose outputs may know no serving controller but {leaving}: {routers}, among them {examples}")]
+    #[error(
+        "{} an old list, in which controller {leaving} may be the only working host",
+        routers_that(.routers, .examples, "still uses", "still use")
+    )]
     StrandsOutputs {
         leaving: ControllerId,
         routers: usize,

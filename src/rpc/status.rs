@@ -290,8 +290,8 @@ impl From<InvalidRequest> for Status {
     }
 }
 
-const STRANDS: &str =
-    "`pilothouse routers show ID --live` shows why; to continue anyway, add --accept-risk strand-routers";
+const STRANDS: &str = "repair that first: `pilothouse routers show ID --live` shows the cause; to continue anyway, add --accept-risk \
+     strand-routers";
 const AT_RISK: &str = "see `pilothouse cluster services`; to do it anyway, add `--accept-risk strand-routers`";
 const NOT_WORKING: &str = "see `pilothouse cluster services`: make another server work, or switch the primary \
                            over, and repeat the command; to continue anyway, add --accept-risk strand-routers";
@@ -310,12 +310,13 @@ impl From<AdminError> for Status {
             AdminError::NoLeader => (
                 Unavailable,
                 NO_LEADER,
-                "try again in a moment; if this continues, a majority of the voters is down: start them",
+                "try again in a moment; if this continues, start the controllers that `pilothouse cluster status` \
+                 shows as missing",
             ),
             AdminError::NotMember => (
                 FailedPrecondition,
                 "not_member",
-                "start all founders of a new cluster (the logs say which is missing); otherwise ask a member",
+                "start all controllers of a new cluster (the logs say which is missing); otherwise ask a member",
             ),
             AdminError::TooManyHops { .. } => (
                 Unavailable,
@@ -325,8 +326,8 @@ impl From<AdminError> for Status {
             AdminError::LeaderUnreachable { .. } => (
                 Unavailable,
                 LEADER_UNREACHABLE,
-                "it is down, or this controller is cut off: look at `pilothouse cluster status`, also on the others, before you \
-                 repeat a change",
+                "the leader is down or cut off, and may have made the change: look at `pilothouse cluster status` \
+                 before you repeat it",
             ),
             AdminError::Forwarded(passed) => (passed.code, &passed.reason, &passed.hint),
             AdminError::ChangeInProgress => (

@@ -87,7 +87,7 @@ impl Credentials {
     pub fn endorse(&self, list: &[u8]) -> Result<Endorsement, String> {
         let Role::Controller(controller) = self.leaf().principal.role else {
             return Err(format!(
-                "the certificate belongs to {}, but only controllers endorse lists",
+                "the certificate belongs to {}, but only controllers sign lists",
                 self.leaf().principal.role
             ));
         };

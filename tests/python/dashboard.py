@@ -177,7 +177,7 @@ def use_services(servers, browser):
     browser.shows("#addresses", "8 connections · 50 %")
     for server in servers:
         server.is_ready = False
-    browser.shows("#summaries .fail", "api has no working address")
+    browser.shows("#summaries .fail", "api has no working server")
     browser.looks("light", 1200, "dashboard-broken")
     browser.looks("dark", 375, None)
     for server in servers:

@@ -112,7 +112,7 @@ def readers_fall_back_to_the_primary(network):
     succeed(f"cluster services drain {addresses([2])}")
     edge.until_only(1)
     shown = done("status", "--home", edge.home)
-    assert "fallback" in shown and "no working address" not in shown, shown
+    assert "fallback" in shown and "no working server" not in shown, shown
 
 
 def ten_services_are_replaced(network):

@@ -34,7 +34,7 @@ EXCERPTS = {
     "cluster status": r"\A(?:.+\n)+",
     "cluster services": r"(?s).+",
     "check": r"^\w+ +(?:service|servers|routers_cut_off|address_failing|no_replica|several_|check_).*\n(?: .*\n)*",
-    "status": r"^problem +the (?:service|address|router) .*\n(?: .*\n)*",
+    "status": r"^problem +(?:the service|server|the router) .*\n(?: .*\n)*",
 }
 
 
@@ -220,10 +220,10 @@ def servers_die_one_by_one(network):
     site.make_leader(2)
     assert_alarm("api", 2)
     assert run("check").stdout.count("service_down") == 1
-    assert not re.search("resolved: the (address|service)", log(1)), log(1)
+    assert not re.search("resolved: (server|the service)", log(1)), log(1)
     for number in NUMBERS:
         site.start_server(number)
-    until("the end of all three", lambda: len(re.findall("resolved: the (address|service)", log(1))) >= 3)
+    until("the end of all three", lambda: len(re.findall("resolved: (server|the service)", log(1))) >= 3)
     succeed("check")
 
 

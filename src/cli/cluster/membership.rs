@@ -158,7 +158,8 @@ async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> 
     .await?
     {
         Err(ClientError::Refused { reason, .. }) if is_too_old(&reason) && !change.dry_run => {
-            console.note("this may lower the failure tolerance, or strand routers: the controllers are too old to say");
+            console
+                .note("this may lower the failure tolerance, or cut routers off: the controllers are too old to say");
             confirm_on_a_terminal(console).map(|()| true)
         }
         plan => consent(&plan?, change, confirm_on_a_terminal, console),

@@ -81,7 +81,7 @@ fn issue(
     let domain = issuer.trust_domain().clone();
     if domain != asked.trust_domain {
         return Err(
-            Failure::new(format!("the authority in {} belongs to {domain}", asked.dir.display()))
+            Failure::new(format!("the CA in {} belongs to {domain}", asked.dir.display()))
                 .hint("use that --trust-domain, or another --dir"),
         );
     }

@@ -54,7 +54,7 @@ pub(super) async fn write(asked: &PkiOperator, console: Console) -> Result<ExitS
     let checked =
         inspected.and_then(|controller| authority.check_not_outdated(controller.anchors, &controller.trusted));
     checked.map_err(|why| {
-        why.doing("the directory is written, but its authority could not be confirmed as the cluster's").hint(format!(
+        why.doing("the directory is written, but its CA could not be confirmed as the cluster's").hint(format!(
             "check the admin ports in {}, and try `pilothouse cluster status` with that file; for an old backup of the \
              authority, see `pilothouse help certificates`",
             settings.display()

@@ -197,7 +197,7 @@ fn certificate(known: &RouterCertificate) -> String {
         Ok(Standing::Renewable) => format!("lapsed (its end is {end}); the router renews it if it returns by {last}"),
         Ok(Standing::Expiring) => format!("its end is {end}; start the router by {last}, or it cannot return"),
         Ok(Standing::Expired) => format!("expired at {end}; {ENROLL}"),
-        Ok(Standing::Untrusted) => format!("its issuer is no longer trusted; {ENROLL}"),
+        Ok(Standing::Untrusted) => format!("its CA is no longer trusted; {ENROLL}"),
         _ => known.state.clone(),
     }
 }

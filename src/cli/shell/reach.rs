@@ -37,8 +37,9 @@ const FORMS_WITHIN: Duration = Duration::from_secs(7);
 const LISTENS_WITHIN: Duration = Duration::from_secs(1);
 const FORMING_CHECKED_EVERY: Duration = Duration::from_millis(100);
 
-const RENEW_OWN: &str = "`pilothouse pki rotate` or `pki renew` renews it, on the host of the authority";
-pub(crate) const REBUILD: &str = "`pilothouse pki operator NAME --endpoint https://HOST:7003` writes your certificate and settings beside the authority";
+const RENEW_OWN: &str = "`pilothouse pki rotate` or `pki renew` renews it, on the host of the CA";
+pub(crate) const REBUILD: &str =
+    "`pilothouse pki operator NAME --endpoint https://HOST:7003` writes your certificate and settings beside the CA";
 /// A terminal shows that a command waits once it takes longer than this.
 const QUIET_FOR: Duration = Duration::from_secs(1);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
@@ -140,7 +141,7 @@ pub(crate) fn open(reach: &Reach) -> Result<(Vec<Endpoint>, Option<PathBuf>, Sec
         (Some(tls), _) => tls.open().map_err(|why| Failure::new(why.to_string()))?,
         // Only the socket is left, which needs no certificate.
         (None, true) if socket.is_none() && homes::authority().is_dir() => {
-            return Err(Failure::new("no controller is given, and this host has only the authority").hint(REBUILD));
+            return Err(Failure::new("no controller is given, and this host has only the CA").hint(REBUILD));
         }
         (None, true) => Security::default(),
         (None, false) => {

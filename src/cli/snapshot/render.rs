@@ -46,8 +46,8 @@ pub(crate) fn age(state: &ClusterState) -> String {
 }
 
 /// What a restore needs besides the snapshot.
-pub const KEPT_BESIDE: &str = "also keep what a snapshot does not contain: the directory of the authority (from \
-    `cluster init` or `pki init`), the controllers' router-issuer.pem and router-issuer-key.pem, and the configurations";
+pub const KEPT_BESIDE: &str = "also keep what a snapshot does not contain: the directory of the CA (from `cluster init` or `pki init`), the \
+     controllers' router-issuer.pem and router-issuer-key.pem, and the configurations";
 
 /// Summarizes a snapshot in one line.
 #[must_use]

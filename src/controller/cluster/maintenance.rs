@@ -20,6 +20,7 @@ use pilothouse_domain::membership_change::Refusal;
 use pilothouse_domain::placement::{self, RECENTLY_SEEN, strands};
 use pilothouse_domain::services::judgement::Drain;
 use pilothouse_domain::state::{ClusterState, RouterRecord};
+use pilothouse_domain::text::routers_that;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::blocking;
 use pilothouse_proto::admin::{ChangePlan, DrainRequest, MoveSessionsResponse, Recheck};
@@ -138,12 +139,15 @@ pub(crate) async fn left_behind(sessions: &Sessions, leaving: ControllerId) -> S
             |seen: &RouterPresence| seen.reached(Duration::MAX).last().is_some_and(|id| id.get() >= oldest);
         record.notes.newest_controller < oldest && !seen.is_some_and(|seen| seen.is_connected() || has_reached(seen))
     };
-    blocking(move || those(&registered, is_behind)).await.map_or_else(String::new, |(routers, examples)| {
-        format!(
-            "disconnected routers that may know none of the remaining controllers: {routers}, among them {examples}; \
-             they return only if one of their seeds or former addresses leads to a controller"
-        )
-    })
+    blocking(move || those(&registered, is_behind))
+        .await
+        .map_or_else(String::new, |(routers, examples)| {
+            let subject = routers_that(routers, &examples, "is", "are");
+            format!(
+                "{subject} disconnected, and may know none of the remaining controllers; such a router returns only if \
+             one of its seeds or former addresses leads to a controller"
+            )
+        })
 }
 
 /// Outputs that have applied no list since the router's start may use any.

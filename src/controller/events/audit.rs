@@ -157,6 +157,12 @@ impl Audit {
 
     /// Records an operator's action with its outcome, and returns once the entry is on disk.
     pub(crate) async fn record(&self, origin: &Origin, action: Action, outcome: String) {
+        let message = format!("{} asked to {}: {outcome}", origin.operator, action.words);
+        self.record_as(message, origin, action, outcome).await;
+    }
+
+    /// As [`Self::record`], with a message of its own for an action that no operator has asked for.
+    pub(crate) async fn record_as(&self, message: String, origin: &Origin, action: Action, outcome: String) {
         let through = origin
             .through
             .or(self.node.me().id)
@@ -187,7 +193,7 @@ impl Audit {
             code: AUDIT.to_owned(),
             source: own_source(&self.node),
             subject,
-            message: format!("{operator} asked to {words}: {outcome}"),
+            message,
             hint: String::new(),
             facts: facts.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
         };

@@ -117,7 +117,7 @@ impl Service {
         if !works && in_use.iter().any(|listed| listed.state == ServerState::Mute) {
             "does not answer".to_owned()
         } else if !works && self.checked {
-            "is unknown: it has no verdict yet".to_owned()
+            "is unknown: its health check has no result yet".to_owned()
         } else if !works {
             "is unchecked, and no client has reached it".to_owned()
         } else if self.primary {
@@ -185,7 +185,7 @@ impl Service {
     fn outage(&self, blamed: usize, spare: Option<usize>) -> String {
         let blamed = &self.addresses[blamed];
         let missing = match blamed.state {
-            _ if !self.primary => "working address",
+            _ if !self.primary => "working server",
             ServerState::Unreachable => "reachable primary",
             _ => "primary",
         };

@@ -244,7 +244,7 @@ pub enum Denial {
     #[error("this controller is not a member of the cluster yet")]
     NotAMember,
     /// The certificate is good for its renewal alone.
-    #[error("this certificate has expired, or its issuer was replaced")]
+    #[error("this certificate has expired, or its CA was replaced")]
     Lapsed,
 }
 

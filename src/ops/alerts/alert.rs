@@ -137,9 +137,9 @@ mod tests {
         );
         assert_eq!(
             alert.annotations["summary"],
-            "router edge-7: lists are held in memory only: the disk is full"
+            "router edge-7: the router cannot save its list, and holds it in memory only: the disk is full"
         );
-        assert!(alert.annotations["hint"].starts_with("free space"));
+        assert!(alert.annotations["hint"].starts_with("free disk space"));
         assert_eq!(alert.starts_at, Duration::from_secs(9));
     }
 

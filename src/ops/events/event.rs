@@ -8,7 +8,7 @@ use super::subject::Subject;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ControllerId, ControllerName};
-use pilothouse_domain::text::counted;
+use pilothouse_domain::text::{counted, routers_that};
 
 /// A condition that a controller found in a periodic check of its disk, clock, links or the other members.
 pub type Finding = Event;
@@ -38,7 +38,7 @@ pub enum Event {
     },
     /// A router refused a list that this controller offered.
     #[error("router {router} refused a list: {message}")]
-    #[strum(message = "see `pilothouse routers show`, and the router's own log")]
+    #[strum(message = "the router keeps its previous list; `pilothouse events --router ID` shows why")]
     RouterRefused {
         router: String,
         /// The code that the router sent.
@@ -48,8 +48,8 @@ pub enum Event {
         late: bool,
     },
     /// A router could not use a file and renamed it.
-    #[error("set {path} aside as {kept_as}: {message}")]
-    #[strum(message = "nothing is lost: the router uses the next best source; check the disk")]
+    #[error("cannot use {path}, and renamed it to {kept_as}: {message}")]
+    #[strum(message = "the router gets its list from another file or from a controller; check the router's disk")]
     FileSetAside {
         path: String,
         kept_as: String,
@@ -88,7 +88,7 @@ pub enum Event {
     TaskPanicked { task: &'static str, message: String },
     /// Certificate, key or trust anchors were replaced on disk and are now in use.
     #[error("the certificate of {principal} was replaced")]
-    #[strum(message = "no action needed: open connections keep the earlier one until they end")]
+    #[strum(message = "no action needed: open connections keep the earlier certificate until they end")]
     CertificateReplaced { principal: String },
     /// A router opened a second session with the same id, which replaced the first.
     #[error("router {router} opened a newer session; the older one ends")]
@@ -127,7 +127,8 @@ pub enum Event {
     /// A controller joined the cluster as a learner.
     #[error("controller {controller} ({name}) was added, without a vote")]
     #[strum(
-        message = "no action needed if it was invited; else run `pilothouse cluster promote` once it has caught up"
+        message = "no action needed if it was invited; otherwise run `pilothouse cluster promote ID` once it has \
+                   caught up"
     )]
     ControllerAdded {
         controller: ControllerId,
@@ -162,7 +163,7 @@ pub enum Event {
         at: String,
     },
     #[error("the feature level was raised to {level}")]
-    #[strum(message = "no action needed; controllers of builds that cannot read this level no longer start")]
+    #[strum(message = "no action needed; you can no longer roll controllers back to a version without this level")]
     LevelRaised { level: FeatureLevel, index: u64 },
     /// A controller list was published, and the connected routers had time to acknowledge it.
     #[error("controller list {version} was published{}", acknowledged(*.routers, *.behind))]
@@ -207,10 +208,10 @@ pub enum Event {
         held: Option<String>,
     },
     /// A router cannot write its data directory, so its list is only in memory.
-    #[error("lists are held in memory only: {message}")]
+    #[error("the router cannot save its list, and holds it in memory only: {message}")]
     #[strum(
-        message = "free space, repair the data directory, or give the router's user write access to it; until then a \
-                       restart falls back to the older file"
+        message = "free disk space, or give the router's user write access to its data directory; until then, a \
+                   restart would bring back an older list"
     )]
     NotSaved { message: String },
     /// A controller withheld a new list because routers would refuse it. The previous one stays published.
@@ -225,10 +226,10 @@ pub enum Event {
         message: String,
     },
     /// The replicated state of a member differs from the leader's, so one of them is wrong.
-    #[error("the state of controller {controller} differs from this leader's at log index {index}")]
+    #[error("the data of controller {controller} differs from the leader's at log index {index}")]
     #[strum(
-        message = "do not finalize; compare the members with `pilothouse cluster upgrade status`, remove the one that \
-                       differs from a majority, wipe its data directory, add it again under a new id, and report this"
+        message = "do not finalize an upgrade; replace the controller that `pilothouse cluster upgrade status` \
+                   shows to differ from the majority, and report this as a bug"
     )]
     StateDiffers { controller: ControllerId, index: u64 },
     #[error("the upgrade to feature level {level} is blocked: {message}")]
@@ -262,8 +263,8 @@ pub enum Event {
     /// A router cannot renew its certificate.
     #[error("the certificate cannot be renewed: {message}")]
     #[strum(
-        message = "check that controllers are reachable, have the routers' issuer and its key, and trust it \
-                       (`tls.ca_routers`); else give it a new token: `pilothouse router enroll --again`"
+        message = "check that the router reaches a controller that has the routers' CA and its key; otherwise \
+                   create a new token, and run `pilothouse router enroll --again` on the router's host"
     )]
     NotRenewed {
         /// Whether the certificate expires soon.
@@ -273,8 +274,8 @@ pub enum Event {
     /// An output of a router does not show the list in use.
     #[error("output.{output} {}: {message}", if *.output == "forward" { "does not work" } else { "does not show the list in use" })]
     #[strum(
-        message = "programs that read this output use an older list: fix the error; if the output is a command, run it \
-                       by hand; the router retries"
+        message = "programs that read this output still use an older list; fix that error, and the router retries \
+                   by itself"
     )]
     OutputStale {
         /// The configuration key of the output.
@@ -284,16 +285,18 @@ pub enum Event {
     /// A controller cannot save a snapshot, or its `after_save` command fails.
     #[error("no backup was made: {message}")]
     #[strum(
-        message = "older backups are kept, and the controller retries: check `backup.dir` and its disk, and run \
-                       `backup.after_save` by hand"
+        message = "check the directory in `backup.dir`, and try the command in `backup.after_save`; older backups \
+                   are kept, and the controller retries"
     )]
     BackupFailed { message: String },
     /// This controller's log is longer than what the leader has committed.
-    #[error("leader {leader} has committed less than this controller holds: the cluster runs on older copies")]
-    #[strum(message = "stop that leader and compare the members' data directories: a majority runs on older copies")]
+    #[error(
+        "leader {leader} lacks changes that this controller has: most controllers run on older copies of their data"
+    )]
+    #[strum(message = "stop all controllers, and recover the one with the newest data: `pilothouse help recovery`")]
     ClusterWentBack { leader: ControllerId },
     /// A member uses other heartbeat and election timeouts.
-    #[error("controller {controller} runs with {theirs}, this one with {own}")]
+    #[error("controller {controller} runs with {theirs}, but this controller runs with {own}")]
     #[strum(message = "give every controller the same [raft] settings")]
     TimingDiffers {
         controller: ControllerId,
@@ -302,16 +305,16 @@ pub enum Event {
     },
 
     /// Registered routers have had no session with any controller for a while.
-    #[error("registered routers without a session: {routers}, among them {examples}")]
+    #[error("{} been disconnected from the controllers for minutes", routers_that(.routers, .examples, "has", "have"))]
     #[strum(
-        message = "`pilothouse routers list --state disconnected` shows them: run `pilothouse status` on their \
-        hosts, or delete those that are gone with `pilothouse routers forget`"
+        message = "run `pilothouse status` on the router's host; if that host is gone for good, run `pilothouse \
+                   routers forget ID`; `pilothouse routers list --state disconnected` lists all such routers"
     )]
     RoutersLost { routers: usize, examples: String },
 
     // Those below, up to `LeaderUnsteady`, have values that every check measures again: see `Nature::Measured`.
     /// Syncs of this controller's log are so slow that elections are at risk.
-    #[error("the disk takes {sync_ms} ms for a sync; the election times allow {allowed_ms} ms")]
+    #[error("the disk takes {sync_ms} ms for a sync, and elections may fail above {allowed_ms} ms")]
     #[strum(message = "move data_dir to a faster disk, or set raft.profile = \"far\" on every controller")]
     DiskSlow {
         /// Typical duration of a sync.
@@ -326,10 +329,12 @@ pub enum Event {
     )]
     DiskHangs,
     /// The disk of a member is nearly full, so the cluster rejects new registrations.
-    #[error("the disk of controller {controller} has {free_mib} MiB left, {needed_mib} MiB are needed")]
+    #[error(
+        "the disk of controller {controller} is nearly full: it has {free_mib} MiB left, and needs {needed_mib} MiB"
+    )]
     #[strum(
-        message = "free space on that disk, or remove the member; while no majority of the voters has room, no new \
-                       registrations are accepted, and controller lists are still served"
+        message = "free space on that disk; if most voters' disks are full, new routers cannot register, but \
+                   routers keep working"
     )]
     DiskFull {
         controller: ControllerId,
@@ -337,18 +342,15 @@ pub enum Event {
         needed_mib: u64,
     },
     /// A member runs on an older copy of its data directory.
-    #[error("controller {controller} runs on an older copy of its data directory and is kept out")]
-    #[strum(
-        message = "remove that controller with `pilothouse cluster remove`, wipe its data directory and add it again; a \
-                       restored copy or a rolled-back machine has forgotten what it acknowledged"
-    )]
+    #[error("controller {controller} runs on an older copy of its data directory, so the cluster rejects it")]
+    #[strum(message = "its disk was restored or rolled back: replace it as `pilothouse help recovery` describes")]
     MemberWentBack { controller: ControllerId },
     /// Two processes use the identity of one member.
-    #[error("two processes run as controller {controller}; the second one is kept out")]
-    #[strum(message = "stop the copy: two processes run from copies of one data directory")]
+    #[error("two processes run as controller {controller}, and the cluster rejects the second")]
+    #[strum(message = "its data directory was copied: stop the process that runs on the copy")]
     MemberTwice { controller: ControllerId },
     /// The round trip to a member is too long for the configured profile.
-    #[error("controller {controller} answers in {round_trip_ms} ms, the configured profile allows {allowed_ms} ms")]
+    #[error("controller {controller} answers in {round_trip_ms} ms, and elections may fail above {allowed_ms} ms")]
     #[strum(message = "set raft.profile = \"far\" on every controller, and restart one after the other")]
     LinkSlow {
         controller: ControllerId,
@@ -364,14 +366,14 @@ pub enum Event {
     #[strum(message = "repair time synchronisation (NTP) on that controller's machine")]
     ClockOff { controller: ControllerId, by_s: i64 },
     /// The replicated time is ahead of the members' clocks.
-    #[error("the replicated time is {by_s} s ahead of the controllers' clocks")]
+    #[error("the time that the cluster has stored is {by_s} s ahead of the controllers' clocks")]
     #[strum(
         message = "check the clocks of all controllers, then run `pilothouse cluster time reset`: until then join \
                        tokens do not expire as they should"
     )]
     TimeAhead { by_s: u64 },
     /// Nearly all file descriptors of this process are in use.
-    #[error("{open} of {limit} file descriptors are open")]
+    #[error("{open} of {limit} file descriptors are open, so new connections may soon fail")]
     #[strum(message = "raise the limit of open files (LimitNOFILE, ulimit -n) and restart")]
     DescriptorsShort { open: u64, limit: u64 },
     /// Routers hold newer lists than the cluster has committed, and refuse the committed one.
@@ -390,10 +392,10 @@ pub enum Event {
         committed: String,
     },
     /// The membership has outdated addresses of this controller.
-    #[error("the membership lists controller {controller} at {listed}, but it listens at {own}: run `{command}`")]
+    #[error("the cluster lists controller {controller} at {listed}, but it listens at {own}: run `{command}`")]
     #[strum(
-        message = "run that command, or configure the previous addresses again; if most controllers have moved, stop all, run \
-        `pilothouse controller recover` on one, and invite the others anew"
+        message = "run that command, or configure the previous addresses again; if most controllers have moved, \
+                   follow `pilothouse help recovery`"
     )]
     AddressDiffers {
         controller: ControllerId,
@@ -412,7 +414,7 @@ pub enum Event {
         addresses: String,
     },
     /// This controller knows no leader.
-    #[error("controller {by} knows no leader{}", unanswered(.silent))]
+    #[error("controller {by} knows no leader, so it accepts no changes{}", unanswered(.silent))]
     NoLeader {
         /// The controller that has no leader.
         by: ControllerId,
@@ -420,16 +422,16 @@ pub enum Event {
         silent: Vec<ControllerId>,
     },
     /// This controller leads, but a majority of the voters does not answer.
-    #[error("a majority of the voters does not answer this leader{}", unanswered(.silent))]
+    #[error("the leader has lost its majority, so nothing can be changed{}", unanswered(.silent))]
     QuorumLost { silent: Vec<ControllerId> },
     /// A member does not answer.
     #[error(
         "controller {controller} does not answer{}",
-        if *.urgent { ": one more failure would cost the quorum" } else { "" }
+        if *.urgent { "; if one more voter fails, nothing can be changed" } else { "" }
     )]
     #[strum(
-        message = "start it, or repair the network to it; if it is lost for good, run `pilothouse cluster invite`, \
-                       then `pilothouse cluster replace`"
+        message = "start it, or repair the network to it; if it is lost for good, replace it as `pilothouse help \
+                   recovery` describes"
     )]
     MemberDown {
         controller: ControllerId,
@@ -450,15 +452,18 @@ pub enum Event {
         receives: bool,
     },
     /// The disk of this controller is filling up.
-    #[error("the disk of controller {controller} fills up: {free_mib} MiB are left")]
-    #[strum(message = "free space on the disk of data_dir: below 128 MiB it has no room for new routers")]
+    #[error("the disk of controller {controller} is filling up: {free_mib} MiB are left")]
+    #[strum(
+        message = "free space on the disk of its data directory; below 128 MiB, it has no room to register new \
+                   routers"
+    )]
     DiskLow { controller: ControllerId, free_mib: u64 },
     /// Two scheduled backups are missing.
     #[error("no backup was completed for {age_s} s; one is due every {every_s} s")]
     #[strum(message = "see the event backup_failed; meanwhile save one by hand: `pilothouse snapshot save`")]
     BackupOld { age_s: u64, every_s: u64 },
     /// A number has reached 80 % of its limit.
-    #[error("{what}: {used} of at most {limit}")]
+    #[error("a limit is nearly reached, {what}: {used} of at most {limit}")]
     LimitNear {
         what: &'static str,
         used: u64,
@@ -466,11 +471,11 @@ pub enum Event {
         hint: &'static str,
     },
     /// The loss of one controller would leave routers without a session.
-    #[error("with one controller fewer, the others could hold only {capacity} of {sessions} sessions")]
+    #[error("if one controller fails, the others can hold only {capacity} of the routers' {sessions} sessions")]
     #[strum(message = "add a controller with `pilothouse cluster invite`, or raise the limit of open files")]
     CapacityShort { sessions: u64, capacity: u64 },
     /// The system queues fewer pending connections than routers may open at once.
-    #[error("only {limit} connections may wait to be accepted")]
+    #[error("the kernel queues only {limit} new connections, so a large fleet reconnects slowly")]
     #[strum(message = "set net.core.somaxconn to 4096 or more, and restart the controller")]
     BacklogShort { limit: u32 },
     /// A controller runs the same cluster in another epoch: one of the two was recovered or restored without the other.
@@ -488,16 +493,24 @@ pub enum Event {
     },
     /// A voter with a higher priority keeps losing the leadership soon after it gets it.
     #[error("controller {controller} lost the leadership within a minute, {times} times in a row")]
-    #[strum(message = "look at its log for crashes, or lower its raft.priority; it waits twice as long each time")]
+    #[strum(
+        message = "look at its log for crashes, or lower its raft.priority so that it is not made the leader again"
+    )]
     LeaderUnsteady { controller: ControllerId, times: u32 },
     /// The list does not follow the controllers' `[services]`.
     #[error("the configured services are not published: {message}")]
     ServicesHeldBack { message: String, hint: &'static str },
-    #[error("the list lacks services, whose last addresses stay in use: {services}")]
+    #[error("the cluster no longer lists these services, so the router keeps using their last servers: {services}")]
     ServicesKept { services: String },
-    #[error("the clock of this host differs from the controllers' by {by_s:+} s; certificates are judged by theirs")]
+    #[error(
+        "the clock of this host differs from the controllers' by {by_s:+} s, so the router checks certificates by \
+         the controllers' time"
+    )]
     ClockWrong { by_s: i64 },
-    #[error("routers that cannot connect with their certificates, or soon cannot: {routers}, among them {examples}")]
+    #[error(
+        "{} a certificate that the controllers reject, or will soon reject",
+        routers_that(.routers, .examples, "has", "have")
+    )]
     RouterCertificatesEnd { routers: usize, examples: String },
     #[error("two hosts run as router {router}, so the one that started first gets no session")]
     RouterTwice { router: String },
@@ -510,16 +523,17 @@ pub enum Event {
         reason: &'static str,
         hint: &'static str,
     },
-    #[error("the templates lack addresses: {message}")]
-    #[strum(message = "repair the name or the nameserver; the agent renders the templates again once it resolves")]
+    #[error("the templates leave out servers whose names do not resolve: {message}")]
+    #[strum(message = "repair the name or the nameserver; the router then renders the templates again")]
     NameUnresolved { message: String },
     #[error("the service {service} has {reason}")]
     #[strum(
-        message = "repair the server, its check or the way from the routers; `pilothouse cluster services` shows each server"
+        message = "start or repair that server, or check its network and its health check; `pilothouse cluster \
+                   services` shows each server"
     )]
     ServiceDown { service: String, reason: String },
-    #[error("the address {address} of the service {service} does not work: {reason}")]
-    #[strum(message = "repair the server or the way there, or drain it")]
+    #[error("server {address} of the service {service} does not work: {reason}")]
+    #[strum(message = "start or repair that server, check the network to it, or drain it")]
     AddressFailing {
         service: String,
         address: String,
@@ -527,27 +541,33 @@ pub enum Event {
     },
     #[error("the service {service} has several primaries: {addresses}")]
     #[strum(
-        message = "routers use the one that `pilothouse cluster services` marks: demote the others, or use a check that only \
-                       the elected server passes: `pilothouse help recipes`"
+        message = "routers send clients only to the primary that `pilothouse cluster services` marks: demote the \
+                   other servers in your application, or use a health check that only its primary passes"
     )]
     SeveralPrimaries { service: String, addresses: String },
-    #[error("routers that cannot follow a primary: {routers}, among them {examples}")]
-    #[strum(message = "upgrade them: their forwarders send connections to replicas too")]
+    #[error(
+        "{} too old to follow a primary, and may send writes to replicas",
+        routers_that(.routers, .examples, "is", "are")
+    )]
+    #[strum(message = "upgrade the routers' software")]
     PrimaryIgnored { routers: u64, examples: String },
-    #[error("the controllers differ in their checks of {services}")]
-    #[strum(message = "give all controllers the same [checks]: a majority of their results decides")]
+    #[error("the controllers have different health checks for {services}")]
+    #[strum(message = "give all controllers the same [checks]; until then, the majority of their results decides")]
     ChecksDiffer { services: String },
     #[error("list {version} changes the services: {changes}")]
     #[strum(message = "no action needed")]
     ServicesChanged { version: ListVersion, changes: String },
     #[error("a reload or an upgrade has failed: {message}")]
-    #[strum(message = "the daemon goes on as before, but a restart may fail: mend the cause, and repeat the command")]
+    #[strum(message = "the daemon goes on as before, but a restart may fail: fix the cause, and repeat the command")]
     ChangeFailed { message: String },
     #[error("the token is for the cluster {token}, but this router is enrolled in {own}, and stays there")]
-    #[strum(message = "to move it, stop it, delete its directory, and start it with that token; else remove the token")]
+    #[strum(
+        message = "start the router without that token; or, to move it to the other cluster, stop it and delete its \
+                   directory first"
+    )]
     TokenOfOtherCluster { token: String, own: String },
     #[error("the invited controller {controller} does not vote yet: {reason}")]
-    #[strum(message = "mend that, and it is promoted; `pilothouse cluster demote ID` keeps it a learner")]
+    #[strum(message = "fix that, and it becomes a voter by itself; `pilothouse cluster demote ID` keeps it a learner")]
     PromotionWaits { controller: ControllerId, reason: String },
     /// A running router found a saved file unusable, and wrote it again from memory.
     #[error("repaired {path}: {message}")]
@@ -562,7 +582,10 @@ pub enum Event {
         term: u64,
     },
     #[error("controller {controller} has a problem with a health check: {reason}")]
-    #[strum(message = "its result alone moves no client; fix its check, its files and programs, or its network")]
+    #[strum(
+        message = "no client is affected while the other controllers agree; fix this controller's check, or its \
+                   network"
+    )]
     CheckDisagrees { controller: ControllerId, reason: String },
     #[error("the health check of {service} does not work as meant: {reason}")]
     #[strum(
@@ -571,7 +594,8 @@ pub enum Event {
     CheckIneffective { service: String, reason: String },
     #[error("the list of the only voter is refused by {}, for lack of a second signature", counted(.routers, "router"))]
     #[strum(
-        message = "add a second voter: `pilothouse cluster invite`, then `cluster promote`; they keep their old list until then"
+        message = "add a second voter with `pilothouse cluster invite`, then `pilothouse cluster promote`; the \
+                   routers keep their old list until then"
     )]
     SecondVoterNeeded { routers: usize },
     #[error("the service {service} has no working replica: its clients reach the primary {address}")]
@@ -579,18 +603,23 @@ pub enum Event {
     NoReplica { service: String, address: String },
     #[error("the renewed certificate is in use, but only in memory: {message}")]
     #[strum(
-        message = "repair the disk before the old certificate's grace ends, because a restart falls back to that one"
+        message = "make the router's directory writable; after a restart it would have only its old certificate, \
+                   which expires"
     )]
     CertificateUnsaved { message: String },
-    #[error("the leader commits nothing, although a majority answers its heartbeats")]
-    #[strum(message = "check the controllers' disks, and the MTU between them; it hands over if another voter is fit")]
+    #[error("the leader cannot store changes, although a majority of the voters answers it")]
+    #[strum(
+        message = "check the controllers' disks, and the MTU between their hosts; the leader tries to hand over by \
+                   itself"
+    )]
     WritesStalled,
     #[error("{routers} can use no healthy server of the service {service}")]
     #[strum(
-        message = "look for a firewall on the way, or a frozen server; `pilothouse routers show ID` shows each server"
+        message = "look for a firewall between the router and the servers, or for a frozen server; `pilothouse \
+                   routers show ID` shows what the router sees"
     )]
     RoutersCutOff { service: String, routers: String },
-    #[error("the address {address} of the service {service} keeps failing its check and recovering")]
+    #[error("server {address} of the service {service} keeps failing its health check and recovering")]
     #[strum(message = "repair or drain the server; if it is only slow, raise timeout_s of its check")]
     AddressFlapping { service: String, address: String },
     #[error("controller {controller} cannot resolve the name of the server {address}: {reason}")]
@@ -618,10 +647,12 @@ pub enum Event {
     },
 
     #[error(
-        "controller {controller} has lost its data, because {path} was deleted or replaced while it ran; it no longer votes, but still serves routers from memory"
+        "controller {controller} has lost its data, because {path} was deleted or replaced while it ran; it no \
+         longer votes, but still serves routers from memory"
     )]
     #[strum(
-        message = "do not restart it yet, because its memory may be the last copy: first run `pilothouse snapshot save --stale FILE`, then follow `pilothouse help recovery`"
+        message = "do not restart it yet, because its memory may be the last copy: first run `pilothouse snapshot \
+                   save --stale FILE`, then follow `pilothouse help recovery`"
     )]
     StorageLost { controller: ControllerId, path: String },
 

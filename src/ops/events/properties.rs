@@ -211,8 +211,11 @@ impl Event {
             Self::ServicesKept { .. } => {
                 "define them again with `pilothouse cluster services set`, or end them with `cluster services retire`"
             }
-            Self::OutputStale { output: "forward", .. } => "its clients are not served; the router retries",
-            Self::AlertsUndelivered { .. } => "check alerts.url, and the way there: alerts use no HTTP proxy",
+            Self::OutputStale { output: "forward", .. } => {
+                "the clients of that forwarder fail: fix that error on the router's host, and the router retries by \
+                 itself"
+            }
+            Self::AlertsUndelivered { .. } => "check alerts.url, and the network to it; alerts use no HTTP proxy",
             Self::RouterTwice { .. } => {
                 "a disk was cloned: delete the router's files on one host and enroll it again; restart the other"
             }
@@ -222,8 +225,8 @@ impl Event {
             }
             Self::ClockWrong { .. } => "set the clock, and turn on NTP: other programs on this host may depend on it",
             Self::RouterCertificatesEnd { .. } => {
-                "`pilothouse routers show ID` says why: start them in time, or enroll them again; delete those that are \
-                 gone with `pilothouse routers forget`"
+                "`pilothouse routers show ID` says why: start the router in time, or enroll it again; if its host \
+                 is gone, run `pilothouse routers forget ID`"
             }
             Self::ListPublished { behind: 0, .. } => "no action needed",
             Self::MemberBehind { receives: true, .. } => {
@@ -233,11 +236,12 @@ impl Event {
                 "no action needed: controllers and routers learn of it automatically"
             }
             Self::FellBack { .. } | Self::RunningOnSeeds { .. } => {
-                "no action needed if a controller answers soon; otherwise see why the better source cannot be used"
+                "no action needed if a controller answers soon; otherwise run `pilothouse status` on the router's \
+                 host"
             }
             Self::NoLeader { .. } | Self::QuorumLost { .. } => {
-                "start the controllers that are down, or repair the network between them: nothing can be registered or \
-                 changed until a majority of the voters answers; routers keep their lists meanwhile"
+                "routers keep forwarding; first start the controllers that are down, or repair the network between \
+                 them; only if they are lost for good, follow `pilothouse help recovery`"
             }
             _ => self.get_message().unwrap_or_default(),
         }

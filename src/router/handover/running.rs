@@ -34,7 +34,7 @@ pub enum RunError {
     #[error(transparent)]
     Agent(#[from] AgentError),
     /// The old process goes on.
-    #[error("cannot take over from the running agent")]
+    #[error("cannot take over from the running router")]
     Handover(#[from] io::Error),
 }
 

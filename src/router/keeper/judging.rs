@@ -72,7 +72,7 @@ impl Verifier {
             let Some(store) = current() else { return BTreeSet::new() };
             let (signers, rejected) = store.signers(list, &one_of_each(endorsements));
             if let Some((controller, why)) = rejected.first().filter(|_| throttle.allow()) {
-                tracing::warn!(%controller, %why, count = rejected.len(), "rejected an endorsement of a controller list");
+                tracing::warn!(%controller, %why, count = rejected.len(), "rejected a signature of a controller list");
             }
             signers
         });

@@ -171,7 +171,9 @@ mod tests {
             message: message.to_owned(),
         };
         reporter.events.raise(full("full"));
-        let began = Some(vec!["began lists are held in memory only: full".to_owned()]);
+        let began = Some(vec![
+            "began the router cannot save its list, and holds it in memory only: full".to_owned(),
+        ]);
         assert_eq!(
             (codes(&mut one), codes(&mut one), codes(&mut other)),
             (began.clone(), None, began)

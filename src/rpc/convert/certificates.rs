@@ -15,7 +15,7 @@ pub fn install(
     if !request.anchors.is_empty() {
         let statement = Statement::from_bytes(&request.anchors);
         updates.push(Update::Anchors(
-            statement.ok_or_else(|| refused("the anchors are malformed"))?,
+            statement.ok_or_else(|| refused("the CA certificates are malformed"))?,
         ));
     }
     if !request.certificate.is_empty() {

@@ -132,11 +132,11 @@ impl CredentialStore {
         let trusted = certificates(&next.ca_controllers)?;
         if !statement.is_signed_by(&trusted) {
             return Err(refused(
-                "no trusted issuer of controllers has signed the anchors: copy the files by hand",
+                "no trusted issuer of controllers has signed the CA certificates: copy the files by hand",
             ));
         }
         if statement.goes_back_from(&trusted, next.expected) {
-            return Err(refused("the anchors are older than those in use"));
+            return Err(refused("the CA certificates are older than those in use"));
         }
         let stated = statement.anchors();
         let roles = [
@@ -150,7 +150,7 @@ impl CredentialStore {
             let anchors = merge_bundles(&[anchors]).map_err(refused)?;
             let is_lost = |one| !is_ours(one) && !anchors.contains(&certificate_text(one));
             if certificates(path)?.iter().any(is_lost) {
-                return Err(managed(path, "has an anchor of another authority"));
+                return Err(managed(path, "has a certificate of another CA"));
             }
             staged.push(self.stage(path, &(anchors + &appendix))?);
         }

@@ -181,7 +181,7 @@ fn files_of_another_tool_are_never_replaced() {
         .cert
         .pem();
     fs::write(path, host.controllers.certificate_pem() + &foreign).unwrap();
-    host.refuses(&update, "an anchor of another authority");
+    host.refuses(&update, "a certificate of another CA");
 }
 
 #[test]

@@ -110,7 +110,7 @@ async fn isolated_controller_reports_it_at_once_with_its_last_state() {
     // Raft still considers it the leader, and both others answered it a moment ago.
     let answer = fleet.cli(&["cluster", "status"]).await;
     assert_eq!(answer.code, 1, "{answer:?}");
-    assert!(answer.out.contains("no quorum: 1 of 3 voters is up"), "{}", answer.out);
+    assert!(answer.out.contains("only 1 of 3 voters is up"), "{}", answer.out);
     assert!(
         answer.err.contains("has no leader") && answer.err.contains("\nhint: "),
         "{}",

@@ -55,7 +55,7 @@ async fn restore_reads_a_pipe_and_keeps_the_files_of_the_operator() {
     let said = String::from_utf8(shell.output().unwrap().stdout).unwrap();
     for words in [
         "controller 101 continues alone",
-        "repeat later bans",
+        "repeat the bans",
         "join tokens are dropped",
     ] {
         assert!(said.contains(words), "{said}");

@@ -117,8 +117,8 @@ async fn a_failing_address_is_avoided_and_shown_until_all_fail() {
     faults.set(&[1, 2, 3]);
     router_has(&fleet, 3, "failing").await;
     until_answering(port, &[1, 2, 3]).await;
-    finds(&fleet, "api has no working address").await;
-    prints(&fleet, "events -o json", "api has no working address").await;
+    finds(&fleet, "api has no working server").await;
+    prints(&fleet, "events -o json", "api has no working server").await;
     let leader = fleet.controllers[fleet.leader().await].0.http;
     let (_, metrics) = http::get(leader, "/metrics").await.unwrap();
     assert!(
@@ -194,7 +194,7 @@ async fn a_service_without_a_check_is_down_when_no_router_connects() {
     let mut fleet = serving(1, at).await;
     let port = forward(&mut fleet, "", "").await;
     assert!(connect(port).await.is_err());
-    finds(&fleet, "api has no working address").await;
+    finds(&fleet, "api has no working server").await;
     cli(&fleet, "check --wait --timeout 20").await.is(0, "service_down");
     shows(&fleet, "routers_down", [1].into()).await;
     let _application = application(1, at);
@@ -237,7 +237,7 @@ async fn an_http_check_reports_its_status_and_differing_checks_are_found() {
     shows(&fleet, "verdict", ["passing"].into()).await;
 
     reconfigure(&mut fleet, 0, |old| old.replace("/livez", "/absent?token=hunter2")).await;
-    finds(&fleet, "differ in their checks").await;
+    finds(&fleet, "have different health checks").await;
     let checked = run(&["controller", "check", "--config", config.to_str().unwrap()], &[]).await;
     assert!(
         checked.out.contains("fails: status 404") && !checked.out.contains("hunter2"),

@@ -87,7 +87,7 @@ async fn router_keeps_a_lost_service_also_over_a_restart() {
     );
     on_router(&fleet, "status")
         .await
-        .is(0, "last addresses stay in use: api");
+        .is(0, "keeps using their last servers: api");
     cli(&fleet, "cluster services retire api --yes")
         .await
         .is(0, "is retired");
@@ -128,7 +128,7 @@ async fn a_failing_output_counts_as_behind_and_blocks_a_removal() {
     on_router(&fleet, "health --alive").await.is(0, "alive");
     cli(&fleet, "cluster remove 1 --yes")
         .await
-        .is(1, "routers whose outputs may know no serving controller but 1");
+        .is(1, "an old list, in which controller 1 may be the only working host");
     std::fs::remove_file(broken).unwrap();
     fleet.routers[0].1.kill().await;
     fleet.routers[0].1.run();

@@ -63,7 +63,7 @@ async fn a_planted_anchor_reaches_no_token_and_is_mended() {
         before + &read("thief/ca-controllers.pem"),
     )
     .unwrap();
-    site.shows("check", "an issuer of controllers that you do not").await;
+    site.shows("check", "a CA of controllers that you do not").await;
     let made = site
         .run("token create --role router --id edge")
         .await
@@ -92,7 +92,7 @@ async fn a_rotation_outdates_backups_and_invitations_but_no_operator() {
     site.copy(&format!("{HOME}/ca"), "backup");
     site.run("pki rotate --issuer controllers").await.is(0, "back up");
 
-    site.refuses("2", "", "an issuer was replaced").await;
+    site.refuses("2", "", "a CA was replaced").await;
     site.run("token list").await.is(0, "0 of 1");
     site.run("pki rotate --dir backup").await.is(1, "is outdated");
     site.run(&format!("cluster invite {} --dir backup", site.host(3)))
@@ -177,7 +177,7 @@ async fn the_steps_after_a_theft_fit_a_cluster_of_init() {
     }
     site.run("pki rotate --dir thief/ca --issuer routers")
         .await
-        .is(1, "does not trust this authority");
+        .is(1, "does not trust this CA");
     site.run("cluster status --tls-dir thief/tls")
         .await
         .is(1, "rejects your certificate");

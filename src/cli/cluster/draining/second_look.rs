@@ -27,7 +27,7 @@ impl Draining<'_> {
                 break;
             }
             let hint = format!(
-                "it stays drained: run {} to put it back, or mend the cause and repeat the command",
+                "it stays drained: run {} to put it back, or fix the cause and repeat the command",
                 self.undrain()
             );
             wait.because(Failure::new(message).hint(hint)).await?;

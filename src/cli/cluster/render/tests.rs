@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::shell::output::text::{golden, json};
-use pilothouse_proto::admin::View;
+use pilothouse_proto::admin::{View, VoterSet};
 
 fn member(id: u64, state: &str, contact: Option<u64>) -> MemberStatus {
     MemberStatus {
@@ -116,17 +116,14 @@ fn status_explains_why_writes_are_blocked() {
     };
     assert_eq!(
         write_blocker(&of(["up", "unreachable", "unreachable"])),
-        "no quorum: 1 of 3 voters is up"
+        "only 1 of 3 voters is up"
     );
     assert_eq!(
         write_blocker(&of(["up", "unknown", "unreachable"])),
         "an election is pending"
     );
     let text = status(&of(["up", "down", "down"]), Style::PLAIN);
-    assert!(
-        text.contains("0 (no leader, no quorum: 1 of 3 voters is up; "),
-        "{text}"
-    );
+    assert!(text.contains("0 (no leader, only 1 of 3 voters is up; "), "{text}");
 }
 
 #[test]

@@ -81,7 +81,7 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     }
     console.note(&how_to_start(&asked.hosts, &files));
     console.note(&format!(
-        "the authority is in {}: back it up, and keep it off the controllers",
+        "the CA is in {}: back it up, and keep it off the controllers",
         own[0].display()
     ));
     let renewal = match asked.days < ISSUER_DAYS {
@@ -179,10 +179,13 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
         .is_none_or(|own| own.current().domain() != issuer.trust_domain())
     {
         return Err(Failure::new(format!(
-            "your certificate is not from the authority in {}",
+            "your certificate is not from the CA in {}",
             asked.dir.display()
         ))
-        .hint("name the cluster's client.toml with --config; or name its authority with --dir, and an admin's certificate with --tls-dir"));
+        .hint(
+            "name the cluster's client.toml with --config; or name its CA with --dir, and an admin's certificate \
+             with --tls-dir",
+        ));
     }
     let asking = request(&asked.reach, async |mut client| {
         client.inspect(InspectRequest::default()).await

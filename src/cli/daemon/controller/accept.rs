@@ -61,7 +61,7 @@ pub(crate) async fn opener(
 async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Result<Vec<u8>, Failure> {
     let pinned =
         BootstrapClient::with_pinned_issuers(token.trust_domain.clone(), &file.ca_controllers, &token.ca_sha256);
-    let (client, _) = pinned.map_err(|_| Failure::new("it is from another cluster's authority").hint(INVITE_AGAIN))?;
+    let (client, _) = pinned.map_err(|_| Failure::new("it is from another cluster's CA").hint(INVITE_AGAIN))?;
     let request = AcceptRequest {
         token_id: token.id.to_bytes().into(),
         secret: token.secret.bytes().into(),
@@ -76,7 +76,7 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
             Err(refusal) => refusal,
         };
         if reason_of(&refusal) == Some(OUTDATED_INVITATION) {
-            return Err(Failure::new("an issuer was replaced after it was made")
+            return Err(Failure::new("a CA was replaced after it was made")
                 .hint(format!("revoke it (`pilothouse token list`), and {INVITE_AGAIN}")));
         }
         is_known |= reason_of(&refusal) == Some(NOT_REACHED);

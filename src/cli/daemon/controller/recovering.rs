@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::daemon::arguments::{ControllerFlags, ControllerRecover, ControllerRestore};
-use crate::shell::configured::{configured, moved_home};
+use crate::shell::configured::{configured, layered, moved_home};
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -65,18 +65,18 @@ fn refused(why: RecoveryError) -> Failure {
 fn to_repeat(plan: &Plan, source: &str) -> String {
     let (id, next) = (plan.member.id, next_id(&plan.recovered.used_ids));
     let mut text = format!(
-        "the last change in {source} is from {}; what happened after {source} is unknown:\n  \
-         repeat later bans of routers and admins, and later removals of routers\n  \
-         all join tokens are dropped ({}): create new ones\n  \
-         give new controllers ids from {next} on: routers shun those that were removed later",
+        "the last change in {source} is from {}; all later changes are lost, so afterwards:\n  \
+         repeat the bans and the `routers forget` commands that you have run since then\n  \
+         create new tokens, because all join tokens are dropped ({})\n  \
+         give new controllers ids from {next} on, because routers reject the id of a removed controller",
         render::age(&plan.from),
         counted(plan.from.tokens.len(), "token"),
     );
     if !plan.from.used_ids.contains(&id) && id.get() + 1 < next.get() {
-        text += &format!("; if {id} was one, use {next} for this controller");
+        text += &format!("; if a controller has ever had the id {id}, use {next} for this controller");
     }
     if plan.from.level < Some(FeatureLevel::SUPPORTED) {
-        text += "\n  run `pilothouse cluster upgrade finalize` if it was run later: routers may reject the lists until then";
+        text += "\n  run `pilothouse cluster upgrade finalize` if you had run it since then: routers may reject the lists until then";
     }
     text
 }
@@ -111,7 +111,8 @@ async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> 
     console.note(&describe(&plan));
     for lost in plan.from.services().lost_in(&plan.recovered.services()) {
         console.note(&format!(
-            "the service {lost} loses all addresses; routers keep the last ones until a controller has it, or you retire it"
+            "the service {lost} loses all its servers; routers keep using them until you define the service again, \
+             or retire it"
         ));
     }
     for id in &plan.from.drained {
@@ -126,8 +127,7 @@ async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> 
     }
     if matches!(tls, TlsConfig::Files(_)) && plan.from.used_ids.len() > 1 {
         console.note(
-            "this cluster has had several controllers, if only during a replacement: routers may refuse its lists until you \
-             promote a second voter, and `pilothouse check` then says so",
+            "routers may keep their old lists until you promote a second voter, because they expect two signatures",
         );
     }
     if !yes {
@@ -179,6 +179,15 @@ fn describe(plan: &Plan) -> String {
 
 /// An operator who works on a copy of the home must hear that the command would change the original.
 fn read_config(flags: &ControllerFlags, console: Console) -> Result<ControllerConfig, Failure> {
+    if flags.file().is_none()
+        && layered::<ControllerFile>(None, flags.values())?
+            .written
+            .data_dir
+            .is_none()
+    {
+        return Err(Failure::new("this host has no controller in the usual directory")
+            .hint("run this on the controller's host; if its files are elsewhere, name them with --home or --config"));
+    }
     if let Some(moved) = moved_home::<ControllerFile>(flags.file(), flags.values()) {
         console.note(&format!("warning: {}", moved.message()));
     }

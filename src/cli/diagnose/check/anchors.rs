@@ -7,7 +7,7 @@ use crate::shell::output::checks::{Findings, Grade};
 use crate::shell::output::text::listed;
 
 const HINT: &str =
-    "run `pilothouse pki rotate`; unless an issuer is being replaced, find out who has changed the ca-*.pem files";
+    "run `pilothouse pki rotate`; unless a CA is being replaced, find out who has changed the ca-*.pem files";
 
 /// `own` are the operator's anchors, which are those of controllers alone. Members without TLS report none.
 pub(super) fn compare(members: &[InspectionResult], own: &[String], findings: &mut Findings) {
@@ -26,13 +26,13 @@ pub(super) fn compare(members: &[InspectionResult], own: &[String], findings: &m
     let has_more = !own.is_empty() && of_controllers > own.len() && own.iter().all(|name| trusted.contains(name));
     if groups.len() > 1 {
         let groups: Vec<_> = groups.values().map(|names| listed(names)).collect();
-        let finding = format!("the members trust different issuers: {}", groups.join(" | "));
+        let finding = format!("the members trust different CAs: {}", groups.join(" | "));
         findings.push(Grade::Fail, "anchors", &finding, HINT);
     } else if has_more {
         findings.push(
             Grade::Warn,
             "anchors",
-            "the members trust an issuer of controllers that you do not",
+            "the members trust a CA of controllers that you do not",
             HINT,
         );
     } else {

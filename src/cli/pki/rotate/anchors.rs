@@ -33,14 +33,15 @@ impl Rotation<'_> {
         if agreeing.is_empty() && !has_only_more {
             self.check_issuers_are_trusted(first)?;
             self.console.note(
-                "warning: no controller has the anchors of this authority. If it is an old copy, use the newest. If the \
-                 controllers' ca-*.pem files were edited, `--issuer routers` also gives them those of the authority again",
+                "warning: no controller has the certificates of this CA. If it is an old copy, use the newest. If \
+                 the controllers' ca-*.pem files were edited, `--issuer routers` also gives them those of the CA \
+                 again",
             );
             return Ok(());
         }
         for host in differing {
             if self.step(format!(
-                "giving {} the anchors of the authority, because its own differ",
+                "giving {} the CA certificates, because its own differ",
                 host.name
             )) {
                 let mut statement = self.authority.state_anchors()?;
@@ -62,12 +63,11 @@ impl Rotation<'_> {
         for kind in RoleKind::VARIANTS {
             let current = anchor_names(*kind, self.authority.current(*kind)?.as_bytes());
             if !current.iter().all(|name| host.files.trusted.contains(name)) {
-                let message = format!(
-                    "{} does not trust this authority's issuer of {}",
-                    host.name,
-                    plural(*kind)
-                );
-                return Err(Failure::new(message).hint("after a theft, copy the newest files to each controller; otherwise use the newest copy of the authority"));
+                let message = format!("{} does not trust this CA's issuer of {}", host.name, plural(*kind));
+                return Err(Failure::new(message).hint(
+                    "after a theft, copy the newest files to each controller; otherwise use the newest copy of the \
+                     CA",
+                ));
             }
         }
         Ok(())

@@ -85,7 +85,7 @@ pub(super) fn explained(error: ClientError) -> Failure {
             ..
         } => Failure::new("its version is older than 0.6").hint("upgrade it, or use `pilothouse pki renew`"),
         ClientError::Refused { reason, message, .. } if reason == NOT_INSTALLED => Failure::new(message)
-            .hint("mend that and repeat the command, or use `pilothouse pki renew` and copy the files"),
+            .hint("fix that and repeat the command, or use `pilothouse pki renew` and copy the files"),
         error @ ClientError::Unreachable { .. } => Failure::from(error).hint(
             "start it, or name its admin port with --endpoint; if its certificate has expired, add --accept-risk \
              expired-controllers",
@@ -103,7 +103,7 @@ impl Rotation<'_> {
         let ours = issuer.certificate_pem() + &self.authority.predecessors(kind)?;
         let Ok(held) = leaf_issued_by(chain, &ours) else {
             self.console.note(&format!(
-                "another authority has signed {}, so its certificate stays",
+                "another CA has signed {}, so its certificate stays",
                 host.name
             ));
             return Ok(());

@@ -221,8 +221,7 @@ impl Rotation<'_> {
         let mut others = self.authority.operators_of(old);
         others.retain(|other| *other != own.name);
         if !self.authority.knows_its_operators() {
-            others
-                .push("any operator that a backup of the authority, or a version before 0.7, has not noted".to_owned());
+            others.push("any operator that a backup of the CA, or a version before 0.7, has not noted".to_owned());
         }
         if others.is_empty() || self.accepts(RotationRisk::LockOutAdmins) {
             return Ok(());
@@ -260,14 +259,14 @@ impl Rotation<'_> {
         let (away, others): (Vec<_>, Vec<_>) = behind.into_iter().partition(is_away);
         if !away.is_empty() {
             self.console.note(&format!(
-                "these routers take the new anchors when they return: {}",
+                "these routers take the new CA certificates when they return: {}",
                 named(&away)
             ));
         }
         if !others.is_empty() {
             self.console.note(&format!(
-                "warning: these routers have not taken the new anchors, and verify controllers through the old issuer \
-                 until you copy ca-controllers.pem to them: {}",
+                "warning: these routers have not taken the new CA certificates, and verify controllers through the \
+                 old issuer until you copy ca-controllers.pem to them: {}",
                 named(&others)
             ));
         }

@@ -143,8 +143,10 @@ impl Rotation<'_> {
         if !controllers.iter().any(|host| host.is_ours) {
             let dir = self.asked.dir.display();
             return Err(
-                Failure::new(format!("the authority in {dir} has signed none of the controllers"))
-                    .hint("name the cluster's authority with --dir, and not an older copy of it; if you have several clusters, choose one with --config"),
+                Failure::new(format!("the CA in {dir} has signed none of the controllers")).hint(
+                    "name the cluster's CA with --dir, and not an older copy of it; if you have several \
+                         clusters, choose one with --config",
+                ),
             );
         }
         self.align_anchors(&mut controllers).await?;

@@ -45,7 +45,7 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
     let own = shell_word(own.unwrap_or(Path::new("YOUR-TLS-DIR")));
     let rest = match kind {
         RoleKind::Controller => {
-            "Replace ca-controllers.pem on every router and for every operator by that of the authority. A host\n   \
+            "Replace ca-controllers.pem on every router and for every operator by that of the CA. A host\n   \
              that you miss keeps working, and still trusts the thief. Restart the routers. Reset one that holds a\n   \
              false list with `pilothouse router trust`."
         }

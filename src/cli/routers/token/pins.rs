@@ -32,7 +32,7 @@ pub(super) fn keep_own(
     let file = own.files().ca_controllers.display();
     if token.ca_sha256.is_empty() {
         return Err(Failure::new(format!("the leader trusts none of the issuers in {file}"))
-            .hint("get that file again from the host of the authority"));
+            .hint("get that file again from the host of the CA"));
     }
     if token.ca_sha256.len() < proposed {
         console.note(&format!(

@@ -69,8 +69,10 @@ impl AuthorityDir<'_> {
         let read =
             certificate.and_then(|certificate| Ok((certificate, read_key(&self.key(kind)).map_err(Failure::of)?)));
         let (certificate, key) = read.map_err(|why| {
-            why.doing(doing.clone())
-                .hint("run it on the authority's host; this must be a directory of `pilothouse pki init`, or the `ca` of `cluster init`")
+            why.doing(doing.clone()).hint(
+                "run it on the CA's host; this must be a directory of `pilothouse pki init`, or the `ca` of \
+                     `cluster init`",
+            )
         })?;
         match Issuer::open(&certificate, &key) {
             Ok(issuer) if issuer.kind() == kind => self.with_crosses(issuer).map_err(|why| why.doing(doing)),

@@ -161,7 +161,7 @@ impl AuthorityDir<'_> {
             return Ok(());
         }
         Err(Failure::new(format!(
-            "{} is outdated: a controller has newer anchors than this authority",
+            "{} is outdated: a controller has newer CA certificates than this directory",
             self.0.display()
         ))
         .hint("use the newest copy; if that is lost, see `pilothouse help certificates`"))

@@ -20,7 +20,7 @@ pub(crate) fn report(findings: &Findings, format: Option<OutputFlag>, console: C
         0 => Ok(ExitStatus::Done),
         failed => Err(
             Failure::new(format!("{failed} of {} checks found a problem", findings.checks.len()))
-                .hint("each finding names its remedy; nothing was changed"),
+                .hint("begin with the lines that say `fail`; nothing was changed"),
         ),
     }
 }

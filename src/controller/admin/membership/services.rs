@@ -178,9 +178,12 @@ pub(crate) async fn publish(
     changes.make(turn, Request::SetServices(next.clone())).await?;
     for id in configured.keys().filter(|id| next.of(**id) != before.of(**id)) {
         let origin = Origin::here(format!("the configuration of controller {id}"));
+        let action = setting(*id, &next.of(*id));
+        // The servers may come from stored services as well as from that controller's file.
+        let message = format!("the cluster has {}", action.words);
         changes
             .audit
-            .record(&origin, setting(*id, &next.of(*id)), outcome(&Ok::<_, AdminError>(())))
+            .record_as(message, &origin, action, outcome(&Ok::<_, AdminError>(())))
             .await;
     }
     Ok(())

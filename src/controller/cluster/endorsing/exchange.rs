@@ -103,7 +103,7 @@ impl ListSigner {
                         taken
                     }
                     Err(why) => {
-                        tracing::debug!(controller = %id, why = why.message(), "could not exchange endorsements");
+                        tracing::debug!(controller = %id, why = why.message(), "could not exchange signatures");
                         false
                     }
                 },

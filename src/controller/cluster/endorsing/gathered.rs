@@ -103,7 +103,7 @@ impl EndorsementSet {
         }
         let (signers, rejected) = store.signers(&derived.bytes, std::slice::from_ref(&endorsement));
         for (controller, why) in rejected {
-            tracing::warn!(%controller, %why, "rejected an endorsement of the controller list");
+            tracing::warn!(%controller, %why, "rejected a signature of the controller list");
         }
         let good = signers.contains(&endorsement.controller);
         if good {

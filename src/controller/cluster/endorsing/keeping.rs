@@ -42,7 +42,7 @@ impl ListSigner {
             Ok(Some(payload)) => payload,
             Ok(None) => return,
             Err(error) => {
-                tracing::warn!(%error, "cannot read the endorsements of the published list; will collect them again");
+                tracing::warn!(%error, "cannot read the signatures of the published list; will collect them again");
                 return;
             }
         };
@@ -93,7 +93,7 @@ impl ListSigner {
                 self.saved.send_replace(Some(version));
             }
             Err(error) => {
-                tracing::warn!(%error, "cannot save the endorsements of the published list; will retry with the next");
+                tracing::warn!(%error, "cannot save the signatures of the published list; will retry with the next");
             }
         }
     }

@@ -98,7 +98,7 @@ impl ListSigner {
                     self.gathered_more();
                 }
             }
-            Err(why) => tracing::error!(%why, "cannot endorse the controller list"),
+            Err(why) => tracing::error!(%why, "cannot sign the controller list"),
         }
     }
 }

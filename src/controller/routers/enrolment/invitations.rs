@@ -103,7 +103,7 @@ impl Enroller {
         let opened = self.redeem_invitation(&invitation, &redemption, request.anchors).await;
         if !matches!(opened, Err(EnrolmentError::Refused(TokenRefusal::WrongSecret))) {
             let subject = format!("controller {}", invitation.controller);
-            let action = Action::new("use_invitation", &subject, format!("open the key of {subject}"));
+            let action = Action::new("use_invitation", &subject, format!("join as {subject}"));
             let origin = Origin::here("the holder of an invitation");
             self.audit.record(&origin, action, outcome(&opened)).await;
         }

@@ -109,8 +109,14 @@ impl Enrolment for Enroller {
                     &subject,
                     format!("have a certificate issued for {subject} with token {token}"),
                 );
+                let message = format!("{subject} enrolled with token {token}");
                 self.audit
-                    .record(&Origin::here("the holder of a join token"), action, "done".into())
+                    .record_as(
+                        message,
+                        &Origin::here("the holder of a join token"),
+                        action,
+                        "done".into(),
+                    )
                     .await;
             }
             Err(error) => {

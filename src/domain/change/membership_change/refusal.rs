@@ -143,7 +143,8 @@ impl Refusal {
             }
             Self::LastVoter { .. } => "promote another controller first",
             Self::LosesQuorum { .. } => {
-                "bring the others back first, and wait until `pilothouse cluster status` shows that they have caught up"
+                "first start or undrain the other voters, and wait until `pilothouse cluster status` shows that \
+                 they have caught up"
             }
             Self::NoSuccessor { .. } => "bring another voter back first, and wait until it has caught up",
             Self::ChangeInProgress => "wait until `pilothouse cluster status` shows one voter set",

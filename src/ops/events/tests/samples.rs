@@ -286,7 +286,7 @@ fn service_events() -> Vec<Event> {
         Event::ServicesKept { services: "api".into() },
         Event::ServiceDown {
             service: "api".into(),
-            reason: "no working address: 10.0.0.1:6443: status 503".into(),
+            reason: "no working server: 10.0.0.1:6443: status 503".into(),
         },
         Event::WritesStalled,
         Event::CertificateUnsaved {

@@ -44,8 +44,8 @@ impl CertificateRenewer {
             };
             let (number, store) = (statement.number(), store.clone());
             match blocking(move || store.install(&Update::Anchors(statement))).await {
-                Ok(()) => tracing::info!(%controller, number, "installed new trust anchors"),
-                Err(why) => tracing::warn!(%controller, number, %why, "cannot install new trust anchors"),
+                Ok(()) => tracing::info!(%controller, number, "installed new CA certificates"),
+                Err(why) => tracing::warn!(%controller, number, %why, "cannot install new CA certificates"),
             }
         }
         !answers.is_empty()

@@ -38,7 +38,7 @@ async fn a_removal_that_would_strand_a_recent_router_is_refused() {
     cluster
         .run(1, "cluster remove 3 --yes")
         .await
-        .is(1, "but 3: 1, among them edge-1");
+        .is(1, "router edge-1 reaches no controller in service except controller 3");
     cluster
         .run(1, "cluster drain 3 --yes")
         .await

@@ -35,11 +35,7 @@ async fn convergence_names_the_routers_that_refuse_and_waits_for_a_share() {
         .await
         .is(0, "1 of 2 connected routers hold list 1.1");
     cluster
-        .shows(
-            1,
-            "check --routers",
-            "1 router refusing the list as stale, among them edge-2",
-        )
+        .shows(1, "check --routers", "router edge-2 refuses the newest list (stale)")
         .await
         .is(1, "fail");
     cluster
@@ -123,9 +119,7 @@ async fn a_router_is_reported_when_it_registers_and_while_it_is_lost() {
     cluster
         .shows(0, "events --router edge-1", "router edge-1 registered")
         .await;
-    cluster
-        .shows(0, "check", "without a session: 1, among them edge-1")
-        .await;
+    cluster.shows(0, "check", "router edge-1 has been disconnected").await;
 
     cluster.run(0, "cluster transfer --to 2").await.is(0, "");
     cluster.shows(0, "check", "edge-1 (reported by controller-2)").await;
@@ -134,7 +128,9 @@ async fn a_router_is_reported_when_it_registers_and_while_it_is_lost() {
         "a new leader changes nothing"
     );
     let _session = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
-    cluster.shows(0, "events", "resolved: registered routers without").await;
+    cluster
+        .shows(0, "events", "resolved: router edge-1 has been disconnected")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -145,13 +141,13 @@ async fn lost_routers_are_named_newest_first_and_stay_lost_over_a_restart() {
         register(port, registration(id, 1, 1)).await.unwrap();
     }
     let (mut session, _) = Session::welcomed(port, hello("recent", 1)).await;
-    cluster.shows(0, "events", "session: 3, among them old-").await;
+    cluster.shows(0, "events", "3 routers (old-").await;
     session.adopt().await;
     drop(session);
-    cluster.shows(0, "check", "session: 4, among them recent, old-").await;
+    cluster.shows(0, "check", "4 routers (recent, old-").await;
 
     cluster.restart_with(0, |_| {}).await;
-    cluster.shows(0, "check", "session: 4, among them recent, old-").await;
+    cluster.shows(0, "check", "4 routers (recent, old-").await;
     let events = cluster.run(0, "events").await;
     assert!(!events.out.contains("resolved: registered"), "{events:?}");
 }

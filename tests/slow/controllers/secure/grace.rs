@@ -155,11 +155,11 @@ async fn removal_names_disconnected_routers_that_know_no_other_controller() {
         .await
         .is(0, "");
     cluster.run(0, "cluster promote 2 --wait").await.is(0, "");
-    let named = "may know none of the remaining controllers: 1, among them away";
+    let named = "router away is disconnected, and may know none of the remaining controllers";
     let flags = "--dry-run --accept-risk strand-routers";
     cluster.run(0, &format!("cluster remove 1 {flags}")).await.is(0, named);
     let other = cluster.run(0, &format!("cluster remove 2 {flags}")).await.is(0, "");
-    assert!(!format!("{other:?}").contains("among them"), "{other:?}");
+    assert!(!format!("{other:?}").contains("may know none"), "{other:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
