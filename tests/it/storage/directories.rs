@@ -337,3 +337,24 @@ fn refuses_a_journal_without_an_acknowledged_write() {
     damage(last);
     assert_eq!(Directory::open(folder.path()).unwrap().log().last_index(), Some(8));
 }
+
+#[tokio::test]
+async fn a_write_to_a_deleted_log_is_not_acknowledged() {
+    for name in ["log/db", "log/journal-0", "log/journal-1"] {
+        let folder = closed_directory();
+        // The sync then ends within its request.
+        let settings = DirectoryOptions {
+            io_mode: IoMode::Inline,
+            ..DirectoryOptions::default()
+        };
+        let directory = Directory::open_with(folder.path(), settings).unwrap();
+        directory.log().append(&[entry(10)]).unwrap();
+        directory.flusher().sync().await.unwrap();
+
+        fs::remove_file(folder.path().join(name)).unwrap();
+        directory.log().append(&[entry(11)]).unwrap();
+        let forbidden = Box::new(|result| panic!("the write was answered with {result:?}"));
+        directory.flusher().request_sync(forbidden).await.unwrap();
+        assert_eq!(directory.lost_file(), Some(folder.path().join(name).as_path()));
+    }
+}

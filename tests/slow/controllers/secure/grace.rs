@@ -170,7 +170,7 @@ async fn router_that_cannot_save_its_certificate_returns_and_is_judged_by_the_on
     let on_disk = || fs::read_to_string(folder.join("certificate.pem")).unwrap();
     let noted = || {
         let node = cluster.controllers[0].running().node();
-        node.read(|state| state.routers.get("edge-1").unwrap().notes.certificate)
+        node.read(|state| state.routers.get("edge-1")?.notes.certificate)
     };
     let (file_before, noted_before) = (on_disk(), noted());
     // Folders take all names of its temporary file, which stops root too.
@@ -186,9 +186,17 @@ async fn router_that_cannot_save_its_certificate_returns_and_is_judged_by_the_on
     cluster.shows(0, "check --routers", "certificate_unsaved").await;
     assert_eq!((on_disk(), noted()), (file_before.clone(), noted_before));
 
+    // Its new record needs the key, or the next start could not renew the certificate on its disk.
+    cluster.run(0, "routers forget edge-1").await.is(0, "");
+    let key_only = eventually("the new record has the key", async || noted()).await;
+    assert_eq!(key_only.not_after_s, 0);
+    agent.stop().await;
+    let agent = connected(&cluster, &data, "edge-1", true).await;
+    cluster.shows(0, "routers show edge-1", cause).await;
+
     obstacles.iter().for_each(|path| fs::remove_dir(path).unwrap());
     eventually("the certificate is saved and noted", async || {
-        (on_disk() != file_before && noted() != noted_before).then_some(())
+        (on_disk() != file_before && noted() != noted_before && noted()?.not_after_s > 0).then_some(())
     })
     .await;
     cluster.shows(0, "events", "resolved: the renewed certificate").await;
