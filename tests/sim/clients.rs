@@ -240,7 +240,9 @@ async fn list(world: &World, through: &Daemon, only: &str) -> Option<Vec<RouterS
     let page = within(CALL_MS_MAX, world.admin(through).await?.list_routers(request))
         .await?
         .into_inner();
-    assert!(!page.more, "all routers fit on one page");
+    // The routers of `write_large` come last, and no client reads them.
+    let has_all = !page.more || page.routers.last().is_some_and(|last| last.id.starts_with("large-"));
+    assert!(has_all, "all routers with a history fit on one page");
     let written_ms = page.routers.iter().map(|router| router.updated_ms).max().unwrap_or(0);
     let ahead_ms = written_ms.saturating_sub(pilothouse::ops::events::since_1970().as_millis() as u64);
     let mut record = world.record();
