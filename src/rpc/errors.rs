@@ -259,6 +259,9 @@ pub enum AdminError {
     /// A change could take a working service down.
     #[error("this could take the service {service} down: {reason}")]
     ServiceAtRisk { service: String, reason: String },
+    /// Like [`Self::NoLeader`], from a controller whose log was deleted or replaced.
+    #[error("controller {controller} has lost its data, and knows no leader")]
+    StorageLost { controller: ControllerId },
 }
 
 fn listed(blockers: &[Blocker]) -> String {

@@ -290,6 +290,8 @@ impl From<InvalidRequest> for Status {
     }
 }
 
+pub(crate) const SAVE_FIRST: &str = "do not restart a controller that has lost its data: first run \
+                                     `pilothouse snapshot save --stale FILE`, then follow `pilothouse help recovery`";
 const STRANDS: &str = "repair that first: `pilothouse routers show ID --live` shows the cause; to continue anyway, add --accept-risk \
      strand-routers";
 const AT_RISK: &str = "see `pilothouse cluster services`; to do it anyway, add `--accept-risk strand-routers`";
@@ -348,6 +350,7 @@ impl From<AdminError> for Status {
             AdminError::ServiceAtRisk { .. } => (FailedPrecondition, "service_at_risk", AT_RISK),
             AdminError::ReachUnknown { .. } => (FailedPrecondition, REACH_UNKNOWN, REPEAT_OR_ACCEPT),
             AdminError::NotAsked { .. } => (Unavailable, "not_asked", "`pilothouse check` shows why"),
+            AdminError::StorageLost { .. } => (Unavailable, NO_LEADER, SAVE_FIRST),
             AdminError::CopyGone => (NotFound, "copy_gone", "save it again from the beginning"),
             AdminError::TooManyCopies { .. } => (ResourceExhausted, "too_many_copies", COPIES),
             AdminError::UpgradeBlocked { blockers, .. } => {

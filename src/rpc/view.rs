@@ -68,6 +68,12 @@ pub trait HasView {
         stated(self.view())
     }
 
+    /// The last log entry that the responding controller has applied; 0 if the response does not say.
+    #[doc(hidden)]
+    fn applied_index(&self) -> u64 {
+        0
+    }
+
     /// The view as it was stated; `None` from older builds.
     fn view(&self) -> Option<&admin::View>;
 }
@@ -82,6 +88,11 @@ fn stated(view: Option<&admin::View>) -> Respondent {
 }
 
 impl HasView for admin::StatusResponse {
+    fn applied_index(&self) -> u64 {
+        let own = self.members.iter().find(|member| member.id == self.answered_by);
+        own.map_or(0, |member| member.applied_index)
+    }
+
     /// Older builds do not state the role, but it follows from the other fields.
     fn respondent(&self) -> Respondent {
         let is_member = self.members.iter().any(|member| member.id == self.answered_by);

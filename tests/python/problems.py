@@ -39,6 +39,11 @@ def with_api(network, older=()):
     return site
 
 
+def delete_data(number):
+    # The directory goes in one step, because the controller may be creating a file.
+    shutil.rmtree(pathlib.Path(f"c{number}/data").rename(f"deleted-{number}"), ignore_errors=True)
+
+
 def a_leader_whose_data_is_replaced_withdraws(network):
     site = Site(network)
     sh("mv c1/data moved && cp -a moved c1/data")
@@ -62,11 +67,11 @@ def the_last_copy_is_saved_from_memory(network):
     site = with_api(network)
     edge = Edge(0, "api")
     edge.until_only(*NUMBERS)
+    delete_data(3)
+    until("its withdrawal", lambda: "controller 3 runs, but has lost its data" in run("cluster status").stderr)
     succeed("routers ban before")
-    until("the same state", lambda: len({one["applied_index"] for one in report("cluster", "status")["members"]}) == 1)
-    for number in NUMBERS:
-        # One step, because the controller may be creating a file.
-        shutil.rmtree(pathlib.Path(f"c{number}/data").rename("deleted"), ignore_errors=True)
+    delete_data(2)
+    delete_data(1)
     assert run("routers ban after --timeout 3").returncode == 1, "a change was confirmed that no file keeps"
     until("the events", lambda: all("storage_lost" in log(f"controller-{number}") for number in NUMBERS))
     until("the advice", lambda: "do not restart" in run("cluster status").stderr)
@@ -75,7 +80,10 @@ def the_last_copy_is_saved_from_memory(network):
     site.unready.add(2)
     edge.until_only(1, 3)
     assert [health(network, number, "--alive").returncode for number in NUMBERS] == [0, 0, 0]
-    succeed("snapshot save --stale last.snapshot")
+    until("the advice of a plain save", lambda: "--stale" in run("snapshot save last.snapshot").stderr)
+    # The memory of controller 3 lacks the ban, so the command must not choose it.
+    for _ in range(5):
+        assert re.search(r"banned +1", succeed("snapshot save --stale last.snapshot").stdout)
     assert not list(pathlib.Path().glob("c?/data"))
 
     site.restore("last.snapshot")

@@ -134,6 +134,16 @@ async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Fail
         Output::Table => status(&answer, console.style()),
     })?;
     staleness::check(&view)?;
+    for member in answer
+        .members
+        .iter()
+        .filter(|member| majority::has_lost_its_data(member))
+    {
+        console.note(&format!(
+            "warning: controller {} runs, but has lost its data; run `pilothouse check` before you restart it",
+            member.id
+        ));
+    }
     if answer.leader > 0 {
         return Ok(ExitStatus::Done);
     }

@@ -179,6 +179,14 @@ impl Leader {
         loop {
             match attempt().await {
                 Err(ProposeError::NoQuorum) if Instant::now() < deadline => {}
+                Err(ProposeError::NotRunning { .. }) if self.node.lost_file().is_some() => {
+                    return Err(AdminError::StepFailed {
+                        step: "the request".into(),
+                        reason:
+                            "the leader has just lost its data, so it is unknown whether the change will take effect"
+                                .into(),
+                    });
+                }
                 outcome => return outcome.map_err(unproposed),
             }
             // The pause does not grow: the attempt is local, and the lease may be short again.
@@ -207,7 +215,7 @@ impl Leader {
                 return Ok(self.node.read(|state| state.applied.map_or(0, |applied| applied.index)));
             }
             Location::At(leader) => leader,
-            Location::Unknown => return Err(AdminError::NoLeader),
+            Location::Unknown => return Err(self.no_leader()),
         };
         let applied = peers::applied_by_leader(&self.node, leader, within).await;
         let target = applied.map_err(|why| AdminError::LeaderUnreachable {
@@ -220,6 +228,14 @@ impl Leader {
         Ok(target)
     }
 
+    /// The usual advice to start controllers could destroy the last copy of the state.
+    fn no_leader(&self) -> AdminError {
+        match self.node.me().id {
+            Some(controller) if self.node.lost_file().is_some() => AdminError::StorageLost { controller },
+            _ => AdminError::NoLeader,
+        }
+    }
+
     /// Where a read is served.
     pub(crate) fn place(&self, hops: u32) -> Result<ServedBy, AdminError> {
         if self.node.me().cluster.is_none() || self.serving.is_removed() {
@@ -227,7 +243,7 @@ impl Leader {
         }
         match self.locate() {
             Location::Here => Ok(ServedBy::Itself),
-            Location::Unknown => Err(AdminError::NoLeader),
+            Location::Unknown => Err(self.no_leader()),
             Location::At(_) if hops >= HOPS_MAX => Err(AdminError::TooManyHops { hops }),
             Location::At(leader) => Ok(ServedBy::Leader(leader, Box::new(self.client_of(leader, hops)?))),
         }

@@ -21,6 +21,9 @@ struct Summary {
 
 pub(crate) fn line(serving: &Serving, publisher: &ListPublisher) -> String {
     let node = serving.node();
+    if node.lost_file().is_some() && !serving.is_removed() {
+        return "running from memory only, because its data is lost".to_owned();
+    }
     let voters = node.read(|state| {
         state
             .membership

@@ -121,6 +121,8 @@ impl Status {
     pub(crate) fn withdraw(&mut self) {
         self.role = RaftRole::Stopped;
         self.leader = None;
+        // A former leader has no contact of this kind, but it took part until now.
+        self.leader_contact.get_or_insert_with(Instant::now);
         self.members.clear();
     }
 

@@ -51,10 +51,7 @@ impl AdminClient {
             match next {
                 Some((Ok(answer), connection)) => {
                     let last = answer.respondent() == Respondent::Leader;
-                    if best
-                        .as_ref()
-                        .is_none_or(|(held, _)| answer.respondent() > held.respondent())
-                    {
+                    if best.as_ref().is_none_or(|(held, _)| rank(&answer) > rank(held)) {
                         best = Some((answer, connection));
                     }
                     if !last {
@@ -74,6 +71,11 @@ impl AdminClient {
             return Ok(answer);
         }
     }
+}
+
+/// Without a leader, the newest state counts: a snapshot of it may be the last copy.
+fn rank(answer: &impl HasView) -> (Respondent, u64) {
+    (answer.respondent(), answer.applied_index())
 }
 
 /// Selects the most informative error: one that a controller returned, rather than a timeout or the error of a

@@ -1,6 +1,7 @@
 //! Why a cluster has no leader, and what to do about it.
 
 use crate::convert::status::MemberState;
+use crate::status::SAVE_FIRST;
 use pilothouse_domain::text::counted;
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
@@ -23,8 +24,7 @@ pub fn cause(status: &StatusResponse) -> String {
 #[must_use]
 pub fn hint(status: &StatusResponse) -> &'static str {
     if status.members.iter().any(has_lost_its_data) {
-        "do not restart a controller that has lost its data: first run `pilothouse snapshot save --stale FILE`, then \
-         follow `pilothouse help recovery`"
+        SAVE_FIRST
     } else if shortage(status).is_some() {
         "first start the missing controllers, or repair the network to them; only if they are lost for good, follow \
          `pilothouse help recovery`"
@@ -33,7 +33,8 @@ pub fn hint(status: &StatusResponse) -> &'static str {
     }
 }
 
-pub(super) fn has_lost_its_data(member: &MemberStatus) -> bool {
+#[must_use]
+pub fn has_lost_its_data(member: &MemberStatus) -> bool {
     member
         .conditions
         .iter()

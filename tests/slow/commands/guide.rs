@@ -97,6 +97,7 @@ async fn commands_of_the_recovery_guide_work() {
         .await;
     fleet.routers_are_current().await;
     guide.run("save", &[newest]).await;
+    guide.run("stale", &[]).await.is(0, "saved last.snapshot");
 
     // Two of three are lost, and the third continues alone.
     for lost in [0, 1, 3] {
