@@ -232,7 +232,7 @@ def use(cluster, servers, browser):
     took = time.monotonic() - began
     print(f"the killed leader is shown after {took:.2f} s")
     assert took < 2
-    browser.shows("#problems", "0 voters may fail")
+    browser.shows("#problems", "if one more controller fails")
     browser.looks("light", 375, None)
     browser.looks("dark", 375, None)
     assert not (errors := browser.errors()), errors

@@ -246,7 +246,7 @@ async fn forget(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console)
     console.note(selection::ENDS_GRACE);
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "forgotten": id.to_string() })),
-        Output::Table => format!("router {id} was deleted; if it connects again, it registers again\n"),
+        Output::Table => format!("router {id} was deleted; a running router registers again\n"),
     })?;
     Ok(ExitStatus::Done)
 }

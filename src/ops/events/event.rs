@@ -613,7 +613,7 @@ pub enum Event {
                    itself"
     )]
     WritesStalled,
-    #[error("{routers} can use no healthy server of the service {service}")]
+    #[error("{routers} cannot use the service {service}, although it has a healthy server")]
     #[strum(
         message = "look for a firewall between the router and the servers, or for a frozen server; `pilothouse \
                    routers show ID` shows what the router sees"

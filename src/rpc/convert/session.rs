@@ -151,7 +151,7 @@ pub fn goodbye(farewell: Farewell) -> Kind {
         Farewell::Draining { .. } => ("draining", "this controller is stopping: use another one", RETRY_AFTER),
         Farewell::Move { .. } => (
             "draining",
-            "an operator moves this session: use another controller",
+            "an operator moves this session, or has forgotten this router: open a new session",
             RETRY_AFTER,
         ),
         Farewell::NotMember => (

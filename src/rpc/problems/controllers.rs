@@ -49,8 +49,11 @@ fn add_majority(status: &StatusResponse, findings: &mut Findings) {
 fn add_members(status: &StatusResponse, findings: &mut Findings) {
     // A replacement needs a leader.
     let hint = match status.leader {
-        0 => "start it, or repair the network to it",
-        _ => "start it, or repair the network to it; if it is lost for good, follow `pilothouse help recovery`",
+        0 => "start that controller, or repair the network to it",
+        _ => {
+            "start that controller, or repair the network to it; if it is lost for good, follow `pilothouse help \
+             recovery`"
+        }
     };
     for member in status
         .members
@@ -75,7 +78,7 @@ fn add_tolerance(status: &StatusResponse, findings: &mut Findings) {
         };
         findings.warn(
             "tolerance",
-            "0 voters may fail: the next failure can stop all changes, but not the routers' forwarding",
+            "if one more controller fails, the cluster may accept no changes; routers would keep forwarding",
             hint,
         );
     }

@@ -95,7 +95,10 @@ fn add_reports(summary: &RouterSummary, findings: &mut Findings) {
     }
     findings.otherwise_pass(REPORTS, "all controllers reported their routers");
     if let Some(group) = in_state(summary, RouterState::Disconnected) {
-        let message = format!("{} disconnected from the controllers", subject(group, "is", "are"));
+        let message = format!(
+            "{} disconnected; a router that still runs keeps forwarding, but learns of no change",
+            subject(group, "is", "are")
+        );
         let hint = "run `pilothouse status` on the router's host; if that host is gone for good, run \
                     `pilothouse routers forget ID`";
         findings.warn(SESSIONS, message, hint);

@@ -122,7 +122,7 @@ async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> 
     }
     if !plan.from.definitions.services.is_empty() {
         console.note(
-            "later changes of stored services are lost: compare `cluster services show` before you add a second voter",
+            "later changes of stored services are lost: check `cluster services show`, and repeat them before you add a second voter",
         );
     }
     if matches!(tls, TlsConfig::Files(_)) && plan.from.used_ids.len() > 1 {
@@ -185,8 +185,11 @@ fn read_config(flags: &ControllerFlags, console: Console) -> Result<ControllerCo
             .data_dir
             .is_none()
     {
-        return Err(Failure::new("this host has no controller in the usual directory")
-            .hint("run this on the controller's host; if its files are elsewhere, name them with --home or --config"));
+        return Err(
+            Failure::new(format!("this host has no controller in {}", flags.home().display())).hint(
+                "run this on the controller's host; if its files are elsewhere, name them with --home or --config",
+            ),
+        );
     }
     if let Some(moved) = moved_home::<ControllerFile>(flags.file(), flags.values()) {
         console.note(&format!("warning: {}", moved.message()));

@@ -216,10 +216,13 @@ impl Deciding {
                 let difference = match (result.outcome, judged.map(|judged| judged.checked == Checked::Passes)) {
                     (Outcome::CannotRun, _) => format!("it cannot run the check of {name}: {}", result.reason),
                     (Outcome::Passed, Some(false)) => {
-                        format!("it passes {name} at {address}, which the majority fails")
+                        format!("server {address} of {name} passes from this controller, but fails from most others")
                     }
                     (Outcome::Passed, _) | (_, None | Some(false)) => continue,
-                    (_, Some(true)) => format!("it fails {name} at {address} without a majority: {}", result.reason),
+                    (_, Some(true)) => format!(
+                        "server {address} of {name} fails from this controller, but passes from others: {}",
+                        result.reason
+                    ),
                 };
                 let key = (name.clone(), address.clone());
                 let since_ms = before.get(&key).copied().unwrap_or(now_ms);

@@ -77,7 +77,7 @@ pub enum Refusal {
     #[error("controller {id} is the last voter: a cluster without voters can never write again")]
     LastVoter { id: ControllerId },
     /// Too few voters of the new membership are live and have caught up.
-    #[error("the change needs {needed} voters that are live and caught up, but only {live} are: writes would stop")]
+    #[error("the cluster needs {needed} voters that are live and caught up, but this would leave only {live}")]
     LosesQuorum {
         /// Size of a majority of the voter set.
         needed: usize,

@@ -84,11 +84,14 @@ async fn a_drained_controller_stays_empty_and_gets_routers_back_later() {
     cluster.run(1, "cluster drain 1").await.is(2, "1 now, 0 afterwards");
     cluster.run(1, "cluster drain 1 --yes").await.is(0, "may be stopped");
     assert!(!cluster.controllers[0].leads() && cluster.controllers[0].running().publisher().session_count() == 0);
-    cluster.run(1, "cluster drain 2 --yes").await.is(1, "writes would stop");
+    cluster
+        .run(1, "cluster drain 2 --yes")
+        .await
+        .is(1, "this would leave only 1");
     cluster
         .run(1, "cluster remove 3 --yes")
         .await
-        .is(1, "writes would stop");
+        .is(1, "this would leave only 1");
     cluster.run(1, "cluster transfer --to 1").await.is(1, "is drained");
 
     cluster.stop(0).await;
