@@ -68,7 +68,7 @@ def router_is_cut_off(network):
     until("both reports", lambda: report("cluster", "services")["services"]["db"][0]["routers"] == 2)
     sh(BLOCK)
     beside(edge.reached)
-    delay = time_until_logged("the router edge-0 can use no")
+    delay = time_until_logged("the router edge-0 cannot use")
     assert_screens("router-is-cut-off")
     assert_metric('pilothouse_service_routers_cut_off{service="db"} 1')
     assert "edge-0" in succeed("check --routers").stdout
@@ -89,7 +89,7 @@ def controllers_have_never_reached_the_ports(network):
     until("the idle router's success", lambda: "5432: up" in succeed("routers show edge-1").stdout)
     sh(BLOCK)
     assert edge.reached() is None
-    delay = time_until_logged("the router edge-0 can use no")
+    delay = time_until_logged("the router edge-0 cannot use")
     succeed("check")
     assert "service_down" not in log(1)
     return delay

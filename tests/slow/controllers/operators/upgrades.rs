@@ -351,7 +351,7 @@ async fn different_state_is_an_event_and_blocks_finalizing() {
     assert!(
         refused
             .to_string()
-            .contains(&format!("data of controller {id} differs")),
+            .contains(&format!("state of controller {id} differs")),
         "{refused}"
     );
     assert_eq!(level(&cluster, leader), Some(FeatureLevel::ONE));

@@ -122,9 +122,11 @@ async fn a_router_is_reported_when_it_registers_and_while_it_is_lost() {
     cluster.shows(0, "check", "router edge-1 has been disconnected").await;
 
     cluster.run(0, "cluster transfer --to 2").await.is(0, "");
-    cluster.shows(0, "check", "edge-1 (reported by controller-2)").await;
+    cluster
+        .shows(0, "check", "for minutes (reported by controller-2)")
+        .await;
     assert!(
-        !cluster.run(0, "events").await.out.contains("resolved: registered"),
+        !cluster.run(0, "events").await.out.contains("resolved: router edge-1"),
         "a new leader changes nothing"
     );
     let _session = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
@@ -149,7 +151,13 @@ async fn lost_routers_are_named_newest_first_and_stay_lost_over_a_restart() {
     cluster.restart_with(0, |_| {}).await;
     cluster.shows(0, "check", "4 routers (recent, old-").await;
     let events = cluster.run(0, "events").await;
-    assert!(!events.out.contains("resolved: registered"), "{events:?}");
+    assert!(
+        !events
+            .out
+            .lines()
+            .any(|line| line.contains("resolved:") && line.contains("disconnected")),
+        "{events:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

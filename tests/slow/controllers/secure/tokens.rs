@@ -60,7 +60,9 @@ async fn a_shared_token_enrols_new_routers_until_it_is_revoked() {
         .run(0, "token revoke 9b2f6c1e-4d3a-4f0b-8e57-1c6a2d9f7b40")
         .await
         .is(1, "unknown");
-    cluster.shows(0, "events", "resolved: tokens").await;
+    cluster
+        .shows(0, "events", "resolved: a limit is nearly reached, tokens")
+        .await;
 }
 
 async fn shared_token(cluster: &Cluster, uses: u32) -> (JoinToken, String) {
@@ -90,7 +92,7 @@ async fn a_reinstalled_host_blocks_nobody_and_costs_no_further_use() {
     cluster.run(0, "routers forget edge-2").await.is(0, "");
     let revoked = cluster.run(0, &format!("token revoke {id}")).await;
     revoked.is(0, "edge-1\nedge-2\n");
-    let entry = format!("router edge-2 with token {id}");
+    let entry = format!("router edge-2 enrolled with token {id}");
     cluster.run(0, "events --audit").await.is(0, &entry);
 }
 
