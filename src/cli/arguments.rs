@@ -66,7 +66,7 @@ pub enum Command {
     /// Run or check a controller
     #[command(subcommand)]
     Controller(ControllerCommand),
-    /// Run, check or enroll the router agent of this host
+    /// Run, check or enroll the router of this host
     #[command(subcommand)]
     Router(RouterCommand),
     /// Create, show and change the cluster of controllers, and its services

@@ -86,7 +86,7 @@ pub struct ControllerRestore {
 /// `router …`
 #[derive(Debug, Subcommand)]
 pub enum RouterCommand {
-    /// Run the router agent until SIGINT or SIGTERM
+    /// Run the router until SIGINT or SIGTERM
     Run(Box<RouterFlags>),
     /// Check the configuration and all saved lists, and show which list the next start uses
     Check(Box<RouterFlags>),
@@ -133,14 +133,14 @@ pub enum RouterCommand {
         #[command(flatten)]
         flags: Box<RouterFlags>,
     },
-    /// Make the running agent apply its changed configuration, without cutting a connection
+    /// Make the running router apply its changed configuration, without cutting a connection
     ///
     /// It names the changed keys that need a restart. An invalid configuration changes nothing, and the exit code is 1.
     /// With `-o json`: `pid`, `version`, `files`, `changed`, `needs_restart`, `warnings`.
     Reload(RunningDaemon),
-    /// Make the running agent start its binary again, and hand all connections to the new process
+    /// Make the running router start its binary again, and hand all connections to the new process
     ///
-    /// Install the new binary at the same path first. If it cannot take over, the agent goes on, and the exit code is
+    /// Install the new binary at the same path first. If it cannot take over, the router goes on, and the exit code is
     /// 1. With `-o json`: `pid`, `version`, `needs_restart`, `warnings`.
     Upgrade(RunningDaemon),
 }
@@ -239,7 +239,7 @@ pub struct RouterFlags {
     /// Listen address of the HTTP API
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub http: Option<String>,
-    /// Take over from the agent at standard input
+    /// Take over from the router at standard input
     #[arg(long, hide = true)]
     pub take_over: bool,
     /// Flags that both daemons have.

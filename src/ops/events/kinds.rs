@@ -91,7 +91,7 @@ kinds! {
     CertificateUnsaved: Router, Lasting, Warning,
         "The router cannot write its renewed certificate, and uses it from memory. Ends when it is saved.";
     OutputStale: Router, Lasting, Error,
-        "An output fails, so the data plane follows an older list. The message is that of the first; `pilothouse \
+        "An output fails, so its readers follow an older list. The message is that of the first output; `pilothouse \
          status` shows all. Ends when all work.";
     ServicesKept: Router, Lasting, Warning,
         "The list lacks a service without retiring it, so the router keeps its last addresses. Ends when a \

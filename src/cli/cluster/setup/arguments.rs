@@ -22,7 +22,7 @@ const PEER_PORT: u16 = 7001;
 #[derive(Debug, Args)]
 #[non_exhaustive]
 pub struct ClusterInit {
-    /// Address or name of each founder. Its four ports begin at PORT, by default 7001
+    /// Address or name of each controller. Its four ports begin at PORT, by default 7001
     #[arg(value_name = "HOST[:PORT]", required = true, value_parser = host)]
     pub hosts: Vec<Endpoint>,
     /// Directory for the CA, your certificate and your settings [default: ~/.config/pilothouse]
