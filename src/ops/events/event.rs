@@ -394,8 +394,8 @@ pub enum Event {
     /// The membership has outdated addresses of this controller.
     #[error("the cluster lists controller {controller} at {listed}, but it listens at {own}: run `{command}`")]
     #[strum(
-        message = "run that command, or configure the previous addresses again; if most controllers have moved, \
-                   follow `pilothouse help recovery`"
+        message = "run that command, or configure the previous addresses again; if most controllers have moved, use \
+                   `pilothouse controller recover` as `pilothouse help recovery` describes"
     )]
     AddressDiffers {
         controller: ControllerId,
