@@ -9,7 +9,9 @@ use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::{Table, facts};
 use crate::shell::output::text::{known, listed, or_hyphen};
 use pilothouse_domain::services::forwarding::Health;
-use pilothouse_domain::services::judgement::{Checked, Drain, Evidence, Judgement, ServerState, ServiceState, judge};
+use pilothouse_domain::services::judgement::{
+    Drain, MajorityResult, ServerFacts, ServerState, ServiceHealth, ServiceState, judge,
+};
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_proto::admin::Inspection;
@@ -159,24 +161,24 @@ fn servers(output: &Value) -> &[Value] {
 }
 
 /// Judges a forwarder by what its router knows. `primaries` are the passing ones of all its forwarders.
-fn judgement(servers: &[Value], primaries: &[&Value]) -> Judgement {
-    let evidence: Vec<_> = servers.iter().map(|server| evidence(server, primaries)).collect();
-    judge(&evidence, evidence.iter().any(|server| server.is_primary))
+fn judgement(servers: &[Value], primaries: &[&Value]) -> ServiceHealth {
+    let facts: Vec<_> = servers.iter().map(|server| server_facts(server, primaries)).collect();
+    judge(&facts, facts.iter().any(|server| server.is_primary))
 }
 
 fn verdict(server: &Value) -> Option<Verdict> {
     server["verdict"].as_str().and_then(verdicts::named)
 }
 
-fn evidence(server: &Value, primaries: &[&Value]) -> Evidence {
+fn server_facts(server: &Value, primaries: &[&Value]) -> ServerFacts {
     let is_primary_elsewhere = server["primary"] != true && primaries.contains(&&server["address"]);
     let health = server["health"].as_str().and_then(|health| health.parse().ok());
-    Evidence {
+    ServerFacts {
         checked: match verdict(server) {
             None => None,
-            Some(Verdict::Passing) => Some(Checked::Passes),
-            Some(_) if is_primary_elsewhere => Some(Checked::BadStatus),
-            Some(_) => Some(Checked::NoResponse),
+            Some(Verdict::Passing) => Some(MajorityResult::Passes),
+            Some(_) if is_primary_elsewhere => Some(MajorityResult::BadStatus),
+            Some(_) => Some(MajorityResult::NoResponse),
         },
         drain: match server["standing"].as_str() {
             Some("serving") => None,
@@ -188,7 +190,7 @@ fn evidence(server: &Value, primaries: &[&Value]) -> Evidence {
         up: (health == Some(Health::Up)).into(),
         mute: (health == Some(Health::Mute)).into(),
         down: (health == Some(Health::Down)).into(),
-        ..Evidence::default()
+        ..ServerFacts::default()
     }
 }
 

@@ -11,8 +11,8 @@ use tokio::sync::Semaphore;
 
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::draining::DrainCount;
-use crate::cluster::presence::{ClusterSessions, RouterPresence, traces};
-use pilothouse_domain::absence::Memory;
+use crate::cluster::presence::{ClusterSessions, RouterPresence, last_seen};
+use pilothouse_domain::absence::ContactWindow;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::controller_list::{Digest, ListVersion};
@@ -82,7 +82,7 @@ impl Fleet {
                 more,
                 unreachable: all.unreachable(),
                 view: Some(view),
-                silence_known_ms: all.is_undecided.get().then(|| all.memory.complete_ms()),
+                silence_known_ms: all.is_undecided.get().then(|| all.window.complete_ms()),
             }
         })
         .await
@@ -165,7 +165,7 @@ impl Fleet {
             .node()
             .read(|state| (state.routers.clone(), state.banned.clone()));
         let all = AllRouters {
-            memory: self.sessions.memory(&gathered),
+            window: self.sessions.contact_window(&gathered),
             is_undecided: Cell::default(),
             registered,
             banned,
@@ -180,7 +180,7 @@ impl Fleet {
 }
 
 struct AllRouters {
-    memory: Memory,
+    window: ContactWindow,
     /// Whether a router was left out only because the cluster cannot know for how long it has been silent.
     is_undecided: Cell<bool>,
     registered: RouterTable,
@@ -243,7 +243,7 @@ impl AllRouters {
         if !exists || wants_absent && is_connected {
             return None;
         }
-        let silence = self.memory.silence(traces(record.as_ref(), seen));
+        let silence = self.window.silence(last_seen(record.as_ref(), seen));
         let is_cared_for = !live.is_empty() && !seen.is_some_and(RouterPresence::has_unsaved_certificate);
         let router = RouterStatus {
             certificate: record

@@ -13,7 +13,7 @@ use crate::list_publisher::ListPublisher;
 use crate::services::Applications;
 use crate::transport::connection_quotas::session_capacity;
 use crate::transport::peers;
-use pilothouse_domain::absence::Memory;
+use pilothouse_domain::absence::ContactWindow;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
 use pilothouse_domain::timing::millis;
@@ -168,15 +168,15 @@ impl Sessions {
     }
 
     /// How far the reports of the members reach into the past.
-    pub(crate) fn memory(&self, gathered: &ClusterSessions) -> Memory {
-        self.memory_of(&Vec::from_iter(gathered.remembers_ms.values().copied()))
+    pub(crate) fn contact_window(&self, gathered: &ClusterSessions) -> ContactWindow {
+        self.contact_window_of(&Vec::from_iter(gathered.remembers_ms.values().copied()))
     }
 
-    pub(super) fn memory_of(&self, members_ms: &[Option<u64>]) -> Memory {
+    pub(super) fn contact_window_of(&self, members_ms: &[Option<u64>]) -> ContactWindow {
         let newest = self.publisher.history().into_iter().next();
         let no_removal_ms = newest.map_or(0, |newest| millis(newest.no_removal_since.elapsed()));
         let now_ms = self.serving.node().clock_ms();
-        Memory::new(now_ms, members_ms, no_removal_ms, millis(self.lost_after))
+        ContactWindow::new(now_ms, members_ms, no_removal_ms, millis(self.lost_after))
     }
 
     /// Asks every other member, all at the same time. `None` for those that do not respond.

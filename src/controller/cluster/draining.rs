@@ -3,9 +3,9 @@
 use std::time::Instant;
 
 use super::all_sessions::Sessions;
-use super::presence::{ClusterSessions, RouterPresence, traces};
+use super::presence::{ClusterSessions, RouterPresence, last_seen};
 use crate::services::usage::join;
-use pilothouse_domain::absence::Memory;
+use pilothouse_domain::absence::ContactWindow;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::services::waiting::{LastReport, Progress, progress};
@@ -17,7 +17,7 @@ use pilothouse_rpc::convert::status;
 
 /// One look at all routers.
 pub(crate) struct DrainCount {
-    memory: Memory,
+    window: ContactWindow,
     /// The first list with the drain.
     since: ListVersion,
     has_servers: bool,
@@ -46,7 +46,7 @@ impl DrainCount {
             since.index = query.list_index;
         }
         Some(Self {
-            memory: sessions.memory_of(&Vec::from_iter(members_ms.into_values())),
+            window: sessions.contact_window_of(&Vec::from_iter(members_ms.into_values())),
             since,
             has_servers: !query.servers.is_empty(),
         })
@@ -71,7 +71,7 @@ impl DrainCount {
                 continue;
             }
             let last = seen.map(|seen| self.last_report(seen, |held| held.version >= self.since));
-            let mut known = traces(Some(&record), seen);
+            let mut known = last_seen(Some(&record), seen);
             // A router that was gone may have just returned, to the member that does not report.
             if !gathered.unreachable.is_empty() {
                 known.gone_since_ms = 0;
@@ -80,7 +80,7 @@ impl DrainCount {
                 &mut all,
                 record.router,
                 last.unwrap_or_default(),
-                self.memory.silence(known).ms,
+                self.window.silence(known).ms,
             );
         }
         all

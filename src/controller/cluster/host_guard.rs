@@ -2,7 +2,7 @@
 
 use super::all_sessions::Sessions;
 use super::trials::Survey;
-use crate::services::overview::{Listed, Overview, Service};
+use crate::services::overview::{ListedServer, Overview, Service};
 use crate::services::situation::before_drain;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::Address;
@@ -44,7 +44,7 @@ pub(crate) async fn check(
 async fn check_service(
     survey: &Survey<'_>,
     service: &Service,
-    taken: Vec<&Listed>,
+    taken: Vec<&ListedServer>,
     drain: Drain,
     successor: Option<ControllerId>,
     recheck: Option<Recheck>,

@@ -7,7 +7,7 @@ use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pilothouse_domain::absence::Traces;
+use pilothouse_domain::absence::LastSeen;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::state::RouterRecord;
 use pilothouse_domain::timing::millis;
@@ -43,8 +43,8 @@ pub(crate) fn is_unsaved(condition: &ReportedEvent) -> bool {
 }
 
 /// What the replicated state and the controllers know about the last contact with a router.
-pub(crate) fn traces(record: Option<&RouterRecord<'_>>, seen: Option<&RouterPresence>) -> Traces {
-    Traces {
+pub(crate) fn last_seen(record: Option<&RouterRecord<'_>>, seen: Option<&RouterPresence>) -> LastSeen {
+    LastSeen {
         heard_ms: seen.and_then(RouterPresence::silent_ms),
         registered_at_ms: record.map_or(0, |record| record.history.updated_ms),
         gone_since_ms: record.map_or(0, |record| record.notes.gone_since_ms),

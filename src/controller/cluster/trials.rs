@@ -27,7 +27,7 @@ pub(crate) struct Survey<'a> {
     pub(crate) overview: Overview,
 }
 
-pub(crate) struct Tried {
+pub(crate) struct TrialResult {
     pub(crate) situation: Situation,
     /// In the order of its servers.
     pub(crate) trials: Vec<AddressTrial>,
@@ -56,11 +56,11 @@ impl<'a> Survey<'a> {
         stored.unwrap_or_else(|| self.overview.of_files(name))
     }
 
-    pub(crate) async fn try_as_it_is(&self, name: &ServiceName) -> Tried {
+    pub(crate) async fn try_as_it_is(&self, name: &ServiceName) -> TrialResult {
         self.try_out(name, &self.in_effect(name)).await
     }
 
-    pub(crate) async fn try_out(&self, name: &ServiceName, definition: &Definition) -> Tried {
+    pub(crate) async fn try_out(&self, name: &ServiceName, definition: &Definition) -> TrialResult {
         let mut asking = Vec::new();
         // The files of all members together may have more addresses than one request.
         for addresses in definition.addresses.chunks(ADDRESSES_PER_CONTROLLER_MAX) {
@@ -94,7 +94,7 @@ impl<'a> Survey<'a> {
                 .to_owned();
             }
         }
-        Tried {
+        TrialResult {
             situation,
             trials,
             file_has_check,

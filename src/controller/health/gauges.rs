@@ -7,7 +7,7 @@ use super::findings::usage;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::Leader;
 use crate::cluster::maintenance::{membership, tolerance};
-use crate::services::overview::{Listed, Service};
+use crate::services::overview::{ListedServer, Service};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::services::judgement::{ServerState, ServiceState};
@@ -51,20 +51,20 @@ const GAUGES: &[Scraped<Source>] = scraped! {
     Gauge[limit] "pilothouse_limit_max", "A named limit"
         => |own| Reading::series(usage(&own.sessions).into_iter().map(|(what, _, most, _)| ([what], most)));
     Gauge[service] "pilothouse_service_down", "1 if a new client of the service would fail; on the leader, or on each voter without one"
-        => |own| own.by_service(|one| (one.judgement.state == ServiceState::Down).into());
+        => |own| own.by_service(|one| (one.health.state == ServiceState::Down).into());
     Gauge[service, address] "pilothouse_service_address_working",
         "1 if the address of a service is known to work; on the same controllers"
         => |own| own.by_address(|one| (one.state == ServerState::Working).into());
     Gauge[service, address] "pilothouse_service_address_failing",
         "1 if the address is in service, and fails its check, is unreachable or is mute; on the same controllers"
-        => |own| own.by_address(|one| (one.state.is_faulty() && one.evidence.drain.is_none()).into());
+        => |own| own.by_address(|one| (one.state.is_faulty() && one.facts.drain.is_none()).into());
     Gauge[service, address] "pilothouse_service_address_routers_down",
         "Routers that cannot connect to the address; on the same controllers"
-        => |own| own.by_address(|one| one.evidence.down);
+        => |own| own.by_address(|one| one.facts.down);
     Gauge[service, address] "pilothouse_service_address_connections", "Forwarded connections to the address; on the same controllers"
         => |own| own.by_address(|one| one.connections);
     Gauge[service, address] "pilothouse_service_address_drained", "1 if the address or its host is drained; on the same controllers"
-        => |own| own.by_address(|one| one.evidence.drain.is_some().into());
+        => |own| own.by_address(|one| one.facts.drain.is_some().into());
     Gauge[service] "pilothouse_service_routers_cut_off",
         "Routers that can use no healthy server of a service that is not down; on the same controllers"
         => |own| own.by_service(|one| one.cut_off.as_ref().map_or(0, |group| group.count));
@@ -155,7 +155,7 @@ impl Source {
         Reading::series(services.map(|one| ([&one.name], value(one))))
     }
 
-    fn by_address(&self, value: fn(&Listed) -> u64) -> Reading {
+    fn by_address(&self, value: fn(&ListedServer) -> u64) -> Reading {
         let mut series = Vec::new();
         for service in &self.sessions.applications.overview.lock().services {
             for one in &service.addresses {

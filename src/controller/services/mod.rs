@@ -10,13 +10,13 @@
 
 pub(crate) mod checks;
 pub(crate) mod overview;
+mod reachability;
 mod recent;
 pub(crate) mod situation;
 #[cfg(test)]
 mod tests;
 pub(crate) mod usage;
 pub(crate) mod watch;
-mod witnesses;
 mod wording;
 
 use std::collections::BTreeMap;

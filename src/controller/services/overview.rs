@@ -3,13 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::checks::REASON_CHARS_MAX;
+use super::reachability::{self, whole};
 use super::usage::join;
-use super::witnesses::{self, whole};
 use crate::config::checks::CHECKS_MAX;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::services::definitions::{Definition, Definitions};
-use pilothouse_domain::services::guard::Viewpoint;
-use pilothouse_domain::services::judgement::{Checked, Drain, Evidence, Judgement, Port, Problem, ServerState, judge};
+use pilothouse_domain::services::guard::UnusableServers;
+use pilothouse_domain::services::judgement::{
+    Drain, MajorityResult, Port, Problem, ServerFacts, ServerState, ServiceHealth, judge,
+};
 use pilothouse_domain::services::{Address, ServiceName, Services};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::text::excerpt;
@@ -45,20 +47,20 @@ pub(crate) struct Service {
     pub(crate) primary: bool,
     /// Its verdicts do not rest on a majority.
     pub(super) is_unconfirmed: bool,
-    pub(crate) judgement: Judgement,
-    pub(crate) addresses: Vec<Listed>,
+    pub(crate) health: ServiceHealth,
+    pub(crate) addresses: Vec<ListedServer>,
     /// The routers of [`Problem::RoutersCutOff`].
     pub(crate) cut_off: Option<RouterGroup>,
-    pub(super) viewpoints: BTreeSet<Viewpoint>,
+    pub(super) unusable_by_router: BTreeSet<UnusableServers>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Listed {
+pub(crate) struct ListedServer {
     pub(crate) address: Address,
     /// The members that list the address.
     pub(crate) members: BTreeSet<ControllerId>,
     pub(crate) state: ServerState,
-    pub(crate) evidence: Evidence,
+    pub(crate) facts: ServerFacts,
     /// Routers that connect to it, but to no other member in service.
     pub(crate) dependent: u64,
     pub(crate) connections: u64,
@@ -152,7 +154,7 @@ impl Overview {
         let services = self.services.iter().filter(|service| service.primary);
         let passing = services
             .flat_map(|service| &service.addresses)
-            .filter(|listed| listed.evidence.passes() && (listed.evidence.is_primary || !listed.evidence.is_backup));
+            .filter(|listed| listed.facts.passes() && (listed.facts.is_primary || !listed.facts.is_backup));
         passing.map(|listed| listed.address.clone()).collect()
     }
 
@@ -168,14 +170,14 @@ impl Overview {
         let with_roles = self.services.iter().filter(|service| service.primary);
         let judged = with_roles
             .flat_map(|service| &service.addresses)
-            .filter(|listed| listed.evidence.checked.is_some());
+            .filter(|listed| listed.facts.checked.is_some());
         let role_ages_ms: BTreeMap<_, _> = judged
             .map(|listed| (listed.address.clone(), listed.verdict_age_ms))
             .collect();
         let balanced = self.services.iter_mut().filter(|service| !service.primary);
         for listed in balanced.flat_map(|service| &mut service.addresses) {
             if let Some(role_age_ms) = role_ages_ms.get(&listed.address)
-                && listed.evidence.checked == Some(Checked::BadStatus)
+                && listed.facts.checked == Some(MajorityResult::BadStatus)
             {
                 listed.verdict_age_ms = listed.verdict_age_ms.min(*role_age_ms);
             }
@@ -223,11 +225,11 @@ impl Overview {
 
     fn mark_fallbacks(&mut self) {
         let all = self.services.iter().flat_map(|service| &service.addresses);
-        let working = all.filter(|listed| listed.evidence.is_primary && listed.evidence.passes());
+        let working = all.filter(|listed| listed.facts.is_primary && listed.facts.passes());
         let primaries: BTreeSet<_> = working.map(|listed| listed.address.clone()).collect();
         let balanced = self.services.iter_mut().filter(|service| !service.primary);
         for listed in balanced.flat_map(|service| &mut service.addresses) {
-            listed.evidence.is_fallback = primaries.contains(&listed.address);
+            listed.facts.is_fallback = primaries.contains(&listed.address);
         }
     }
 
@@ -235,17 +237,17 @@ impl Overview {
         let primaries = self.primaries();
         for service in &mut self.services {
             for listed in &mut service.addresses {
-                listed.evidence.is_primary_elsewhere = !service.primary && primaries.contains(&listed.address);
+                listed.facts.is_primary_elsewhere = !service.primary && primaries.contains(&listed.address);
             }
-            let evidence: Vec<_> = service.addresses.iter().map(|listed| listed.evidence).collect();
-            service.judgement = judge(&evidence, service.primary);
+            let facts: Vec<_> = service.addresses.iter().map(|listed| listed.facts).collect();
+            service.health = judge(&facts, service.primary);
             if service.cut_off.is_some() {
-                service.judgement.add_cut_off_routers();
+                service.health.add_cut_off_routers();
             }
-            if !service.judgement.problems.contains(&Problem::RoutersCutOff) {
+            if !service.health.problems.contains(&Problem::RoutersCutOff) {
                 service.cut_off = None;
             }
-            for (listed, state) in service.addresses.iter_mut().zip(&service.judgement.servers) {
+            for (listed, state) in service.addresses.iter_mut().zip(&service.health.servers) {
                 listed.state = *state;
             }
         }
@@ -274,7 +276,7 @@ fn largest<'a>(groups: impl Iterator<Item = &'a Option<RouterGroup>>) -> Option<
 }
 
 impl Service {
-    pub(crate) fn address(&self, address: &Address) -> Option<&Listed> {
+    pub(crate) fn address(&self, address: &Address) -> Option<&ListedServer> {
         self.addresses.iter().find(|listed| listed.address == *address)
     }
 
@@ -299,15 +301,15 @@ impl Service {
         }
         let mut addresses = Vec::new();
         for (address, members) in listing {
-            let mut listed = Listed::of(&name, address, members, &views, known);
+            let mut listed = ListedServer::of(&name, address, members, &views, known);
             if stored.contains(&listed.address) {
-                listed.evidence.is_backup = definitions.services[&name].backups.contains(&listed.address);
+                listed.facts.is_backup = definitions.services[&name].backups.contains(&listed.address);
                 listed.drained_since_ms = definitions.drained.get(&listed.address).copied();
             }
             if listed.drained_since_ms.is_some() {
-                listed.evidence.drain = Some(Drain::Address);
+                listed.facts.drain = Some(Drain::Address);
             } else if listed.members.is_subset(services.drained()) {
-                listed.evidence.drain = Some(Drain::Host);
+                listed.facts.drain = Some(Drain::Host);
             }
             addresses.push(listed);
         }
@@ -318,8 +320,8 @@ impl Service {
             )
         });
         Self {
-            cut_off: witnesses::cut_off(name.as_str(), known),
-            viewpoints: witnesses::viewpoints(name.as_str(), known),
+            cut_off: reachability::cut_off(name.as_str(), known),
+            unusable_by_router: reachability::unusable_by_router(name.as_str(), known),
             is_unconfirmed: !views.is_empty() && !known.iter().any(|own| has_majority(own, name.as_str())),
             primary: definitions
                 .services
@@ -328,7 +330,7 @@ impl Service {
             name,
             checked_by: BTreeSet::new(),
             checked: !views.is_empty(),
-            judgement: Judgement::default(),
+            health: ServiceHealth::default(),
             addresses,
         }
     }
@@ -371,25 +373,25 @@ fn listing(
     listing
 }
 
-const fn checked(verdict: &Verdict) -> Checked {
+const fn checked(verdict: &Verdict) -> MajorityResult {
     match verdict {
-        Verdict { passing: true, .. } => Checked::Passes,
-        Verdict { standby: true, .. } => Checked::BadStatus,
-        _ => Checked::NoResponse,
+        Verdict { passing: true, .. } => MajorityResult::Passes,
+        Verdict { standby: true, .. } => MajorityResult::BadStatus,
+        _ => MajorityResult::NoResponse,
     }
 }
 
-impl Listed {
+impl ListedServer {
     /// Whether a router contradicts the check, or a new result might make a controller a witness.
     fn is_doubted(&self) -> bool {
-        let Evidence {
+        let ServerFacts {
             up,
             down,
             checked,
             port,
             ..
-        } = self.evidence;
-        down > 0 || up > 0 && (checked == Some(Checked::NoResponse) || port != Port::Open)
+        } = self.facts;
+        down > 0 || up > 0 && (checked == Some(MajorityResult::NoResponse) || port != Port::Open)
     }
 
     /// What the controllers and their routers see of an address.
@@ -417,17 +419,17 @@ impl Listed {
         let sum = |of: fn(&AddressUse) -> f64| whole(uses.iter().map(|one| of(one)).sum());
         let verdict_age_ms = agreeing.map(|one| one.age_ms).max().unwrap_or(0);
         Self {
-            is_still_open: witnesses::port(&text, verdict_age_ms, known) == Port::Open,
+            is_still_open: reachability::port(&text, verdict_age_ms, known) == Port::Open,
             drained_since_ms: None,
-            evidence: Evidence {
+            facts: ServerFacts {
                 checked: latest.map(checked),
                 is_primary: named.is_some_and(|view| view.primary_address == text),
-                port: witnesses::port(&text, u64::MAX, known),
+                port: reachability::port(&text, u64::MAX, known),
                 up: sum(|one| one.up - one.mute),
                 mute: sum(|one| one.mute),
                 untried: sum(|one| one.routers - one.up - one.down),
                 down: sum(|one| one.down),
-                ..Evidence::default()
+                ..ServerFacts::default()
             },
             dependent: sum(|one| one.dependent),
             connections: sum(|one| one.connections),

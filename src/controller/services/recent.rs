@@ -38,11 +38,7 @@ impl Recent {
         }
         let mut before = std::mem::take(&mut self.courses);
         for service in &overview.services {
-            for listed in service
-                .addresses
-                .iter()
-                .filter(|listed| listed.evidence.drain.is_none())
-            {
+            for listed in service.addresses.iter().filter(|listed| listed.facts.drain.is_none()) {
                 let key = (service.name.to_string(), listed.address.to_string());
                 let mut course = before.remove(&key).unwrap_or_default();
                 course.follow(listed.state);

@@ -3,7 +3,7 @@
 use super::overview::Overview;
 use pilothouse_domain::services::definitions::Definition;
 use pilothouse_domain::services::guard::{Server, Situation};
-use pilothouse_domain::services::judgement::{Checked, Drain, Evidence, Port};
+use pilothouse_domain::services::judgement::{Drain, MajorityResult, Port, ServerFacts};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin::{AddressTrial, Recheck};
 
@@ -17,25 +17,27 @@ impl Overview {
         let mut servers = Vec::new();
         for (address, trial) in definition.addresses.iter().zip(trials) {
             let listed = service.and_then(|service| service.address(address));
-            let evidence = Evidence {
+            let facts = ServerFacts {
                 is_primary_elsewhere: is_balanced && primaries.contains(address),
                 is_backup: definition.backups.contains(address),
-                ..listed.map(|listed| listed.evidence).unwrap_or_default()
+                ..listed.map(|listed| listed.facts).unwrap_or_default()
             };
             // Where a firewall keeps the controllers from all servers, only routers know which of them connect.
             let has_clients = listed.is_some_and(|listed| listed.connections > 0);
-            let is_walled_off = none_connects && (evidence.port == Port::Unknown || has_clients);
+            let is_walled_off = none_connects && (facts.port == Port::Unknown || has_clients);
             servers.push(Server {
                 address: address.clone(),
-                evidence,
+                facts,
                 trial: checked(trial),
-                connects: trial.connects || is_walled_off && evidence.up + evidence.mute > 0,
+                connects: trial.connects || is_walled_off && facts.up + facts.mute > 0,
             });
         }
         Situation {
             servers,
             has_primary: definition.primary,
-            viewpoints: service.map(|service| service.viewpoints.clone()).unwrap_or_default(),
+            unusable_by_router: service
+                .map(|service| service.unusable_by_router.clone())
+                .unwrap_or_default(),
         }
     }
 }
@@ -49,18 +51,18 @@ pub(crate) fn before_drain(
 ) -> Situation {
     let Some(recheck) = recheck else { return now };
     for server in now.servers.iter_mut().filter(|server| is_taken(&server.address)) {
-        server.evidence.drain.take_if(|own| *own == drain);
+        server.facts.drain.take_if(|own| *own == drain);
     }
     if recheck.ignore_single_routers {
-        now.viewpoints.clear();
+        now.unusable_by_router.clear();
     }
     now
 }
 
-const fn checked(trial: &AddressTrial) -> Checked {
+const fn checked(trial: &AddressTrial) -> MajorityResult {
     match trial {
-        AddressTrial { connects: false, .. } | AddressTrial { silent: true, .. } => Checked::NoResponse,
-        AddressTrial { passes: true, .. } => Checked::Passes,
-        _ => Checked::BadStatus,
+        AddressTrial { connects: false, .. } | AddressTrial { silent: true, .. } => MajorityResult::NoResponse,
+        AddressTrial { passes: true, .. } => MajorityResult::Passes,
+        _ => MajorityResult::BadStatus,
     }
 }

@@ -72,10 +72,10 @@ impl ServiceWatch {
 fn may_last(condition: &Event, of: &Service) -> bool {
     match condition {
         Event::ServiceDown { service, .. } | Event::NoReplica { service, .. } if service == of.name.as_str() => {
-            of.checked && matches!(of.judgement.state, ServiceState::Down | ServiceState::Unknown)
+            of.checked && matches!(of.health.state, ServiceState::Down | ServiceState::Unknown)
         }
         Event::AddressFailing { service, address, .. } if service == of.name.as_str() => {
-            let mut in_service = of.addresses.iter().filter(|listed| listed.evidence.drain.is_none());
+            let mut in_service = of.addresses.iter().filter(|listed| listed.facts.drain.is_none());
             let own = in_service.find(|listed| listed.address.to_string() == *address);
             own.is_some_and(|own| own.state.is_faulty() || of.checked && own.state == ServerState::Unknown)
         }

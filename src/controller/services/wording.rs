@@ -1,7 +1,7 @@
 //! Puts the judgement of a service into words, once for events and all views. Pure.
 
-use super::overview::{Listed, Service};
-use pilothouse_domain::services::judgement::{Checked, Port, Problem, ServerState};
+use super::overview::{ListedServer, Service};
+use pilothouse_domain::services::judgement::{MajorityResult, Port, Problem, ServerState};
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::text::{counted, time_span};
 use pilothouse_ops::events::{Event, Phase};
@@ -11,12 +11,12 @@ use pilothouse_rpc::convert::verdicts;
 
 impl Service {
     pub(super) fn events(&self) -> impl Iterator<Item = Event> {
-        self.judgement.problems.iter().map(|problem| self.event(*problem))
+        self.health.problems.iter().map(|problem| self.event(*problem))
     }
 
     /// Its problems as conditions that begin now.
     pub(crate) fn conditions(&self, now_ms: u64) -> impl Iterator<Item = ReportedEvent> {
-        self.judgement.problems.iter().map(move |problem| {
+        self.health.problems.iter().map(move |problem| {
             let event = self.event(*problem);
             let facts = event.facts().into_iter();
             ReportedEvent {
@@ -39,13 +39,13 @@ impl Service {
     }
 
     pub(crate) fn to_wire(&self, now_ms: u64) -> ServiceStatus {
-        let gravest = self.judgement.problems.first();
+        let gravest = self.health.problems.first();
         ServiceStatus {
             name: self.name.to_string(),
             checked: self.checked,
             checked_by: self.checked_by.iter().map(|id| id.get()).collect(),
             primary: self.primary,
-            state: <&str>::from(self.judgement.state).to_owned(),
+            state: <&str>::from(self.health.state).to_owned(),
             addresses: self.addresses.iter().map(|listed| listed.to_wire(now_ms)).collect(),
             summary: format!("{} {}{}", self.name, self.summary(), self.doubt()),
             hint: gravest.map(|problem| self.hint(*problem)).unwrap_or_default(),
@@ -94,7 +94,7 @@ impl Service {
     }
 
     fn summary(&self) -> String {
-        let mut parts = match self.judgement.problems.first().copied() {
+        let mut parts = match self.health.problems.first().copied() {
             Some(Problem::Down { blamed, spare }) => return format!("has {}", self.outage(blamed, spare)),
             Some(Problem::SeveralPrimaries) => vec![format!("has several primaries: {}", self.passing())],
             Some(Problem::OnlyPrimary(at)) => {
@@ -105,15 +105,15 @@ impl Service {
             }
             _ => [vec![self.headline()], self.faults()].concat(),
         };
-        let drained = self.addresses.iter().filter(|listed| listed.evidence.drain.is_some());
+        let drained = self.addresses.iter().filter(|listed| listed.facts.drain.is_some());
         parts.extend(those(drained, "is drained", "are drained"));
         parts.join("; ")
     }
 
     fn headline(&self) -> String {
-        let serving = counted(self.judgement.serving, "server");
+        let serving = counted(self.health.serving, "server");
         let in_use: Vec<_> = self.addresses.iter().filter(|listed| self.is_in_use(listed)).collect();
-        let works = in_use.iter().any(|listed| listed.evidence.takes_clients());
+        let works = in_use.iter().any(|listed| listed.facts.takes_clients());
         if !works && in_use.iter().any(|listed| listed.state == ServerState::Mute) {
             "does not answer".to_owned()
         } else if !works && self.checked {
@@ -121,25 +121,21 @@ impl Service {
         } else if !works {
             "is unchecked, and no client has reached it".to_owned()
         } else if self.primary {
-            let role = if in_use[0].evidence.is_backup {
-                "the backup "
-            } else {
-                ""
-            };
+            let role = if in_use[0].facts.is_backup { "the backup " } else { "" };
             format!("works: its primary is {role}{}", in_use[0].address)
-        } else if !in_use.iter().any(|listed| listed.evidence.passes()) {
+        } else if !in_use.iter().any(|listed| listed.facts.passes()) {
             format!("is unchecked: routers last reached {serving}")
-        } else if self.judgement.serving == 0 {
+        } else if self.health.serving == 0 {
             "works only on a drained host".to_owned()
         } else {
             format!("works on {serving}")
         }
     }
 
-    fn is_in_use(&self, listed: &Listed) -> bool {
+    fn is_in_use(&self, listed: &ListedServer) -> bool {
         if self.primary {
-            let is_named = self.addresses.iter().any(|other| other.evidence.is_primary);
-            listed.evidence.passes() && (listed.evidence.is_primary || !is_named)
+            let is_named = self.addresses.iter().any(|other| other.facts.is_primary);
+            listed.facts.passes() && (listed.facts.is_primary || !is_named)
         } else {
             listed.drained_since_ms.is_none()
         }
@@ -150,10 +146,10 @@ impl Service {
         let mut broken = Vec::new();
         let mut mute = Vec::new();
         let mut unreached = Vec::new();
-        for listed in self.addresses.iter().filter(|listed| listed.evidence.drain.is_none()) {
+        for listed in self.addresses.iter().filter(|listed| listed.facts.drain.is_none()) {
             match listed.state {
                 ServerState::Mute => mute.push(listed),
-                ServerState::Unreachable if !listed.evidence.is_down_for_all() => unreached.push(listed),
+                ServerState::Unreachable if !listed.facts.is_down_for_all() => unreached.push(listed),
                 ServerState::Unreachable | ServerState::Failing => broken.push(listed),
                 _ => {}
             }
@@ -202,7 +198,7 @@ impl Service {
         let passing = self
             .addresses
             .iter()
-            .filter(|listed| listed.evidence.passes() && !listed.evidence.is_backup);
+            .filter(|listed| listed.facts.passes() && !listed.facts.is_backup);
         Vec::from_iter(passing.map(|listed| listed.address.to_string())).join(", ")
     }
 
@@ -212,7 +208,7 @@ impl Service {
 }
 
 /// Names one server, or counts several.
-fn those<'a>(servers: impl IntoIterator<Item = &'a Listed>, singular: &str, plural: &str) -> Option<String> {
+fn those<'a>(servers: impl IntoIterator<Item = &'a ListedServer>, singular: &str, plural: &str) -> Option<String> {
     match &Vec::from_iter(servers)[..] {
         [] => None,
         [only] => Some(format!("{} {singular}", only.address)),
@@ -220,22 +216,22 @@ fn those<'a>(servers: impl IntoIterator<Item = &'a Listed>, singular: &str, plur
     }
 }
 
-impl Listed {
+impl ListedServer {
     /// Why the address does not work.
     fn fault(&self) -> String {
-        let evidence = self.evidence;
+        let facts = self.facts;
         let routers = counted(self.routers, "router");
         let failure = format!("{} for {}", self.reason, time_span(self.verdict_age_ms));
         match self.state {
-            ServerState::Unreachable if evidence.port == Port::Closed => {
-                format!("the controllers and {} of {routers} cannot connect", evidence.down)
+            ServerState::Unreachable if facts.port == Port::Closed => {
+                format!("the controllers and {} of {routers} cannot connect", facts.down)
             }
-            ServerState::Unreachable => format!("it is down for {} of {routers}", evidence.down),
+            ServerState::Unreachable => format!("it is down for {} of {routers}", facts.down),
             ServerState::Mute => format!(
                 "it is mute: it accepts connections, but does not answer {} of {routers}",
-                evidence.mute
+                facts.mute
             ),
-            _ if evidence.checked == Some(Checked::NoResponse) && self.is_still_open && evidence.up > 0 => {
+            _ if facts.checked == Some(MajorityResult::NoResponse) && self.is_still_open && facts.up > 0 => {
                 format!("{failure}; its own port is open, and routers still connect")
             }
             _ => failure,
@@ -243,22 +239,26 @@ impl Listed {
     }
 
     fn to_wire(&self, now_ms: u64) -> AddressStatus {
-        let evidence = self.evidence;
+        let facts = self.facts;
         AddressStatus {
             address: self.address.to_string(),
             controllers: self.members.iter().map(|id| id.get()).collect(),
-            drained: evidence.drain.is_some(),
+            drained: facts.drain.is_some(),
             state: <&str>::from(self.state).to_owned(),
-            verdict: verdicts::name(evidence.checked.map(|checked| Verdict::of(checked == Checked::Passes))),
+            verdict: verdicts::name(
+                facts
+                    .checked
+                    .map(|checked| Verdict::of(checked == MajorityResult::Passes)),
+            ),
             verdict_age_ms: self.verdict_age_ms,
             reason: self.reason.clone(),
             drained_for_ms: self.drained_since_ms.map(|since_ms| now_ms.saturating_sub(since_ms)),
-            primary: evidence.is_primary,
-            backup: evidence.is_backup,
+            primary: facts.is_primary,
+            backup: facts.is_backup,
             routers: self.routers,
-            routers_up: evidence.up + evidence.mute,
-            routers_mute: evidence.mute,
-            routers_down: evidence.down,
+            routers_up: facts.up + facts.mute,
+            routers_mute: facts.mute,
+            routers_down: facts.down,
             routers_dependent: self.dependent,
             connections: self.connections,
         }

@@ -8,7 +8,7 @@ const SAME_CONTACT_MS: u64 = 5_000;
 
 /// What the controllers know together at one moment.
 #[derive(Debug, Clone, Copy)]
-pub struct Memory {
+pub struct ContactWindow {
     now_ms: u64,
     /// Every session within this time is known.
     complete_ms: u64,
@@ -19,7 +19,7 @@ pub struct Memory {
 
 /// What is known about one router.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Traces {
+pub struct LastSeen {
     /// Time since the last message that any controller remembers.
     pub heard_ms: Option<u64>,
     /// When its registration last changed, since 1970.
@@ -40,7 +40,7 @@ pub struct Silence {
     pub is_stored: bool,
 }
 
-impl Memory {
+impl ContactWindow {
     /// `members_ms` says for how long each member knows its own sessions, and has `None` for one that does not report.
     /// `no_removal_ms` is the time since a member was removed, which has taken its memory with it.
     #[must_use]
@@ -65,7 +65,7 @@ impl Memory {
 
     /// The later of the stored time and the last contact that a controller remembers.
     #[must_use]
-    pub fn silence(&self, router: Traces) -> Silence {
+    pub fn silence(&self, router: LastSeen) -> Silence {
         let contact_ms = self.contact_ms(router);
         let has_stored = self.trusts_stored && router.gone_since_ms > 0;
         let stored_ms = has_stored.then(|| self.now_ms.saturating_sub(router.gone_since_ms));
@@ -80,7 +80,7 @@ impl Memory {
 
     /// The time to store for a router, or 0 to clear it; `None` if the stored one is right.
     #[must_use]
-    pub fn next_mark(&self, router: Traces) -> Option<u64> {
+    pub fn next_mark(&self, router: LastSeen) -> Option<u64> {
         let is_marked = router.gone_since_ms > 0;
         let contact_at_ms = self.now_ms.saturating_sub(self.contact_ms(router));
         let was_back = contact_at_ms > router.gone_since_ms.saturating_add(SAME_CONTACT_MS)
@@ -97,7 +97,7 @@ impl Memory {
         is_marked.then_some(0)
     }
 
-    fn contact_ms(&self, router: Traces) -> u64 {
+    fn contact_ms(&self, router: LastSeen) -> u64 {
         let registered_ms = self.now_ms.saturating_sub(router.registered_at_ms);
         router.heard_ms.unwrap_or(u64::MAX).min(registered_ms)
     }
@@ -111,19 +111,19 @@ mod tests {
     const DAY: u64 = 24 * 60 * MINUTE;
     const NOW: u64 = 100 * DAY;
 
-    fn memory(members_ms: &[Option<u64>]) -> Memory {
-        Memory::new(NOW, members_ms, u64::MAX, 2 * MINUTE)
+    fn memory(members_ms: &[Option<u64>]) -> ContactWindow {
+        ContactWindow::new(NOW, members_ms, u64::MAX, 2 * MINUTE)
     }
 
-    fn gone_for(ms: u64) -> Traces {
-        Traces {
+    fn gone_for(ms: u64) -> LastSeen {
+        LastSeen {
             gone_since_ms: NOW - ms,
-            ..Traces::default()
+            ..LastSeen::default()
         }
     }
 
-    fn heard(ms: u64, router: Traces) -> Traces {
-        Traces {
+    fn heard(ms: u64, router: LastSeen) -> LastSeen {
+        LastSeen {
             heard_ms: Some(ms),
             ..router
         }
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(restarted.silence(heard(MINUTE, gone_for(9 * DAY))).ms, MINUTE);
         assert!(restarted.silence(gone_for(9 * DAY)).is_capped);
         assert!(!restarted.silence(heard(DAY + 1, gone_for(DAY))).is_capped);
-        let registered = Traces {
+        let registered = LastSeen {
             registered_at_ms: NOW - DAY,
             ..gone_for(9 * DAY)
         };
@@ -153,19 +153,19 @@ mod tests {
         assert_eq!(memory(&[Some(DAY), None]).silence(gone_for(9 * DAY)), capped(0));
         let all_restarted = memory(&[Some(MINUTE), Some(MINUTE)]);
         assert_eq!(all_restarted.silence(gone_for(9 * DAY)), capped(MINUTE));
-        let after_removal = Memory::new(NOW, &[Some(DAY)], MINUTE, 2 * MINUTE);
-        assert_eq!(after_removal.silence(heard(DAY, Traces::default())), capped(MINUTE));
+        let after_removal = ContactWindow::new(NOW, &[Some(DAY)], MINUTE, 2 * MINUTE);
+        assert_eq!(after_removal.silence(heard(DAY, LastSeen::default())), capped(MINUTE));
     }
 
     #[test]
     fn marks_a_router_once_and_only_while_all_report() {
         let (all, some) = (memory(&[Some(DAY), Some(DAY)]), memory(&[Some(DAY), None]));
-        assert_eq!(all.next_mark(heard(2 * MINUTE - 1, Traces::default())), None);
+        assert_eq!(all.next_mark(heard(2 * MINUTE - 1, LastSeen::default())), None);
         assert_eq!(
-            all.next_mark(heard(2 * MINUTE, Traces::default())),
+            all.next_mark(heard(2 * MINUTE, LastSeen::default())),
             Some(NOW - 2 * MINUTE)
         );
-        assert_eq!(some.next_mark(heard(DAY, Traces::default())), None);
+        assert_eq!(some.next_mark(heard(DAY, LastSeen::default())), None);
         assert_eq!(all.next_mark(heard(DAY - 1_000, gone_for(DAY))), None);
         assert_eq!(some.next_mark(gone_for(DAY)), None);
     }
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn the_time_in_which_the_cluster_was_off_does_not_count() {
         let returned = memory(&[Some(3 * MINUTE), Some(4 * MINUTE)]);
-        assert_eq!(returned.next_mark(Traces::default()), Some(NOW - 3 * MINUTE));
+        assert_eq!(returned.next_mark(LastSeen::default()), Some(NOW - 3 * MINUTE));
     }
 
     #[test]
@@ -182,9 +182,9 @@ mod tests {
         assert_eq!(some.next_mark(heard(0, gone_for(DAY))), Some(0));
         assert_eq!(some.next_mark(heard(9 * MINUTE, gone_for(DAY))), Some(0));
         assert_eq!(all.next_mark(heard(9 * MINUTE, gone_for(DAY))), Some(NOW - 9 * MINUTE));
-        let future = Traces {
+        let future = LastSeen {
             gone_since_ms: NOW + DAY,
-            ..Traces::default()
+            ..LastSeen::default()
         };
         assert_eq!(all.next_mark(future), Some(NOW - DAY));
     }

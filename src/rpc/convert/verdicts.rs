@@ -1,7 +1,7 @@
 //! Converts the verdicts of checks, and bounds what routers report about their forwarders.
 
 use pilothouse_domain::services::forwarding::Health;
-use pilothouse_domain::services::verdicts::{CheckStatus, Primary, ServiceView, Verdict, View};
+use pilothouse_domain::services::verdicts::{Primary, RoutingVerdict, ServiceView, Verdict, View};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::router::{self as wire, ForwardedAddress, Forwarding};
 
@@ -36,13 +36,13 @@ pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> View {
     view
 }
 
-const fn status(verdict: &wire::Verdict) -> CheckStatus {
+const fn status(verdict: &wire::Verdict) -> RoutingVerdict {
     match *verdict {
-        wire::Verdict { passing: true, .. } => CheckStatus::Passing,
-        wire::Verdict { reset: true, .. } => CheckStatus::Reset,
-        wire::Verdict { not_live: true, .. } => CheckStatus::NotLive,
-        wire::Verdict { silent_ms: 0, .. } => CheckStatus::Failing,
-        wire::Verdict { silent_ms, .. } => CheckStatus::Dead { silent_ms },
+        wire::Verdict { passing: true, .. } => RoutingVerdict::Passing,
+        wire::Verdict { reset: true, .. } => RoutingVerdict::Reset,
+        wire::Verdict { not_live: true, .. } => RoutingVerdict::NotLive,
+        wire::Verdict { silent_ms: 0, .. } => RoutingVerdict::Failing,
+        wire::Verdict { silent_ms, .. } => RoutingVerdict::Dead { silent_ms },
     }
 }
 
@@ -63,15 +63,15 @@ fn service_to_wire(name: &ServiceName, service: &ServiceView, now_ms: i64) -> wi
         .iter()
         .map(|(address, (status, changed_ms))| wire::Verdict {
             address: address.to_string(),
-            passing: *status == CheckStatus::Passing,
+            passing: *status == RoutingVerdict::Passing,
             age_ms: now_ms.abs_diff(*changed_ms),
-            silent_ms: if let CheckStatus::Dead { silent_ms } = status {
+            silent_ms: if let RoutingVerdict::Dead { silent_ms } = status {
                 *silent_ms
             } else {
                 0
             },
-            not_live: *status == CheckStatus::NotLive,
-            reset: *status == CheckStatus::Reset,
+            not_live: *status == RoutingVerdict::NotLive,
+            reset: *status == RoutingVerdict::Reset,
             ..wire::Verdict::default()
         });
     wire::ServiceVerdicts {

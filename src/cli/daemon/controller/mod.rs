@@ -33,7 +33,7 @@ use pilothouse_controller::config::{
 use pilothouse_controller::listeners::Listeners;
 use pilothouse_controller::{Attempts, ControllerParts, RunningController};
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
-use pilothouse_domain::services::checks::Outcome;
+use pilothouse_domain::services::checks::CheckOutcome;
 use pilothouse_domain::timing::Profile;
 use pilothouse_ops::ReadySignal;
 use pilothouse_ops::config::InvalidConfig;
@@ -205,7 +205,7 @@ async fn try_checks(config: &ControllerConfig, findings: &mut Findings) {
                 "was not run, because this controller has no such service".to_owned(),
             ),
             (_, Some((_, addresses))) => match attempts.run(&addresses[0]).await {
-                result if result.outcome == Outcome::Passed => (Grade::Ok, format!("{} passes", addresses[0])),
+                result if result.outcome == CheckOutcome::Passed => (Grade::Ok, format!("{} passes", addresses[0])),
                 result => (Grade::Warn, format!("{} fails: {}", addresses[0], result.reason)),
             },
         };

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::difference;
 use super::request::{Edit, Request, invalid};
 use crate::cluster::maintenance::membership;
-use crate::cluster::trials::{Survey, Tried};
+use crate::cluster::trials::{Survey, TrialResult};
 use crate::services::situation::before_drain;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::definitions::{Configured, Definition, Definitions, owner};
@@ -47,7 +47,7 @@ impl Review<'_> {
     }
 
     /// Tries each service that has this address.
-    async fn try_services(&self, address: &Address) -> Vec<(&ServiceName, Tried)> {
+    async fn try_services(&self, address: &Address) -> Vec<(&ServiceName, TrialResult)> {
         let mut names: Vec<_> = self
             .next
             .services
@@ -140,13 +140,13 @@ impl Review<'_> {
         for server in &mut after.servers {
             // The verdicts of the former check say nothing about the new one.
             if has_new_check {
-                server.evidence.checked = None;
+                server.facts.checked = None;
                 // A check that every server fails is a mistake, even if readers could fall back.
-                server.evidence.is_fallback = false;
+                server.facts.is_fallback = false;
             }
             let is_drained = self.next.drained.contains_key(&server.address);
             let of_host = self.drained_host(&server.address).map(|_| Drain::Host);
-            server.evidence.drain = is_drained.then_some(Drain::Address).or(of_host);
+            server.facts.drain = is_drained.then_some(Drain::Address).or(of_host);
         }
         if current.addresses.is_empty() && definition.primary && after.passing().count() > 1 {
             response.warnings.push(format!(

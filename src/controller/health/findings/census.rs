@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::all_sessions::those;
-use crate::cluster::presence::{ClusterSessions, RouterPresence, traces};
-use pilothouse_domain::absence::{Memory, Traces};
+use crate::cluster::presence::{ClusterSessions, RouterPresence, last_seen};
+use pilothouse_domain::absence::{ContactWindow, LastSeen};
 use pilothouse_domain::certificates::grace::{Policy, Standing};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::state::{RouterRecord, RouterTable};
@@ -20,7 +20,7 @@ const MARKS_PER_SEARCH_MAX: usize = 64 * 1024;
 pub(super) struct Census {
     pub(super) registered: RouterTable,
     pub(super) gathered: ClusterSessions,
-    pub(super) memory: Memory,
+    pub(super) window: ContactWindow,
     /// The routers that this search or a recent one has found connected.
     pub(super) connected: Arc<HashMap<String, Duration>>,
     /// A router that first registered after this time may still be opening its first session.
@@ -39,7 +39,7 @@ impl Census {
     /// The routers whose stored time is missing or wrong, each with the right one.
     pub(super) fn marks(&self) -> Vec<(RouterId, u64)> {
         let mark = |record: RouterRecord<'_>| {
-            let since_ms = self.memory.next_mark(self.traces(&record))?;
+            let since_ms = self.window.next_mark(self.last_seen(&record))?;
             Some((record.router.parse().ok()?, since_ms))
         };
         let marks = self.registered.iter().filter_map(mark);
@@ -57,10 +57,10 @@ impl Census {
             }
             routers += 1;
             record.router.hash(&mut ids);
-            let traces = self.traces(&record);
+            let known = self.last_seen(&record);
             // A remembered contact orders the losses even while the cluster cannot vouch for it.
-            let remembered_ms = traces.heard_ms.unwrap_or(u64::MAX);
-            let silence = self.memory.silence(traces);
+            let remembered_ms = known.heard_ms.unwrap_or(u64::MAX);
+            let silence = self.window.silence(known);
             let silent_ms = if silence.is_stored { silence.ms } else { remembered_ms };
             newest.insert((silent_ms, record.router));
             if newest.len() > EXAMPLES {
@@ -83,13 +83,13 @@ impl Census {
         Some(Finding::RouterCertificatesEnd { routers, examples })
     }
 
-    fn traces(&self, record: &RouterRecord<'_>) -> Traces {
-        let mut traces = traces(Some(record), self.seen(record));
+    fn last_seen(&self, record: &RouterRecord<'_>) -> LastSeen {
+        let mut known = last_seen(Some(record), self.seen(record));
         // Controllers do not remember the end of a watch, so an earlier search may be the only witness.
-        if self.is_connected(record) && traces.heard_ms.is_none() {
-            traces.heard_ms = Some(0);
+        if self.is_connected(record) && known.heard_ms.is_none() {
+            known.heard_ms = Some(0);
         }
-        traces
+        known
     }
 
     fn seen(&self, record: &RouterRecord<'_>) -> Option<&RouterPresence> {

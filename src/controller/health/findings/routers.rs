@@ -100,7 +100,7 @@ impl FleetWatch {
         let takes_marks = node.read(|state| state.require_level(FeatureLevel::NINE)).is_ok();
         let census = Census {
             registered: node.read(|state| state.routers.clone()),
-            memory: sessions.memory(&gathered),
+            window: sessions.contact_window(&gathered),
             gathered,
             connected: self.connected.clone(),
             settled_ms: node.clock_ms().saturating_sub(millis(patience)),

@@ -10,7 +10,7 @@ use super::response::Response;
 use super::{command, dial};
 use crate::config::checks::{Check, Method, request_of, tcp_target};
 use pilothouse_domain::endpoint::Scheme;
-use pilothouse_domain::services::checks::{CheckResult, Outcome, TIMEOUTS_UNTIL_DEAD};
+use pilothouse_domain::services::checks::{CheckOutcome, CheckResult, TIMEOUTS_UNTIL_DEAD};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_net::{connect_to, probe};
 use pilothouse_ops::blocking;
@@ -75,7 +75,7 @@ impl Attempts {
         }
         match response {
             Response::Result(result) => result,
-            Response::Silence(reason) => CheckResult::new(Outcome::Unreachable, reason),
+            Response::Silence(reason) => CheckResult::new(CheckOutcome::Unreachable, reason),
         }
     }
 
@@ -93,13 +93,13 @@ impl Attempts {
         };
         // Patroni and a command respond to a dead server as they do to a replica.
         let if_closed = match self.check.method {
-            Method::Command(_) => Outcome::Unreachable,
-            Method::Http { .. } if self.check.primary => Outcome::Stopped,
+            Method::Command(_) => CheckOutcome::Unreachable,
+            Method::Http { .. } if self.check.primary => CheckOutcome::Stopped,
             Method::Http { .. } | Method::Tcp(_) => return response,
         };
         match &response {
             Response::Result(CheckResult {
-                outcome: Outcome::Rejected,
+                outcome: CheckOutcome::Rejected,
                 reason,
             }) if dial::probe(address).await.is_err() => {
                 Response::of(if_closed, format!("it accepts no connections; {reason}"))
@@ -111,12 +111,12 @@ impl Attempts {
     pub(super) async fn get(&self, url: &str, address: &Address, within: Duration) -> Response {
         let connector = match self.prepare().await {
             Ok(connector) => connector,
-            Err(reason) => return Response::of(Outcome::CannotRun, reason),
+            Err(reason) => return Response::of(CheckOutcome::CannotRun, reason),
         };
         let error = match timeout(within, self.status(connector, url, address)).await {
-            Ok(Ok(status)) if status.is_success() => return Response::of(Outcome::Passed, ""),
+            Ok(Ok(status)) if status.is_success() => return Response::of(CheckOutcome::Passed, ""),
             // An error page may repeat the path, so the body is not part of the reason.
-            Ok(Ok(status)) => return Response::of(Outcome::Rejected, format!("status {status}")),
+            Ok(Ok(status)) => return Response::of(CheckOutcome::Rejected, format!("status {status}")),
             Ok(Err(error)) => error,
             Err(elapsed) => elapsed.into(),
         };
@@ -143,10 +143,10 @@ impl Attempts {
 
 async fn connect(url: &str, address: &Address, within: Duration) -> Response {
     let Some(target) = tcp_target(url, address) else {
-        return Response::of(Outcome::CannotRun, "the url is malformed with this address");
+        return Response::of(CheckOutcome::CannotRun, "the url is malformed with this address");
     };
     let error = match timeout(within, dial::first(target.endpoint(), |at| probe(at, within))).await {
-        Ok(Ok(())) => return Response::of(Outcome::Passed, ""),
+        Ok(Ok(())) => return Response::of(CheckOutcome::Passed, ""),
         Ok(Err(error)) => error,
         Err(elapsed) => elapsed.into(),
     };
@@ -163,8 +163,8 @@ fn failure(error: &io::Error, asked: Option<u16>, address: &Address) -> Response
         // A host that is off gives these and a timeout in turn.
         ErrorKind::HostUnreachable | ErrorKind::TimedOut => Response::Silence(format!("{place}{NO_RESPONSE}")),
         ErrorKind::NetworkUnreachable => Response::Silence(error.kind().to_string()),
-        ErrorKind::ConnectionRefused => Response::of(Outcome::Unreachable, format!("{place}{}", error.kind())),
-        _ if descriptors::is_exhausted(error) => Response::of(Outcome::CannotRun, error.to_string()),
-        _ => Response::of(Outcome::Unreachable, format!("{place}{error}")),
+        ErrorKind::ConnectionRefused => Response::of(CheckOutcome::Unreachable, format!("{place}{}", error.kind())),
+        _ if descriptors::is_exhausted(error) => Response::of(CheckOutcome::CannotRun, error.to_string()),
+        _ => Response::of(CheckOutcome::Unreachable, format!("{place}{error}")),
     }
 }

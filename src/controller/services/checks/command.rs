@@ -8,7 +8,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::response::Response;
-use pilothouse_domain::services::checks::Outcome;
+use pilothouse_domain::services::checks::CheckOutcome;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::command::{CommandError, run_contained};
@@ -43,15 +43,15 @@ pub(super) async fn run(line: &str, service: &ServiceName, address: &Address, wi
         Err(_) => running.await,
     };
     let Err((error, output)) = ended else {
-        return Response::of(Outcome::Passed, "");
+        return Response::of(CheckOutcome::Passed, "");
     };
     let reason = format!("{error}{}", end_of(&output, line));
     match error {
         CommandError::TooSlow(_) => Response::Silence(reason),
         CommandError::Failed(status) if !status.code().is_some_and(|code| CANNOT_RUN.contains(&code)) => {
-            Response::of(Outcome::Rejected, reason)
+            Response::of(CheckOutcome::Rejected, reason)
         }
-        _ => Response::of(Outcome::CannotRun, reason),
+        _ => Response::of(CheckOutcome::CannotRun, reason),
     }
 }
 

@@ -17,9 +17,9 @@ use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Role;
 use pilothouse_domain::retry::spread;
-use pilothouse_domain::services::checks::{Outcome, Panel, REPORT_LASTS_MS, Report, Scope};
+use pilothouse_domain::services::checks::{CheckAggregator, CheckOutcome, REPORT_LASTS_MS, Report, Scope};
 use pilothouse_domain::services::definitions::Definitions;
-use pilothouse_domain::services::judgement::Checked;
+use pilothouse_domain::services::judgement::MajorityResult;
 use pilothouse_domain::services::verdicts::View;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_ops::events::{Event, Events};
@@ -163,17 +163,17 @@ impl Deciding {
         names.fail_denied(&mut own, &self.scope);
         *self.checker.unresolved.lock() = names.lasting(&self.scope);
         let checker = self.checker.clone();
-        let mut panel = checker.panel.lock();
+        let mut aggregator = checker.aggregator.lock();
         let now_ms = checker.now_ms();
         // This controller backs its primary too.
-        own.primaries = panel.primaries();
-        panel.receive(own_id, own.clone(), now_ms);
-        panel.decide(&self.scope, now_ms);
-        own.primaries = panel.primaries();
-        *checker.dissent.lock() = self.dissent(&own, &panel, now_ms);
-        let mut checked = own.services.keys().chain(panel.decisions().keys());
-        let is_needed =
-            checked.any(|name| self.scope.voters.contains(&own_id) || panel.needs_learners(name, &self.scope, now_ms));
+        own.primaries = aggregator.primaries();
+        aggregator.receive(own_id, own.clone(), now_ms);
+        aggregator.decide(&self.scope, now_ms);
+        own.primaries = aggregator.primaries();
+        *checker.dissent.lock() = self.dissent(&own, &aggregator, now_ms);
+        let mut checked = own.services.keys().chain(aggregator.decisions().keys());
+        let is_needed = checked
+            .any(|name| self.scope.voters.contains(&own_id) || aggregator.needs_learners(name, &self.scope, now_ms));
         if self.reported.as_ref() != Some(&own) {
             self.sequence += 1;
             checker.report.send_replace(wire::from_report(&own, self.sequence));
@@ -183,8 +183,8 @@ impl Deciding {
             .is_needed
             .send_if_modified(|before| std::mem::replace(before, is_needed) != is_needed);
         let (number, before) = checker.view.borrow().clone();
-        if let Some(view) = panel.view().filter(|view| number == 0 || *view != before) {
-            self.log_changes(&before, &view, &panel);
+        if let Some(view) = aggregator.view().filter(|view| number == 0 || *view != before) {
+            self.log_changes(&before, &view, &aggregator);
             checker.view.send_replace((number + 1, view));
         }
     }
@@ -203,22 +203,25 @@ impl Deciding {
     }
 
     /// Describes the first own result that has differed from the decision for longer than a change takes to be seen.
-    fn dissent(&mut self, own: &Report, panel: &Panel, now_ms: u64) -> Option<String> {
+    fn dissent(&mut self, own: &Report, aggregator: &CheckAggregator, now_ms: u64) -> Option<String> {
         let before = std::mem::take(&mut self.dissenting_since_ms);
         let mut first = None;
         for (name, service) in &own.services {
             let tolerated_ms = REPORT_LASTS_MS + 2 * u64::from(service.policy.interval_ms);
             for (address, result) in &service.results {
-                let judged = panel
+                let judged = aggregator
                     .decisions()
                     .get(name)
                     .and_then(|decision| decision.addresses.get(address));
-                let difference = match (result.outcome, judged.map(|judged| judged.checked == Checked::Passes)) {
-                    (Outcome::CannotRun, _) => format!("it cannot run the check of {name}: {}", result.reason),
-                    (Outcome::Passed, Some(false)) => {
+                let difference = match (
+                    result.outcome,
+                    judged.map(|judged| judged.checked == MajorityResult::Passes),
+                ) {
+                    (CheckOutcome::CannotRun, _) => format!("it cannot run the check of {name}: {}", result.reason),
+                    (CheckOutcome::Passed, Some(false)) => {
                         format!("server {address} of {name} passes from this controller, but fails from most others")
                     }
-                    (Outcome::Passed, _) | (_, None | Some(false)) => continue,
+                    (CheckOutcome::Passed, _) | (_, None | Some(false)) => continue,
                     (_, Some(true)) => format!(
                         "server {address} of {name} fails from this controller, but passes from others: {}",
                         result.reason
@@ -235,13 +238,13 @@ impl Deciding {
         first
     }
 
-    fn log_changes(&self, before: &View, view: &View, panel: &Panel) {
+    fn log_changes(&self, before: &View, view: &View, aggregator: &CheckAggregator) {
         for (service, now) in view {
             let before = before.get(service).cloned().unwrap_or_default();
             for (address, (status, _)) in &now.verdicts {
                 if before.status(address) != Some(*status) {
                     let verdict: &str = status.into();
-                    let reason = &panel.decisions()[service].addresses[address].reason;
+                    let reason = &aggregator.decisions()[service].addresses[address].reason;
                     tracing::info!(%service, %address, %verdict, reason, "a check has a new verdict");
                 }
             }

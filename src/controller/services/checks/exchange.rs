@@ -38,7 +38,9 @@ impl Checker {
             .map_or(0, |last| last.wrapping_sub(report.sequence));
         if !(1..OVERTAKEN_MAX).contains(&behind) {
             sequences.insert(from, report.sequence);
-            self.panel.lock().receive(from, wire::report(report), self.now_ms());
+            self.aggregator
+                .lock()
+                .receive(from, wire::report(report), self.now_ms());
             self.news.notify_one();
         }
     }

@@ -37,7 +37,7 @@ use crate::config::stored_checks::effective;
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::ServiceName;
-use pilothouse_domain::services::checks::Panel;
+use pilothouse_domain::services::checks::CheckAggregator;
 use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::services::verdicts::View;
 use pilothouse_domain::timing::millis;
@@ -62,7 +62,7 @@ pub(crate) struct Checker {
     pub(super) definitions: Mutex<Arc<Definitions>>,
     began: Instant,
     file: SideFile,
-    panel: Mutex<Panel>,
+    aggregator: Mutex<CheckAggregator>,
     /// The sequence number of the last report of each controller.
     sequences: Mutex<BTreeMap<ControllerId, u64>>,
     /// Notified when there is something new to decide on.
@@ -92,7 +92,7 @@ impl Checker {
             configured: watch::Sender::default(),
             definitions: Mutex::default(),
             began: Instant::now(),
-            panel: Panel::new(wire::primaries(&saved.unwrap_or_default())).into(),
+            aggregator: CheckAggregator::new(wire::primaries(&saved.unwrap_or_default())).into(),
             file,
             sequences: Mutex::default(),
             news: Arc::default(),
@@ -116,7 +116,12 @@ impl Checker {
 
     /// The names of the services that have a primary.
     pub(crate) fn with_primary(&self) -> Vec<String> {
-        self.panel.lock().primaries().keys().map(ToString::to_string).collect()
+        self.aggregator
+            .lock()
+            .primaries()
+            .keys()
+            .map(ToString::to_string)
+            .collect()
     }
 
     fn now_ms(&self) -> u64 {
@@ -141,7 +146,7 @@ impl Checker {
         applications.sends_fallback = true;
         applications.dissent = self.dissent.lock().clone().unwrap_or_default();
         let verdicts = applications.verdicts.insert(Verdicts::default());
-        for (name, decision) in self.panel.lock().decisions() {
+        for (name, decision) in self.aggregator.lock().decisions() {
             verdicts
                 .services
                 .push(wire::from_decision(name, decision, self.now_ms()));
@@ -154,7 +159,7 @@ impl Checker {
     /// How often each server has gone from passing to failing, by service and address.
     pub(crate) fn failures(&self) -> Vec<([String; 2], u64)> {
         let mut all = Vec::new();
-        for (name, decision) in self.panel.lock().decisions() {
+        for (name, decision) in self.aggregator.lock().decisions() {
             for (address, judged) in &decision.addresses {
                 all.push(([name.to_string(), address.to_string()], judged.failures));
             }
@@ -177,7 +182,7 @@ impl Checker {
 
     /// Saves each new primary, apart from the decisions, which must not wait for the disk. Runs until the controller stops.
     pub(crate) fn save_primaries(self: Arc<Self>) -> impl Future<Output = ()> {
-        let mut saved = wire::from_primaries(&self.panel.lock().primaries());
+        let mut saved = wire::from_primaries(&self.aggregator.lock().primaries());
         let mut report = self.report.subscribe();
         async move {
             while report.changed().await.is_ok() {

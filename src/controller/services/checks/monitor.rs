@@ -13,7 +13,7 @@ use super::attempt::Attempts;
 use super::response::Response;
 use crate::config::checks::{Check, Method};
 use pilothouse_domain::services::Address;
-use pilothouse_domain::services::checks::{CheckResult, History, Outcome};
+use pilothouse_domain::services::checks::{CheckOutcome, CheckResult, History};
 use pilothouse_domain::timing::millis;
 use pilothouse_net::ServerName;
 
@@ -78,7 +78,9 @@ impl Shared {
                 Method::Http { .. } | Method::Tcp(_) => timeout(check.timeout, &mut attempt).await.ok(),
                 Method::Command(_) => Some((&mut attempt).await),
             };
-            let passed = in_time.as_ref().is_some_and(|response| response.is(Outcome::Passed));
+            let passed = in_time
+                .as_ref()
+                .is_some_and(|response| response.is(CheckOutcome::Passed));
             let needs_confirmation = self.update(|history| {
                 let needs_confirmation = history.attempted(passed);
                 if let Some(response) = &in_time {
@@ -114,7 +116,7 @@ impl Shared {
 
     async fn check_liveness(self: Arc<Self>, url: String) {
         let response = self.attempts.get(&url, &self.address, self.attempts.patience()).await;
-        self.update(|history| history.checked_liveness(response.is(Outcome::Rejected)));
+        self.update(|history| history.checked_liveness(response.is(CheckOutcome::Rejected)));
     }
 
     fn record(&self, history: &mut History, response: &Response, began: Instant) {

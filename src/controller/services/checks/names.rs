@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pilothouse_domain::services::Address;
-use pilothouse_domain::services::checks::{CheckResult, Outcome, Report, Scope};
+use pilothouse_domain::services::checks::{CheckOutcome, CheckResult, Report, Scope};
 use pilothouse_net::ServerName;
 use pilothouse_net::resolver::Unresolved;
 
@@ -39,13 +39,13 @@ impl UnresolvedNames {
             let mut passing = service
                 .results
                 .iter()
-                .filter(|(_, result)| result.outcome == Outcome::Passed);
+                .filter(|(_, result)| result.outcome == CheckOutcome::Passed);
             if !passing.any(|(address, _)| self.denied_for(address).is_none() && !scope.drained.contains(address)) {
                 continue;
             }
             for (address, result) in &mut service.results {
-                if result.outcome == Outcome::Passed && self.denied_for(address) >= Some(UNRESOLVED_TIMEOUT) {
-                    *result = CheckResult::new(Outcome::Unreachable, "its name is not in DNS");
+                if result.outcome == CheckOutcome::Passed && self.denied_for(address) >= Some(UNRESOLVED_TIMEOUT) {
+                    *result = CheckResult::new(CheckOutcome::Unreachable, "its name is not in DNS");
                 }
             }
         }

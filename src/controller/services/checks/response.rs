@@ -1,7 +1,7 @@
 //! How one attempt of a check has ended.
 
 use super::REASON_CHARS_MAX;
-use pilothouse_domain::services::checks::{CheckResult, Outcome};
+use pilothouse_domain::services::checks::{CheckOutcome, CheckResult};
 use pilothouse_domain::text::excerpt;
 
 pub(super) enum Response {
@@ -11,11 +11,11 @@ pub(super) enum Response {
 }
 
 impl Response {
-    pub(super) fn of(outcome: Outcome, reason: impl AsRef<str>) -> Self {
+    pub(super) fn of(outcome: CheckOutcome, reason: impl AsRef<str>) -> Self {
         Self::Result(CheckResult::new(outcome, excerpt(reason.as_ref(), REASON_CHARS_MAX)))
     }
 
-    pub(super) fn is(&self, outcome: Outcome) -> bool {
+    pub(super) fn is(&self, outcome: CheckOutcome) -> bool {
         matches!(self, Self::Result(result) if result.outcome == outcome)
     }
 }

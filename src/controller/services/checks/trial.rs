@@ -9,9 +9,9 @@ use super::Checker;
 use super::attempt::Attempts;
 use super::dial;
 use crate::config::stored_checks::effective;
-use pilothouse_domain::services::checks::{CheckResult, Outcome};
+use pilothouse_domain::services::checks::{CheckOutcome, CheckResult};
 use pilothouse_domain::services::definitions::Definition;
-use pilothouse_domain::services::judgement::Checked;
+use pilothouse_domain::services::judgement::MajorityResult;
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, ServiceName};
 use pilothouse_ops::join_all;
 use pilothouse_proto::admin::AddressTrial;
@@ -37,20 +37,20 @@ impl Checker {
     async fn try_address(&self, address: &Address, attempts: Option<&Attempts>) -> Option<AddressTrial> {
         let checking = async { Some(self.try_check(address, attempts?).await) };
         let (probed, result) = tokio::join!(dial::probe(address), checking);
-        let outcome = result.as_ref().map_or(Outcome::Passed, |result| result.outcome);
+        let outcome = result.as_ref().map_or(CheckOutcome::Passed, |result| result.outcome);
         let finding = match (&probed, result) {
-            _ if outcome == Outcome::CannotRun => return None,
+            _ if outcome == CheckOutcome::CannotRun => return None,
             (Err(error), _) if error.kind() == ErrorKind::Other => format!("accepts no connections: {error}"),
             (Err(_), _) => "accepts no connections".to_owned(),
             (Ok(()), None) => "accepts connections".to_owned(),
-            (Ok(()), Some(_)) if outcome == Outcome::Passed => "passes".to_owned(),
+            (Ok(()), Some(_)) if outcome == CheckOutcome::Passed => "passes".to_owned(),
             (Ok(()), Some(result)) => format!("fails: {}", result.reason),
         };
         Some(AddressTrial {
             address: address.to_string(),
             connects: probed.is_ok(),
-            passes: outcome == Outcome::Passed,
-            silent: probed.is_ok() && outcome == Outcome::Unreachable,
+            passes: outcome == CheckOutcome::Passed,
+            silent: probed.is_ok() && outcome == CheckOutcome::Unreachable,
             finding,
             ..AddressTrial::default()
         })
@@ -62,15 +62,17 @@ impl Checker {
             return result;
         }
         let is_running = self.checks().get(&attempts.service) == Some(&attempts.check);
-        let panel = self.panel.lock();
-        let decision = panel
+        let aggregator = self.aggregator.lock();
+        let decision = aggregator
             .decisions()
             .get(&attempts.service)
             .filter(|_| is_running && attempts.check.timeout > TRIAL_TIMEOUT);
         match decision.and_then(|decision| decision.addresses.get(address)) {
-            Some(judged) if judged.checked == Checked::Passes => CheckResult::new(Outcome::Passed, ""),
-            Some(judged) if judged.checked == Checked::BadStatus => CheckResult::new(Outcome::Rejected, &judged.reason),
-            _ => CheckResult::new(Outcome::Unreachable, "no response in time"),
+            Some(result) if result.checked == MajorityResult::Passes => CheckResult::new(CheckOutcome::Passed, ""),
+            Some(result) if result.checked == MajorityResult::BadStatus => {
+                CheckResult::new(CheckOutcome::Rejected, &result.reason)
+            }
+            _ => CheckResult::new(CheckOutcome::Unreachable, "no response in time"),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::REASON_CHARS_MAX;
 use crate::config::checks::CHECKS_MAX;
 use pilothouse_domain::services::checks::{CheckResult, Decision, Policy, Report, ServiceResults};
-use pilothouse_domain::services::judgement::Checked;
+use pilothouse_domain::services::judgement::MajorityResult;
 use pilothouse_domain::services::verdicts::Primary;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::excerpt;
@@ -95,10 +95,10 @@ pub(in crate::services) fn from_decision(
 ) -> router::ServiceVerdicts {
     let verdicts = decision.addresses.iter().map(|(address, judged)| router::Verdict {
         address: address.to_string(),
-        passing: judged.checked == Checked::Passes,
+        passing: judged.checked == MajorityResult::Passes,
         age_ms: now_ms.saturating_sub(judged.since_ms),
         reason: judged.reason.clone(),
-        standby: judged.checked == Checked::BadStatus,
+        standby: judged.checked == MajorityResult::BadStatus,
         ..router::Verdict::default()
     });
     router::ServiceVerdicts {

@@ -8,7 +8,7 @@ use crate::services::overview::{Answers, Overview};
 use crate::services::usage::Usage;
 use pilothouse_domain::controller_list::{Backend, Catalog};
 use pilothouse_domain::fixtures::{id, ids};
-use pilothouse_domain::services::checks::{CheckResult, Outcome, Panel, Report, Scope};
+use pilothouse_domain::services::checks::{CheckAggregator, CheckOutcome, CheckResult, Report, Scope};
 use pilothouse_domain::services::definitions::{Definition, Definitions};
 use pilothouse_domain::services::guard::Situation;
 use pilothouse_domain::services::verdicts::Primary;
@@ -34,14 +34,14 @@ impl World {
         }
     }
 
-    fn panel(&self) -> Panel {
+    fn aggregator(&self) -> CheckAggregator {
         let mut report = Report::default();
         for (at, address) in ADDRESSES.iter().enumerate().filter(|_| self.check != Check::Missing) {
             let outcome = match self.servers[at] {
-                _ if self.check == Check::CannotRun => Outcome::CannotRun,
-                _ if self.passes(at) => Outcome::Passed,
-                server if server.answers_check() => Outcome::Rejected,
-                _ => Outcome::Unreachable,
+                _ if self.check == Check::CannotRun => CheckOutcome::CannotRun,
+                _ if self.passes(at) => CheckOutcome::Passed,
+                server if server.answers_check() => CheckOutcome::Rejected,
+                _ => CheckOutcome::Unreachable,
             };
             let own = report.services.entry(name()).or_default();
             own.policy.primary = self.check == Check::Primary;
@@ -51,14 +51,14 @@ impl World {
             term: 1,
             address: ADDRESSES[0].clone(),
         };
-        let mut panel = Panel::new(
+        let mut aggregator = CheckAggregator::new(
             (self.check == Check::Primary)
                 .then(|| (name(), saved))
                 .into_iter()
                 .collect(),
         );
-        panel.receive(id(1), report, 0);
-        panel.decide(
+        aggregator.receive(id(1), report, 0);
+        aggregator.decide(
             &Scope {
                 voters: ids(&[1]),
                 services: [(name(), ADDRESSES.to_vec())].into(),
@@ -66,7 +66,7 @@ impl World {
             },
             0,
         );
-        panel
+        aggregator
     }
 
     fn report(&self, router: Router) -> Forwarding {
@@ -110,13 +110,13 @@ impl World {
         let catalog: Catalog = backends.map(|backend| (name(), backend)).collect();
         let services =
             Services::default().with_addresses(id(1), ServiceAddresses::new([(name(), listed)].into()).unwrap());
-        let panel = self.panel();
+        let aggregator = self.aggregator();
         let mut answers = Answers::new();
         for (at, router) in self.routers.into_iter().enumerate() {
             let mut usage = Usage::new(&catalog, &definitions);
             usage.add(ROUTERS[at], Some(&self.report(router)));
             let mut own = usage.into_wire();
-            for (name, decision) in panel.decisions() {
+            for (name, decision) in aggregator.decisions() {
                 own.verdicts
                     .get_or_insert_default()
                     .services

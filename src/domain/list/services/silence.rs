@@ -43,13 +43,13 @@ impl Retransmissions {
 
 /// Which passing server must connect before a router leaves a host that ignores its bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Witness {
+pub enum Alternative {
     Any,
     /// Without a failing verdict, the fault may be the router's own link, of which a server on its host shows nothing.
     OnAnotherHost,
 }
 
-impl Witness {
+impl Alternative {
     /// `None` if the router keeps its connections. `silence` is the time since the server sent it any bytes, and
     /// `is_patient` says that the operator wants connections to outlast long breaks.
     #[must_use]
@@ -151,12 +151,12 @@ mod tests {
     fn only_a_patient_router_needs_a_verdict_to_leave_a_silent_host() {
         for (fails_check, is_patient, silence_ms, expected) in [
             (true, false, 999, None),
-            (true, true, 1_000, Some(Witness::Any)),
-            (false, false, 1_000, Some(Witness::OnAnotherHost)),
+            (true, true, 1_000, Some(Alternative::Any)),
+            (false, false, 1_000, Some(Alternative::OnAnotherHost)),
             (false, true, 9_000, None),
         ] {
             assert_eq!(
-                Witness::needed(fails_check, is_patient, Duration::from_millis(silence_ms)),
+                Alternative::needed(fails_check, is_patient, Duration::from_millis(silence_ms)),
                 expected
             );
         }

@@ -28,7 +28,7 @@ impl Verdict {
 
 /// A verdict, with what a failure means for open connections. `steering::Failure` has those rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
-pub enum CheckStatus {
+pub enum RoutingVerdict {
     Passing,
     /// It may still finish its work.
     Failing,
@@ -42,7 +42,7 @@ pub enum CheckStatus {
     Reset,
 }
 
-impl CheckStatus {
+impl RoutingVerdict {
     #[must_use]
     pub const fn verdict(self) -> Verdict {
         Verdict::of(matches!(self, Self::Passing))
@@ -65,18 +65,18 @@ pub struct ServiceView {
     /// That address, also while it fails. Controllers of 0.7 name none.
     pub named: Option<Primary>,
     /// Each with the time of its change, in milliseconds on the holder's clock.
-    pub verdicts: BTreeMap<Address, (CheckStatus, i64)>,
+    pub verdicts: BTreeMap<Address, (RoutingVerdict, i64)>,
 }
 
 impl ServiceView {
     #[must_use]
-    pub fn status(&self, address: &Address) -> Option<CheckStatus> {
+    pub fn status(&self, address: &Address) -> Option<RoutingVerdict> {
         self.verdicts.get(address).map(|(status, _)| *status)
     }
 
     #[must_use]
     pub fn verdict(&self, address: &Address) -> Option<Verdict> {
-        self.status(address).map(CheckStatus::verdict)
+        self.status(address).map(RoutingVerdict::verdict)
     }
 
     fn term(&self) -> Option<u64> {
@@ -113,7 +113,7 @@ pub fn merged<'a>(views: impl Iterator<Item = &'a View>) -> Option<View> {
 
 #[cfg(test)]
 mod tests {
-    use super::CheckStatus::{Failing, Passing};
+    use super::RoutingVerdict::{Failing, Passing};
     use super::*;
 
     #[test]

@@ -10,7 +10,7 @@ use super::connections::CLOSING_INTERVAL;
 use super::target::Target;
 use super::{Forwarder, sockets, trace};
 use pilothouse_domain::retry;
-use pilothouse_domain::services::silence::Witness;
+use pilothouse_domain::services::silence::Alternative;
 
 /// Enough that a lossy link carries one. The first answer ends them.
 const PROBES: u32 = 10;
@@ -23,16 +23,16 @@ impl Forwarder {
         server: SocketAddr,
         round_trip: Duration,
     ) {
-        let Some(needed) = self.targets.lock().witness_against(&suspect, self.config.is_patient()) else {
+        let Some(needed) = self.targets.lock().alternative_to(&suspect, self.config.is_patient()) else {
             return;
         };
-        let mut witnesses = self.targets.lock().passing();
-        if needed == Witness::OnAnotherHost {
-            witnesses.retain(|target| !target.known().iter().any(|at| sockets::is_own(at.ip())));
+        let mut reachability = self.targets.lock().passing();
+        if needed == Alternative::OnAnotherHost {
+            reachability.retain(|target| !target.known().iter().any(|at| sockets::is_own(at.ip())));
         }
         let patience = round_trip + retry::spread(CLOSING_INTERVAL, (self.tasks.random)());
         // In this order, the router's own link works while the server is probed.
-        if trace::any(witnesses.into_iter().map(Target::probe)).await && !answers_within(server, patience).await {
+        if trace::any(reachability.into_iter().map(Target::probe)).await && !answers_within(server, patience).await {
             // The clients that reconnect need not wait for this host again.
             if suspect.known() == [server] {
                 suspect.failed(&"its host answers nothing");

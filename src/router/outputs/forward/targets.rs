@@ -17,9 +17,9 @@ use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{Backend, Catalog, Digest};
 use pilothouse_domain::ids::{RouterId, Zone};
 use pilothouse_domain::services::forwarding::Standing;
-use pilothouse_domain::services::silence::Witness;
+use pilothouse_domain::services::silence::Alternative;
 use pilothouse_domain::services::steering::{Candidate, Failure, Mode, ResetReason};
-use pilothouse_domain::services::verdicts::{CheckStatus, Verdict};
+use pilothouse_domain::services::verdicts::{RoutingVerdict, Verdict};
 use pilothouse_domain::services::{Address, ServiceName};
 
 /// Former addresses whose counters of resets stay. A removal resets connections, and a scrape must still see that.
@@ -47,7 +47,7 @@ struct Entry {
     target: Arc<Target>,
     backend: Backend,
     standing: Standing,
-    status: Option<CheckStatus>,
+    status: Option<RoutingVerdict>,
     failure: Failure,
     affinity: u64,
     /// When the address was last in service.
@@ -56,7 +56,7 @@ struct Entry {
 
 impl Entry {
     fn verdict(&self) -> Option<Verdict> {
-        self.status.map(CheckStatus::verdict)
+        self.status.map(RoutingVerdict::verdict)
     }
 }
 
@@ -181,7 +181,7 @@ impl Targets {
                 continue;
             }
             entry.target.doubt_name();
-            if entry.status == Some(CheckStatus::Passing) {
+            if entry.status == Some(RoutingVerdict::Passing) {
                 entry.target.recovered();
             }
         }
@@ -208,7 +208,7 @@ impl Targets {
         let passing = self
             .entries
             .iter()
-            .filter(|entry| entry.standing.is_listed() && entry.status == Some(CheckStatus::Passing));
+            .filter(|entry| entry.standing.is_listed() && entry.status == Some(RoutingVerdict::Passing));
         passing.map(|entry| entry.target.clone()).collect()
     }
 
@@ -220,12 +220,12 @@ impl Targets {
     }
 
     /// What it takes to leave the host of a target early; `None` if nothing does.
-    pub(super) fn witness_against(&self, target: &Arc<Target>, is_patient: bool) -> Option<Witness> {
+    pub(super) fn alternative_to(&self, target: &Arc<Target>, is_patient: bool) -> Option<Alternative> {
         let entry = self
             .entries
             .iter()
             .find(|entry| Arc::ptr_eq(&entry.target, target) && !self.is_primary(entry))?;
-        Witness::needed(entry.verdict() == Some(Verdict::Failing), is_patient, target.silence())
+        Alternative::needed(entry.verdict() == Some(Verdict::Failing), is_patient, target.silence())
     }
 
     fn reset_reason(&self, entry: &Entry) -> Option<ResetReason> {

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::succession::Succession;
 use super::votes::{Rank, Votes};
-use super::{Outcome, Policy};
+use super::{CheckOutcome, Policy};
 use crate::services::Address;
-use crate::services::judgement::Checked;
-use crate::services::verdicts::{CheckStatus, Primary, ServiceView};
+use crate::services::judgement::MajorityResult;
+use crate::services::verdicts::{Primary, RoutingVerdict, ServiceView};
 
 /// The time of a status that must lose against that of any other controller.
 const LONG_AGO_MS: i64 = i64::MIN / 2;
@@ -16,7 +16,7 @@ const LONG_AGO_MS: i64 = i64::MIN / 2;
 #[derive(Debug, Clone, Default)]
 pub struct Decision {
     pub policy: Policy,
-    pub addresses: BTreeMap<Address, Judged>,
+    pub addresses: BTreeMap<Address, ServerResult>,
     has_majority: bool,
     /// It is balanced, and all its servers in service fail.
     needs_fallback: bool,
@@ -27,17 +27,17 @@ pub struct Decision {
 
 /// The decision on one address.
 #[derive(Debug, Clone)]
-pub struct Judged {
+pub struct ServerResult {
     /// What most controllers that are heard find now, for operators.
-    pub checked: Checked,
+    pub checked: MajorityResult,
     pub since_ms: u64,
     pub reason: String,
     /// How often it has gone from passing to failing.
     pub failures: u64,
     /// Its failure, if too few find it unreachable to rule out that they are the ones cut off.
-    unconfirmed: Option<CheckStatus>,
+    unconfirmed: Option<RoutingVerdict>,
     /// The last status that was sure enough for routers.
-    status: Option<CheckStatus>,
+    status: Option<RoutingVerdict>,
 }
 
 impl Decision {
@@ -49,7 +49,7 @@ impl Decision {
     /// Whether all its verdicts rest on a majority of the voters.
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
-        self.has_majority && !self.addresses.values().any(|judged| judged.unconfirmed.is_some())
+        self.has_majority && !self.addresses.values().any(|result| result.unconfirmed.is_some())
     }
 
     pub(super) fn follow(&mut self, all: &[(&Address, Votes<'_>)], now_ms: u64) {
@@ -57,8 +57,8 @@ impl Decision {
         let mut before = std::mem::take(&mut self.addresses);
         // An address that no controller checks is unknown.
         for (address, votes) in all.iter().filter(|(_, votes)| votes.heard > 0) {
-            let judged = self.judge(before.remove(*address), votes, now_ms);
-            self.addresses.extend(judged.map(|judged| ((*address).clone(), judged)));
+            let result = self.judge(before.remove(*address), votes, now_ms);
+            self.addresses.extend(result.map(|result| ((*address).clone(), result)));
         }
         if self.policy.primary {
             self.succession.decide(all, self.policy, now_ms);
@@ -70,50 +70,52 @@ impl Decision {
             && in_service.all(|(address, _)| {
                 self.addresses
                     .get(*address)
-                    .is_some_and(|judged| judged.checked != Checked::Passes)
+                    .is_some_and(|result| result.checked != MajorityResult::Passes)
             });
     }
 
     pub(super) fn working_primary(&self) -> Option<Address> {
         let address = &self.primary()?.address;
-        (self.addresses.get(address)?.checked == Checked::Passes).then(|| address.clone())
+        (self.addresses.get(address)?.checked == MajorityResult::Passes).then(|| address.clone())
     }
 
     /// Renews what routers get. While no replica works, the working primary of another service passes for them.
     pub(super) fn publish(&mut self, primaries: &BTreeSet<Address>, now_ms: i64) {
         let mut view = self.next_view(now_ms);
-        for (address, judged) in self.addresses.iter().filter(|_| self.needs_fallback) {
-            if judged.checked != Checked::BadStatus || !primaries.contains(address) {
+        for (address, result) in self.addresses.iter().filter(|_| self.needs_fallback) {
+            if result.checked != MajorityResult::BadStatus || !primaries.contains(address) {
                 continue;
             }
             let changed_ms = match self.view.verdicts.get(address) {
-                Some((CheckStatus::Passing, changed_ms)) if *changed_ms != LONG_AGO_MS => *changed_ms,
+                Some((RoutingVerdict::Passing, changed_ms)) if *changed_ms != LONG_AGO_MS => *changed_ms,
                 _ if self.is_confirmed() => now_ms,
                 // A controller that is cut off beside the primary must not draw the readers there (P15).
                 _ => LONG_AGO_MS,
             };
             view.verdicts
-                .insert(address.clone(), (CheckStatus::Passing, changed_ms));
+                .insert(address.clone(), (RoutingVerdict::Passing, changed_ms));
         }
         self.view = view;
     }
 
-    fn judge(&self, before: Option<Judged>, votes: &Votes<'_>, now_ms: u64) -> Option<Judged> {
+    fn judge(&self, before: Option<ServerResult>, votes: &Votes<'_>, now_ms: u64) -> Option<ServerResult> {
         let status = votes.status(self.policy);
-        if status.is_none() && !votes.most(Outcome::is_failure) {
+        if status.is_none() && !votes.most(CheckOutcome::is_failure) {
             return before;
         }
-        let failure = votes.failure().filter(|_| status != Some(CheckStatus::Passing));
+        let failure = votes.failure().filter(|_| status != Some(RoutingVerdict::Passing));
         let checked = match failure.map(|failure| failure.outcome) {
-            None => Checked::Passes,
-            Some(Outcome::Rejected) => Checked::BadStatus,
-            Some(_) => Checked::NoResponse,
+            None => MajorityResult::Passes,
+            Some(CheckOutcome::Rejected) => MajorityResult::BadStatus,
+            Some(_) => MajorityResult::NoResponse,
         };
         let same = before.as_ref().filter(|before| before.checked == checked);
-        let has_passed = before.as_ref().is_some_and(|before| before.checked == Checked::Passes);
+        let has_passed = before
+            .as_ref()
+            .is_some_and(|before| before.checked == MajorityResult::Passes);
         let earlier_failures = before.as_ref().map_or(0, |before| before.failures);
-        Some(Judged {
-            failures: earlier_failures + u64::from(has_passed && checked != Checked::Passes),
+        Some(ServerResult {
+            failures: earlier_failures + u64::from(has_passed && checked != MajorityResult::Passes),
             checked,
             since_ms: same.map_or(now_ms, |before| before.since_ms),
             reason: failure.map(|failure| failure.reason.clone()).unwrap_or_default(),
@@ -131,20 +133,20 @@ impl Decision {
             .as_ref()
             .is_some_and(|before| Some(&before.address) != named);
         let mut verdicts = BTreeMap::new();
-        for (address, judged) in &self.addresses {
+        for (address, result) in &self.addresses {
             // A failure that is already known keeps its time, or a lingering session would undo it.
-            let is_news = matches!(judged.status, None | Some(CheckStatus::Passing));
-            if let Some(failure) = judged.unconfirmed.filter(|_| is_news && !self.policy.primary) {
+            let is_news = matches!(result.status, None | Some(RoutingVerdict::Passing));
+            if let Some(failure) = result.unconfirmed.filter(|_| is_news && !self.policy.primary) {
                 verdicts.insert(address.clone(), (failure, LONG_AGO_MS));
                 continue;
             }
-            let Some(mut status) = judged.status else { continue };
+            let Some(mut status) = result.status else { continue };
             if self.policy.primary && named != Some(address) {
-                status = CheckStatus::Failing;
+                status = RoutingVerdict::Failing;
             }
             let changed_ms = match self.view.verdicts.get(address) {
                 // The majority has confirmed it.
-                Some((CheckStatus::Failing | CheckStatus::Dead { .. }, LONG_AGO_MS))
+                Some((RoutingVerdict::Failing | RoutingVerdict::Dead { .. }, LONG_AGO_MS))
                     if self.has_majority && !self.policy.primary =>
                 {
                     now_ms

@@ -1,6 +1,6 @@
 //! When routers are told that a primary passes in the service of its replicas.
 
-use super::Outcome::{Dead, Passed, Rejected};
+use super::CheckOutcome::{Dead, Passed, Rejected};
 use super::tests::{address, name, policy, scope};
 use super::*;
 use crate::fixtures::id;
@@ -8,11 +8,11 @@ use crate::services::verdicts::{Verdict, View, merged};
 
 /// The first server is the primary. Each round lasts five seconds, and has the controllers that are heard and what they
 /// find at the replicas.
-fn view_after(rounds: &[(u64, Outcome)]) -> View {
+fn view_after(rounds: &[(u64, CheckOutcome)]) -> View {
     let writers: ServiceName = "writers".parse().unwrap();
     let mut scope = scope(3);
     scope.services.insert(writers.clone(), vec![address(0)]);
-    let mut panel = Panel::default();
+    let mut aggregator = CheckAggregator::default();
     for (now_ms, &(heard, replicas)) in (0..).step_by(5_000).zip(rounds) {
         let mut report = Report::default();
         for (service, outcomes) in [
@@ -26,10 +26,10 @@ fn view_after(rounds: &[(u64, Outcome)]) -> View {
             let policy = policy(service == writers);
             report.services.insert(service, ServiceResults { policy, results });
         }
-        (1..=heard).for_each(|from| panel.receive(id(from), report.clone(), now_ms));
-        panel.decide(&scope, now_ms);
+        (1..=heard).for_each(|from| aggregator.receive(id(from), report.clone(), now_ms));
+        aggregator.decide(&scope, now_ms);
     }
-    panel.view().unwrap()
+    aggregator.view().unwrap()
 }
 
 #[test]

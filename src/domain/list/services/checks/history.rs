@@ -1,6 +1,6 @@
 //! Turns one controller's attempts at one address into its result. Two attempts in a row must agree.
 
-use super::{CheckResult, Outcome};
+use super::{CheckOutcome, CheckResult};
 
 /// A check fails at its timeout, but waits this many timeouts for a response. Without any, the address is dead.
 pub const TIMEOUTS_UNTIL_DEAD: u32 = 3;
@@ -36,13 +36,13 @@ impl History {
     pub fn responded(&mut self, result: CheckResult, now_ms: u64) {
         self.responded_ms = now_ms;
         self.silent_since_ms = None;
-        if result.outcome != Outcome::Passed {
+        if result.outcome != CheckOutcome::Passed {
             self.failure = Some(result);
         } else if self.last == Some(false) {
             // Its only fault is that it is late.
             self.failure = None;
         } else {
-            self.failure.take_if(|failure| failure.outcome == Outcome::Dead);
+            self.failure.take_if(|failure| failure.outcome == CheckOutcome::Dead);
         }
     }
 
@@ -55,7 +55,11 @@ impl History {
         let silent_ms = now_ms.saturating_sub(*self.silent_since_ms.get_or_insert(began_ms));
         let is_dead = silent_ms >= u64::from(timeout_ms) * u64::from(TIMEOUTS_UNTIL_DEAD);
         self.failure = Some(CheckResult::new(
-            if is_dead { Outcome::Dead } else { Outcome::Unreachable },
+            if is_dead {
+                CheckOutcome::Dead
+            } else {
+                CheckOutcome::Unreachable
+            },
             reason,
         ));
     }
@@ -68,14 +72,14 @@ impl History {
     #[must_use]
     pub fn result(&self) -> Option<CheckResult> {
         if self.confirmed? {
-            return Some(CheckResult::new(Outcome::Passed, ""));
+            return Some(CheckResult::new(CheckOutcome::Passed, ""));
         }
         let mut failure = self
             .failure
             .clone()
-            .unwrap_or_else(|| CheckResult::new(Outcome::Unreachable, "no response in time"));
+            .unwrap_or_else(|| CheckResult::new(CheckOutcome::Unreachable, "no response in time"));
         if self.is_not_live {
-            failure.outcome = Outcome::NotLive;
+            failure.outcome = CheckOutcome::NotLive;
             failure.reason += "; its liveness check fails too";
         }
         Some(failure)

@@ -14,8 +14,8 @@ use crate::fixtures::id;
 use crate::services::steering::Mode;
 use crate::services::verdicts::{Verdict, View, merged};
 use crate::tests::effort::seeds;
+use CheckOutcome::{Dead, Passed, Rejected, Unreachable};
 use Incident::*;
-use Outcome::{Dead, Passed, Rejected, Unreachable};
 
 const STEP_MS: u64 = 125;
 const FAULT_MS: u64 = 8_000;
@@ -98,7 +98,7 @@ impl Schedule {
         ) && (FAULT_MS..self.healed_ms).contains(&now_ms)
     }
 
-    fn servers(&self, in_minority: bool, now_ms: u64) -> [Outcome; 3] {
+    fn servers(&self, in_minority: bool, now_ms: u64) -> [CheckOutcome; 3] {
         let has_changed = now_ms >= self.change_ms;
         let (old, new) = if has_changed {
             (Rejected, Passed)
@@ -143,7 +143,7 @@ struct Controller {
     reconnects_ms: u64,
     new_check_ms: u64,
     started_ms: u64,
-    panel: Panel,
+    aggregator: CheckAggregator,
     histories: [History; 3],
     due_ms: [u64; 3],
     sent: Report,
@@ -245,7 +245,7 @@ impl World {
         for index in 0..size {
             let mut controller = Controller::new(index, size, &schedule, &mut random);
             if !schedule.is_balanced() && incident != NewCheck {
-                controller.panel = Panel::new([(name(), saved.clone())].into());
+                controller.aggregator = CheckAggregator::new([(name(), saved.clone())].into());
             }
             controllers.push(controller);
         }
@@ -278,7 +278,7 @@ impl World {
         }
         let restarts = now_ms == this.dead_ms.end && schedule.incident != ZoneFrozen;
         if restarts {
-            this.panel = Panel::new(this.panel.primaries());
+            this.aggregator = CheckAggregator::new(this.aggregator.primaries());
             this.started_ms = now_ms;
         }
         if restarts || now_ms == this.new_check_ms {
@@ -288,15 +288,15 @@ impl World {
         let own_ms = now_ms - this.started_ms;
         for (from, link) in (1..).zip(&mut self.links[index]) {
             while let Some((_, report)) = link.pop_front_if(|(arrival_ms, _)| *arrival_ms <= now_ms) {
-                this.panel.receive(id(from), report, own_ms);
+                this.aggregator.receive(id(from), report, own_ms);
             }
         }
         let own = this.check(schedule, &self.addresses, now_ms);
         let mut scope = scope(size);
         scope.with_primary.extend(own.policy.primary.then(name));
-        let report = decide(&mut this.panel, index, own, &scope, own_ms);
+        let report = decide(&mut this.aggregator, index, own, &scope, own_ms);
         if !is_silent {
-            this.view = view_since(&this.panel, this.started_ms);
+            this.view = view_since(&this.aggregator, this.started_ms);
         }
         if report != this.sent || own_ms.is_multiple_of(1_000) {
             let is_split = schedule.is_split(now_ms) || schedule.is_split(now_ms.saturating_sub(this.reconnects_ms));

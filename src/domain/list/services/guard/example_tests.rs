@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::services::checks::tests::address;
-use crate::services::judgement::example_tests::evidence;
+use crate::services::judgement::example_tests::facts;
 
 /// Commas separate the servers, and `-` is an absent one. The first word of a server is its trial, and the others are
-/// its [`evidence`]. After a final `!`, the service has a primary.
+/// its [`facts`]. After a final `!`, the service has a primary.
 fn situation(text: &str) -> Situation {
     let mut situation = Situation {
         has_primary: text.ends_with('!'),
@@ -14,17 +14,17 @@ fn situation(text: &str) -> Situation {
     for (at, words) in text.trim_end_matches('!').split(',').enumerate() {
         let mut words = words.split_whitespace();
         let trial = match words.next().unwrap() {
-            "passes" => Checked::Passes,
-            "fails" => Checked::BadStatus,
-            "dead" => Checked::NoResponse,
+            "passes" => MajorityResult::Passes,
+            "fails" => MajorityResult::BadStatus,
+            "dead" => MajorityResult::NoResponse,
             "-" => continue,
             word => panic!("unknown trial {word}"),
         };
         situation.servers.push(Server {
             address: address(at),
-            evidence: evidence(words),
+            facts: facts(words),
             trial,
-            connects: trial != Checked::NoResponse,
+            connects: trial != MajorityResult::NoResponse,
         });
     }
     situation

@@ -11,7 +11,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use super::Address;
-use super::judgement::{Checked, Drain, Evidence, Problem, judge};
+use super::judgement::{Drain, MajorityResult, Problem, ServerFacts, judge};
 
 /// Most servers that a refusal names as examples.
 pub const EXAMPLES_MAX: usize = 3;
@@ -19,15 +19,15 @@ pub const EXAMPLES_MAX: usize = 3;
 #[derive(Debug, Clone)]
 pub struct Server {
     pub address: Address,
-    pub evidence: Evidence,
+    pub facts: ServerFacts,
     /// What most controllers have just found. Without a check, a server that accepts connections passes.
-    pub trial: Checked,
+    pub trial: MajorityResult,
     pub connects: bool,
 }
 
 /// The servers that some router cannot use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Viewpoint {
+pub struct UnusableServers {
     pub down: BTreeSet<Address>,
     pub mute: BTreeSet<Address>,
 }
@@ -37,7 +37,7 @@ pub struct Viewpoint {
 pub struct Situation {
     pub servers: Vec<Server>,
     pub has_primary: bool,
-    pub viewpoints: BTreeSet<Viewpoint>,
+    pub unusable_by_router: BTreeSet<UnusableServers>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -79,34 +79,34 @@ pub enum Shortfall {
 
 impl Server {
     /// The evidence for a server that is taken. One router's success keeps it protected, whatever the probes say.
-    fn at_best(&self) -> Evidence {
-        let is_down = self.evidence.is_down_for_all() && self.evidence.up + self.evidence.mute == 0;
+    fn at_best(&self) -> ServerFacts {
+        let is_down = self.facts.is_down_for_all() && self.facts.up + self.facts.mute == 0;
         self.reduced(is_down)
     }
 
     /// The evidence for a server that remains. Routers that have not tried it do not speak for it.
-    fn at_worst(&self) -> Evidence {
-        let is_down = self.evidence.is_down_for_all() || self.evidence.down > 0 && self.evidence.up == 0;
-        let mut evidence = self.reduced(is_down);
-        if self.evidence.is_mute() {
-            evidence.mute = 1;
-            evidence.down = 0;
-            evidence.is_primary_elsewhere = false;
-            evidence.is_fallback = false;
+    fn at_worst(&self) -> ServerFacts {
+        let is_down = self.facts.is_down_for_all() || self.facts.down > 0 && self.facts.up == 0;
+        let mut facts = self.reduced(is_down);
+        if self.facts.is_mute() {
+            facts.mute = 1;
+            facts.down = 0;
+            facts.is_primary_elsewhere = false;
+            facts.is_fallback = false;
         }
-        evidence
+        facts
     }
 
-    fn reduced(&self, is_down: bool) -> Evidence {
-        Evidence {
+    fn reduced(&self, is_down: bool) -> ServerFacts {
+        ServerFacts {
             checked: Some(self.trial),
-            drain: self.evidence.drain,
-            is_primary: self.evidence.is_primary,
-            is_primary_elsewhere: self.evidence.is_primary_elsewhere,
-            is_fallback: self.evidence.is_fallback,
-            is_backup: self.evidence.is_backup,
+            drain: self.facts.drain,
+            is_primary: self.facts.is_primary,
+            is_primary_elsewhere: self.facts.is_primary_elsewhere,
+            is_fallback: self.facts.is_fallback,
+            is_backup: self.facts.is_backup,
             down: is_down.into(),
-            ..Evidence::default()
+            ..ServerFacts::default()
         }
     }
 
@@ -115,11 +115,11 @@ impl Server {
     }
 
     fn has_worked(&self) -> bool {
-        (self.trial == Checked::Passes || self.evidence.passes()) && !self.at_best().is_down_for_all()
+        (self.trial == MajorityResult::Passes || self.facts.passes()) && !self.at_best().is_down_for_all()
     }
 
     fn is_reached(&self) -> bool {
-        self.connects && !self.at_worst().is_down_for_all() && !self.evidence.is_mute()
+        self.connects && !self.at_worst().is_down_for_all() && !self.facts.is_mute()
     }
 
     fn may_be_reached(&self) -> bool {
@@ -133,7 +133,7 @@ impl Situation {
     pub fn draining(&self, drain: Drain, is_drained: impl Fn(&Address) -> bool) -> Self {
         let mut after = self.clone();
         for server in after.servers.iter_mut().filter(|server| is_drained(&server.address)) {
-            server.evidence.drain = server.evidence.drain.max(Some(drain));
+            server.facts.drain = server.facts.drain.max(Some(drain));
         }
         after
     }
@@ -147,9 +147,9 @@ impl Situation {
     /// Whether the server fails its trial as it should: as a replica, or as the primary of another service.
     #[must_use]
     pub fn is_standby(&self, server: &Server) -> bool {
-        let has_backup = self.servers.iter().any(|server| server.evidence.is_backup);
+        let has_backup = self.servers.iter().any(|server| server.facts.is_backup);
         let is_replica = self.has_primary && !has_backup && self.passing().next().is_some();
-        server.trial == Checked::BadStatus && (is_replica || server.evidence.is_primary_elsewhere)
+        server.trial == MajorityResult::BadStatus && (is_replica || server.facts.is_primary_elsewhere)
     }
 
     /// A risk in words, with what the other servers lack.
@@ -161,7 +161,7 @@ impl Situation {
         match risk {
             Risk::LastServer(_) => risk.to_string() + &lacking.take(EXAMPLES_MAX).collect::<String>(),
             Risk::TakesPrimary(primary)
-                if self.server(primary).is_none() && self.in_service().any(|server| server.evidence.is_backup) =>
+                if self.server(primary).is_none() && self.in_service().any(|server| server.facts.is_backup) =>
             {
                 format!("{primary} is its primary: drain it first, so that the backup takes over")
             }
@@ -174,7 +174,7 @@ impl Situation {
     pub fn shortfall(&self, server: &Server) -> Option<Shortfall> {
         if !server.connects {
             Some(Shortfall::Connection)
-        } else if server.evidence.is_mute() {
+        } else if server.facts.is_mute() {
             Some(Shortfall::Answer)
         } else if !server.is_reached() {
             Some(Shortfall::Routers)
@@ -192,46 +192,46 @@ impl Situation {
     fn listed(&self) -> impl Iterator<Item = &Server> {
         self.servers
             .iter()
-            .filter(|server| self.has_primary || server.evidence.drain != Some(Drain::Address))
+            .filter(|server| self.has_primary || server.facts.drain != Some(Drain::Address))
     }
 
     fn in_service(&self) -> impl Iterator<Item = &Server> {
-        self.servers.iter().filter(|server| server.evidence.drain.is_none())
+        self.servers.iter().filter(|server| server.facts.drain.is_none())
     }
 
     /// The regular servers that pass their trial.
     pub fn passing(&self) -> impl Iterator<Item = &Server> {
         self.servers
             .iter()
-            .filter(|server| server.trial == Checked::Passes && !server.evidence.is_backup)
+            .filter(|server| server.trial == MajorityResult::Passes && !server.facts.is_backup)
     }
 
     /// The service as one router has it.
-    fn seen_from(&self, router: &Viewpoint) -> Self {
+    fn seen_from(&self, router: &UnusableServers) -> Self {
         let mut servers = self.servers.clone();
-        for Server { address, evidence, .. } in &mut servers {
+        for Server { address, facts, .. } in &mut servers {
             if router.down.contains(address) || router.mute.contains(address) {
-                evidence.up = 0;
-                evidence.untried = 0;
-                evidence.down = router.down.contains(address).into();
-                evidence.mute = router.mute.contains(address).into();
+                facts.up = 0;
+                facts.untried = 0;
+                facts.down = router.down.contains(address).into();
+                facts.mute = router.mute.contains(address).into();
             }
         }
         Self {
             servers,
             has_primary: self.has_primary,
-            viewpoints: BTreeSet::new(),
+            unusable_by_router: BTreeSet::new(),
         }
     }
 
     /// Routers balance by the verdicts, so a server that has only just recovered does not count yet. A primary keeps its
     /// clients until the verdicts have named its successor.
-    fn remaining(&self, server: &Server) -> Evidence {
-        let mut evidence = server.at_worst();
-        if !self.has_primary && evidence.passes() {
-            evidence.checked = server.evidence.checked.or(evidence.checked);
+    fn remaining(&self, server: &Server) -> ServerFacts {
+        let mut facts = server.at_worst();
+        if !self.has_primary && facts.passes() {
+            facts.checked = server.facts.checked.or(facts.checked);
         }
-        evidence
+        facts
     }
 
     fn may_be_served(&self) -> bool {
@@ -243,9 +243,9 @@ impl Situation {
     }
 
     /// Whether clients are served, once the verdicts have caught up with the trial.
-    fn serves(&self, all: &[Evidence]) -> bool {
+    fn serves(&self, all: &[ServerFacts]) -> bool {
         if !self.has_primary {
-            return all.iter().any(Evidence::takes_clients)
+            return all.iter().any(ServerFacts::takes_clients)
                 || matches!(judge(all, false).problems[..], [Problem::OnlyPrimary(_), ..]);
         }
         // The controllers keep a primary that passes, and otherwise may name any server that does.
@@ -265,12 +265,8 @@ pub fn risk(before: &Situation, after: &Situation, has_new_check: bool) -> Optio
     if before.has_primary && !after.has_primary && before.servers.iter().any(|server| server.connects) {
         return Some(Risk::PrimaryEnds);
     }
-    let mut backups = before.servers.iter().filter(|server| server.evidence.is_backup);
-    let former_backup = backups.find(|backup| {
-        after
-            .server(&backup.address)
-            .is_some_and(|left| !left.evidence.is_backup)
-    });
+    let mut backups = before.servers.iter().filter(|server| server.facts.is_backup);
+    let former_backup = backups.find(|backup| after.server(&backup.address).is_some_and(|left| !left.facts.is_backup));
     let is_rejudged = has_new_check || before.has_primary != after.has_primary;
     let risk = before.listed().find_map(|server| of_taking(server, before, after));
     let risk = risk.or_else(|| if is_rejudged { of_new_check(before, after) } else { None });
@@ -281,14 +277,14 @@ pub fn risk(before: &Situation, after: &Situation, has_new_check: bool) -> Optio
     let risk = risk.or_else(|| of_adding(before, after));
     risk.or_else(|| {
         before
-            .viewpoints
+            .unusable_by_router
             .iter()
             .find_map(|router| for_router(router, before, after))
     })
 }
 
 /// The rules for the whole fleet hold for each single router too.
-fn for_router(router: &Viewpoint, before: &Situation, after: &Situation) -> Option<Risk> {
+fn for_router(router: &UnusableServers, before: &Situation, after: &Situation) -> Option<Risk> {
     let before = before.seen_from(router);
     let after = after.seen_from(router);
     let needed = before
@@ -300,38 +296,47 @@ fn for_router(router: &Viewpoint, before: &Situation, after: &Situation) -> Opti
 /// The risk of a change that drains or drops this server.
 fn of_taking(taken: &Server, before: &Situation, after: &Situation) -> Option<Risk> {
     let left = after.server(&taken.address);
-    if left.is_some_and(|left| left.evidence.drain <= taken.evidence.drain) {
+    if left.is_some_and(|left| left.facts.drain <= taken.facts.drain) {
         return None;
     }
     let address = taken.address.clone();
     let is_served = after.is_served_by(after.in_service());
-    let is_fallback = taken.evidence.is_primary_elsewhere && taken.may_be_reached() && before.may_be_served();
+    let is_fallback = taken.facts.is_primary_elsewhere && taken.may_be_reached() && before.may_be_served();
     // Checks fail open, so a server that merely connects may still have clients.
     let is_last_reached =
         taken.may_be_reached() && !after.in_service().any(Server::is_reached) && !after.listed().any(Server::works);
-    let drops_primary = taken.evidence.is_primary && left.is_none();
-    // Routers that know no primary try every server, so even a dead one keeps writers from the replicas.
-    let exposes_replicas = drops_primary && !is_served && after.servers.iter().any(Server::may_be_reached);
-    // Routers stay with a primary whose check fails or cannot run.
-    let has_writers = taken.evidence.is_primary && taken.may_be_reached() && !is_served;
-    let stands_by = taken.evidence.is_backup && !taken.evidence.is_primary;
-    if before.has_primary
-        && !stands_by
-        && (exposes_replicas || has_writers || taken.has_worked() && (!is_served || drops_primary))
-    {
+    let has_served = taken.has_worked() || is_fallback;
+    if before.has_primary && strands_writers(taken, after, is_served) {
         Some(Risk::TakesPrimary(address))
-    } else if (taken.has_worked() || is_fallback) && !is_served || is_last_reached {
+    } else if (has_served && !is_served) || is_last_reached {
         Some(Risk::LastServer(address))
     } else {
         None
     }
 }
 
+/// Whether writers would lose their server with `taken`. `is_served` says whether another server could take them.
+fn strands_writers(taken: &Server, after: &Situation, is_served: bool) -> bool {
+    if !taken.facts.is_primary {
+        // A regular server that passes may be about to become the primary.
+        return !taken.facts.is_backup && taken.has_worked() && !is_served;
+    }
+    let is_dropped = after.server(&taken.address).is_none();
+    if is_served {
+        // Only a drain hands the writers over before their server leaves the list.
+        return is_dropped && taken.has_worked();
+    }
+    // Routers that know no primary try every server, so even a dead one keeps writers from the replicas.
+    let exposes_replicas = is_dropped && after.servers.iter().any(Server::may_be_reached);
+    // Routers stay with a primary whose check fails or cannot run.
+    exposes_replicas || taken.may_be_reached() || taken.has_worked()
+}
+
 fn of_new_check(before: &Situation, after: &Situation) -> Option<Risk> {
     let primary = before
         .servers
         .iter()
-        .find(|server| server.evidence.is_primary && server.has_worked());
+        .find(|server| server.facts.is_primary && server.has_worked());
     if let Some(failing) = primary
         .and_then(|primary| after.server(&primary.address))
         .filter(|primary| !primary.works())
@@ -362,11 +367,11 @@ fn of_adding(before: &Situation, after: &Situation) -> Option<Risk> {
         .partition(|server| before.server(&server.address).is_some());
     let primaries = kept
         .iter()
-        .filter(|server| after.has_primary && server.trial == Checked::Passes && !server.evidence.is_backup)
+        .filter(|server| after.has_primary && server.trial == MajorityResult::Passes && !server.facts.is_backup)
         .count();
     if let Some(second) = added
         .iter()
-        .find(|server| primaries == 1 && server.trial == Checked::Passes && !server.evidence.is_backup)
+        .find(|server| primaries == 1 && server.trial == MajorityResult::Passes && !server.facts.is_backup)
     {
         return Some(Risk::SecondPrimary(second.address.clone()));
     }

@@ -1,7 +1,7 @@
 //! Each command in each state of `judgement::tests`, and the mistakes that those states cannot express.
 
 use super::*;
-use crate::services::checks::Outcome;
+use crate::services::checks::CheckOutcome;
 use crate::services::checks::tests::address;
 use crate::services::judgement::ServiceState;
 use crate::services::judgement::tests::{World, for_each_world};
@@ -13,14 +13,21 @@ enum Command {
     Drain(usize, Drain),
     /// `set` or `unset`, and the last step of `replace`.
     Drop(usize),
-    Add(Checked),
+    Add(MajorityResult),
     /// Only this server passes the new check, if it responds.
     Check(usize),
 }
 
 impl Command {
     fn all(servers: usize) -> Vec<Self> {
-        let mut all = Vec::from([Checked::Passes, Checked::BadStatus, Checked::NoResponse].map(Self::Add));
+        let mut all = Vec::from(
+            [
+                MajorityResult::Passes,
+                MajorityResult::BadStatus,
+                MajorityResult::NoResponse,
+            ]
+            .map(Self::Add),
+        );
         for at in 0..servers {
             all.extend([
                 Self::Drain(at, Drain::Host),
@@ -37,7 +44,7 @@ impl Command {
         match self {
             Self::Drain(at, drain) => return before.draining(drain, |address| *address == before.servers[at].address),
             Self::Drop(at) => drop(after.servers.remove(at)),
-            Self::Add(trial) => after.servers.push(server(new.clone(), Evidence::default(), trial)),
+            Self::Add(trial) => after.servers.push(server(new.clone(), ServerFacts::default(), trial)),
             Self::Check(passing) => {
                 for (at, server) in after
                     .servers
@@ -45,11 +52,11 @@ impl Command {
                     .enumerate()
                     .filter(|(_, server)| server.connects)
                 {
-                    server.evidence.checked = None;
+                    server.facts.checked = None;
                     server.trial = if at == passing {
-                        Checked::Passes
+                        MajorityResult::Passes
                     } else {
-                        Checked::BadStatus
+                        MajorityResult::BadStatus
                     };
                 }
             }
@@ -58,12 +65,12 @@ impl Command {
     }
 }
 
-fn server(address: Address, evidence: Evidence, trial: Checked) -> Server {
+fn server(address: Address, facts: ServerFacts, trial: MajorityResult) -> Server {
     Server {
         address,
-        evidence,
+        facts,
         trial,
-        connects: trial != Checked::NoResponse,
+        connects: trial != MajorityResult::NoResponse,
     }
 }
 
@@ -73,7 +80,7 @@ fn is_served(situation: &Situation, with_drained: bool) -> bool {
     let has_choice = situation.has_primary && all.iter().any(|server| server.passes() && server.drain.is_none());
     all.retain(|server| server.drain.is_none() || with_drained && !has_choice);
     if situation.has_primary && !all.iter().any(|server| server.is_primary && server.passes()) {
-        return all.iter().any(Evidence::passes) && !all.iter().any(|server| server.passes() && server.down > 0);
+        return all.iter().any(ServerFacts::passes) && !all.iter().any(|server| server.passes() && server.down > 0);
     }
     !matches!(
         judge(&all, situation.has_primary).state,
@@ -85,15 +92,15 @@ fn is_served(situation: &Situation, with_drained: bool) -> bool {
 fn is_named_rule(risk: &Risk, command: Command, before: &Situation, after: &Situation) -> bool {
     let passing = after.passing().count();
     match (risk, command) {
-        (Risk::TakesPrimary(_), Command::Drop(at)) if before.servers[at].evidence.is_primary => true,
+        (Risk::TakesPrimary(_), Command::Drop(at)) if before.servers[at].facts.is_primary => true,
         (Risk::TakesPrimary(taken) | Risk::LastServer(taken), Command::Drain(at, _) | Command::Drop(at)) => {
             let server = &before.servers[at];
-            server.address == *taken && (server.connects || server.evidence.passes()) && !is_served(after, false)
+            server.address == *taken && (server.connects || server.facts.passes()) && !is_served(after, false)
         }
-        (Risk::SecondPrimary(_), Command::Add(Checked::Passes)) => after.has_primary && passing == 2,
+        (Risk::SecondPrimary(_), Command::Add(MajorityResult::Passes)) => after.has_primary && passing == 2,
         (Risk::PrimaryFails(primary), Command::Check(_)) => after
             .server(primary)
-            .is_some_and(|server| server.evidence.is_primary && !server.works()),
+            .is_some_and(|server| server.facts.is_primary && !server.works()),
         (Risk::NoneWorks, Command::Check(_)) => !is_served(after, true),
         _ => false,
     }
@@ -102,17 +109,17 @@ fn is_named_rule(risk: &Risk, command: Command, before: &Situation, after: &Situ
 /// A server without a verdict passes its trial. So that verdicts can be outdated too, a silent server has a passing one.
 fn situation_in(world: &World<'_>, addresses: &[Address]) -> Situation {
     let mut servers = Vec::new();
-    for (at, mut evidence) in world.evidence.iter().copied().enumerate() {
-        let trial = evidence.checked.unwrap_or(Checked::Passes);
-        if world.outcomes[at] == Some(Outcome::Dead) {
-            evidence.checked = Some(Checked::Passes);
+    for (at, mut facts) in world.facts.iter().copied().enumerate() {
+        let trial = facts.checked.unwrap_or(MajorityResult::Passes);
+        if world.outcomes[at] == Some(CheckOutcome::Dead) {
+            facts.checked = Some(MajorityResult::Passes);
         }
-        servers.push(server(addresses[at].clone(), evidence, trial));
+        servers.push(server(addresses[at].clone(), facts, trial));
     }
     Situation {
         servers,
         has_primary: world.kind.has_primary(),
-        viewpoints: BTreeSet::new(),
+        unusable_by_router: BTreeSet::new(),
     }
 }
 
@@ -122,7 +129,7 @@ fn no_accepted_change_takes_a_working_service_down() {
     let mut outcomes = [0; 2];
     for_each_world(|world| {
         // A change needs a majority, and the guard does not tell an untried server from one that routers reach.
-        if !world.has_majority || world.evidence.iter().any(|server| server.up > 0) {
+        if !world.has_majority || world.facts.iter().any(|server| server.up > 0) {
             return;
         }
         let before = situation_in(world, &addresses);
@@ -133,7 +140,9 @@ fn no_accepted_change_takes_a_working_service_down() {
             let is_right = match &risk {
                 Some(risk) => is_named_rule(risk, command, &before, &after),
                 // A replica that starts shares the readers with the primary. Adding it must be possible.
-                None if matches!(command, Command::Add(Checked::BadStatus)) && !before.listed().any(Server::works) => {
+                None if matches!(command, Command::Add(MajorityResult::BadStatus))
+                    && !before.listed().any(Server::works) =>
+                {
                     true
                 }
                 None => !was_served || is_served(&after, true),
@@ -152,26 +161,26 @@ fn situation(letters: &str) -> Situation {
     let mut servers = Vec::new();
     for (at, letter) in letters.char_indices() {
         let trial = match letter {
-            'P' | 'p' | 'd' | 'b' => Checked::Passes,
-            'f' => Checked::BadStatus,
-            'x' => Checked::NoResponse,
+            'P' | 'p' | 'd' | 'b' => MajorityResult::Passes,
+            'f' => MajorityResult::BadStatus,
+            'x' => MajorityResult::NoResponse,
             _ => continue,
         };
-        let evidence = Evidence {
+        let facts = ServerFacts {
             is_primary: letter == 'P',
             is_backup: letter == 'b',
-            ..Evidence::default()
+            ..ServerFacts::default()
         };
-        servers.push(server(address(at), evidence, trial));
+        servers.push(server(address(at), facts, trial));
     }
-    let dependent = letters.find('d').map(|needed| Viewpoint {
+    let dependent = letters.find('d').map(|needed| UnusableServers {
         down: (0..3).filter(|at| *at != needed).map(address).collect(),
         mute: BTreeSet::new(),
     });
     Situation {
         servers,
         has_primary: letters.ends_with('!'),
-        viewpoints: dependent.into_iter().collect(),
+        unusable_by_router: dependent.into_iter().collect(),
     }
 }
 

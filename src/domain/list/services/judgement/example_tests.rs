@@ -3,34 +3,34 @@
 use super::*;
 
 /// The evidence that these words describe. `up`, `down`, `mute` and `untried` each stand for one router.
-pub(crate) fn evidence<'a>(words: impl Iterator<Item = &'a str>) -> Evidence {
-    let mut evidence = Evidence::default();
+pub(crate) fn facts<'a>(words: impl Iterator<Item = &'a str>) -> ServerFacts {
+    let mut facts = ServerFacts::default();
     for word in words {
         match word {
-            "passes" => evidence.checked = Some(Checked::Passes),
-            "fails" => evidence.checked = Some(Checked::BadStatus),
-            "dead" => evidence.checked = Some(Checked::NoResponse),
-            "drained" => evidence.drain = Some(Drain::Address),
-            "host-drained" => evidence.drain = Some(Drain::Host),
-            "primary" => evidence.is_primary = true,
-            "primary-elsewhere" => evidence.is_primary_elsewhere = true,
-            "fallback" => evidence.is_fallback = true,
-            "backup" => evidence.is_backup = true,
-            "open" => evidence.port = Port::Open,
-            "closed" => evidence.port = Port::Closed,
-            "up" => evidence.up += 1,
-            "down" => evidence.down += 1,
-            "mute" => evidence.mute += 1,
-            "untried" => evidence.untried += 1,
+            "passes" => facts.checked = Some(MajorityResult::Passes),
+            "fails" => facts.checked = Some(MajorityResult::BadStatus),
+            "dead" => facts.checked = Some(MajorityResult::NoResponse),
+            "drained" => facts.drain = Some(Drain::Address),
+            "host-drained" => facts.drain = Some(Drain::Host),
+            "primary" => facts.is_primary = true,
+            "primary-elsewhere" => facts.is_primary_elsewhere = true,
+            "fallback" => facts.is_fallback = true,
+            "backup" => facts.is_backup = true,
+            "open" => facts.port = Port::Open,
+            "closed" => facts.port = Port::Closed,
+            "up" => facts.up += 1,
+            "down" => facts.down += 1,
+            "mute" => facts.mute += 1,
+            "untried" => facts.untried += 1,
             _ => panic!("unknown word {word}"),
         }
     }
-    evidence
+    facts
 }
 
 /// Commas separate the servers.
-fn judged(servers: &str) -> Judgement {
-    let all = Vec::from_iter(servers.split(',').map(|server| evidence(server.split_whitespace())));
+fn judged(servers: &str) -> ServiceHealth {
+    let all = Vec::from_iter(servers.split(',').map(|server| facts(server.split_whitespace())));
     judge(&all, all.iter().any(|server| server.is_primary))
 }
 
@@ -70,7 +70,7 @@ fn the_port_decides_between_routers_that_disagree() {
         ("down mute open", false),
         ("down untried open", false),
     ] {
-        assert_eq!(evidence(words.split(' ')).is_down_for_all(), is_down, "{words}");
+        assert_eq!(facts(words.split(' ')).is_down_for_all(), is_down, "{words}");
     }
 }
 

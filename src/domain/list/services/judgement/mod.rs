@@ -13,7 +13,7 @@ const UNREACHABLE_ONE_IN: u64 = 10;
 
 /// What the health check of a server finds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Checked {
+pub enum MajorityResult {
     Passes,
     /// It responds, as a replica does to the check for a primary.
     BadStatus,
@@ -42,9 +42,9 @@ pub enum Port {
 
 /// What is known about a server. The numbers count routers.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Evidence {
+pub struct ServerFacts {
     /// `None` without a check, or before its first verdict.
-    pub checked: Option<Checked>,
+    pub checked: Option<MajorityResult>,
     pub drain: Option<Drain>,
     /// The controllers have named it, whether it passes or not.
     pub is_primary: bool,
@@ -108,7 +108,7 @@ pub enum Problem {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Judgement {
+pub struct ServiceHealth {
     pub state: ServiceState,
     pub servers: Vec<ServerState>,
     /// The number of servers in service that are known to take clients.
@@ -124,7 +124,7 @@ impl ServerState {
     }
 }
 
-impl Judgement {
+impl ServiceHealth {
     /// Adds that some routers can use no healthy server, unless that follows from a problem that all routers have.
     pub fn add_cut_off_routers(&mut self) {
         if matches!(
@@ -139,10 +139,10 @@ impl Judgement {
     }
 }
 
-impl Evidence {
+impl ServerFacts {
     #[must_use]
     pub fn passes(&self) -> bool {
-        self.checked == Some(Checked::Passes)
+        self.checked == Some(MajorityResult::Passes)
     }
 
     /// An idle router's success may be old, and a busy router's failure may be its own. The port decides between them.
@@ -174,7 +174,7 @@ impl Evidence {
 
     /// Whether a client would get a connection, to whatever end.
     fn may_connect(&self) -> bool {
-        self.checked != Some(Checked::NoResponse) && !self.is_down_for_all()
+        self.checked != Some(MajorityResult::NoResponse) && !self.is_down_for_all()
     }
 
     /// `checks_roles`: the check is known to tell a primary from its replicas.
@@ -182,12 +182,12 @@ impl Evidence {
         let tried = self.up + self.mute + self.down;
         let is_unreachable = self.is_down_for_all() || self.down > 0 && self.down * UNREACHABLE_ONE_IN >= tried;
         match self.checked {
-            Some(Checked::BadStatus) if self.is_primary => ServerState::Failing,
-            Some(Checked::BadStatus) if checks_roles => ServerState::Standby,
-            Some(Checked::BadStatus) if self.is_primary_elsewhere && is_unreachable => ServerState::Unreachable,
-            Some(Checked::BadStatus) if self.is_primary_elsewhere && self.is_mute() => ServerState::Mute,
-            Some(Checked::BadStatus) if self.is_primary_elsewhere => ServerState::Standby,
-            Some(Checked::BadStatus | Checked::NoResponse) => ServerState::Failing,
+            Some(MajorityResult::BadStatus) if self.is_primary => ServerState::Failing,
+            Some(MajorityResult::BadStatus) if checks_roles => ServerState::Standby,
+            Some(MajorityResult::BadStatus) if self.is_primary_elsewhere && is_unreachable => ServerState::Unreachable,
+            Some(MajorityResult::BadStatus) if self.is_primary_elsewhere && self.is_mute() => ServerState::Mute,
+            Some(MajorityResult::BadStatus) if self.is_primary_elsewhere => ServerState::Standby,
+            Some(MajorityResult::BadStatus | MajorityResult::NoResponse) => ServerState::Failing,
             _ if self.is_mute() && !self.is_down_for_all() => ServerState::Mute,
             _ if is_unreachable => ServerState::Unreachable,
             _ if self.passes() || self.up > 0 => ServerState::Working,
@@ -198,7 +198,7 @@ impl Evidence {
 
 /// `has_primary`: the service sends all clients to one server.
 #[must_use]
-pub fn judge(all: &[Evidence], has_primary: bool) -> Judgement {
+pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     let primary = primary_of(all).filter(|_| has_primary);
     // Where there is a backup, every healthy server passes.
     let has_backup = all.iter().any(|server| server.is_backup);
@@ -248,7 +248,7 @@ pub fn judge(all: &[Evidence], has_primary: bool) -> Judgement {
     } else {
         ServiceState::Degraded
     };
-    Judgement {
+    ServiceHealth {
         state,
         servers,
         serving: working.iter().filter(|server| server.drain.is_none()).count(),
@@ -257,27 +257,27 @@ pub fn judge(all: &[Evidence], has_primary: bool) -> Judgement {
 }
 
 /// Controllers of 0.7 name none, and their routers take the first that passes.
-fn primary_of(all: &[Evidence]) -> Option<usize> {
+fn primary_of(all: &[ServerFacts]) -> Option<usize> {
     let named = all.iter().position(|server| server.is_primary);
-    named.or_else(|| all.iter().position(Evidence::passes))
+    named.or_else(|| all.iter().position(ServerFacts::passes))
 }
 
 /// The primary that the verdicts prefer to failing and drained replicas.
-fn fallback(all: &[Evidence]) -> Option<usize> {
+fn fallback(all: &[ServerFacts]) -> Option<usize> {
     let mut in_service = all.iter().filter(|server| server.drain.is_none());
     if !in_service.all(|server| server.checked.is_some() && !server.passes()) {
         return None;
     }
     all.iter().position(|server| {
         server.is_fallback
-            && server.checked == Some(Checked::BadStatus)
+            && server.checked == Some(MajorityResult::BadStatus)
             && server.drain != Some(Drain::Address)
             && server.may_connect()
     })
 }
 
 /// The problem of a service whose usable servers are all lost.
-fn outage(all: &[Evidence], states: &[ServerState], usable: &[usize], has_primary: bool) -> Option<Problem> {
+fn outage(all: &[ServerFacts], states: &[ServerState], usable: &[usize], has_primary: bool) -> Option<Problem> {
     if !usable.iter().all(|at| all[*at].is_lost()) {
         return None;
     }

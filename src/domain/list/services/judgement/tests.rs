@@ -11,7 +11,7 @@ use crate::controller_list::Backend;
 use crate::fixtures::id;
 use crate::services::Address;
 use crate::services::checks::tests::{address, name, policy, scope};
-use crate::services::checks::{CheckResult, Outcome, Panel, REPORT_LASTS_MS, Report, ServiceResults};
+use crate::services::checks::{CheckAggregator, CheckOutcome, CheckResult, REPORT_LASTS_MS, Report, ServiceResults};
 use crate::services::definitions::{Definition, Definitions};
 use crate::services::forwarding::Health;
 use crate::services::steering::{Candidate, Mode};
@@ -19,11 +19,11 @@ use crate::services::verdicts::{Primary, Verdict};
 use crate::tests::effort::is_exhaustive;
 
 /// A server without an outcome has no check, or no verdict yet.
-const OUTCOMES: [Option<Outcome>; 5] = [
-    Some(Outcome::Passed),
-    Some(Outcome::Rejected),
-    Some(Outcome::Unreachable),
-    Some(Outcome::Dead),
+const OUTCOMES: [Option<CheckOutcome>; 5] = [
+    Some(CheckOutcome::Passed),
+    Some(CheckOutcome::Rejected),
+    Some(CheckOutcome::Unreachable),
+    Some(CheckOutcome::Dead),
     None,
 ];
 
@@ -41,9 +41,9 @@ pub(crate) enum Kind {
 pub(crate) struct World<'a> {
     pub(crate) kind: Kind,
     pub(crate) has_majority: bool,
-    pub(crate) outcomes: &'a [Option<Outcome>],
+    pub(crate) outcomes: &'a [Option<CheckOutcome>],
     pub(crate) healths: &'a [Health],
-    pub(crate) evidence: Vec<Evidence>,
+    pub(crate) facts: Vec<ServerFacts>,
     /// The servers in the router's list, with their indexes and verdicts.
     listed: &'a [(usize, Backend, Option<Verdict>)],
     mode: &'a Mode,
@@ -66,12 +66,12 @@ impl Kind {
 }
 
 /// Three controllers see a healthy service. Then all of them, or only one, see the outcomes.
-fn decided(kind: Kind, outcomes: &[Option<Outcome>], has_majority: bool) -> Panel {
+fn decided(kind: Kind, outcomes: &[Option<CheckOutcome>], has_majority: bool) -> CheckAggregator {
     let saved = Primary {
         term: 1,
         address: address(0),
     };
-    let mut panel = Panel::new((kind == Kind::Primary).then(|| (name(), saved)).into_iter().collect());
+    let mut aggregator = CheckAggregator::new((kind == Kind::Primary).then(|| (name(), saved)).into_iter().collect());
     let scope = scope(3);
     for (now_ms, heard) in [(0, 3), (REPORT_LASTS_MS, if has_majority { 3 } else { 1 })] {
         let mut results = BTreeMap::new();
@@ -79,17 +79,17 @@ fn decided(kind: Kind, outcomes: &[Option<Outcome>], has_majority: bool) -> Pane
             let outcome = match kind {
                 _ if now_ms > 0 => *outcome,
                 Kind::NewPrimary => None,
-                _ => outcome.and(Some(Outcome::Passed)),
+                _ => outcome.and(Some(CheckOutcome::Passed)),
             };
             results.extend(outcome.map(|outcome| (address(at), CheckResult::new(outcome, ""))));
         }
         let mut report = Report::default();
         let policy = policy(kind.has_primary());
         report.services.insert(name(), ServiceResults { policy, results });
-        (1..=heard).for_each(|from| panel.receive(id(from), report.clone(), now_ms));
-        panel.decide(&scope, now_ms);
+        (1..=heard).for_each(|from| aggregator.receive(id(from), report.clone(), now_ms));
+        aggregator.decide(&scope, now_ms);
     }
-    panel
+    aggregator
 }
 
 /// The addresses that the list has after these drains.
@@ -131,19 +131,19 @@ pub(crate) fn for_each_world(mut visit: impl FnMut(&World<'_>)) -> usize {
     count
 }
 
-fn with_outcomes(kind: Kind, outcomes: &[Option<Outcome>], has_majority: bool, visit: &mut dyn FnMut(&World<'_>)) {
-    let panel = decided(kind, outcomes, has_majority);
-    let decision = &panel.decisions()[&name()];
+fn with_outcomes(kind: Kind, outcomes: &[Option<CheckOutcome>], has_majority: bool, visit: &mut dyn FnMut(&World<'_>)) {
+    let aggregator = decided(kind, outcomes, has_majority);
+    let decision = &aggregator.decisions()[&name()];
     assert_eq!(decision.is_confirmed(), has_majority);
-    let view = panel.view().unwrap().remove(&name()).unwrap();
+    let view = aggregator.view().unwrap().remove(&name()).unwrap();
     let addresses: Vec<_> = (0..outcomes.len()).map(address).collect();
     let mut checked = Vec::new();
     for (at, address) in addresses.iter().enumerate() {
-        checked.push(Evidence {
+        checked.push(ServerFacts {
             checked: decision.addresses.get(address).map(|judged| judged.checked),
             is_primary: decision.primary().is_some_and(|primary| primary.address == *address),
-            is_primary_elsewhere: kind == Kind::Replicas && at == 0 && outcomes[0] == Some(Outcome::Rejected),
-            ..Evidence::default()
+            is_primary_elsewhere: kind == Kind::Replicas && at == 0 && outcomes[0] == Some(CheckOutcome::Rejected),
+            ..ServerFacts::default()
         });
     }
     let all_healths = all_of(&[Health::Up, Health::Down, Health::Unknown], outcomes.len());
@@ -162,8 +162,8 @@ fn with_outcomes(kind: Kind, outcomes: &[Option<Outcome>], has_majority: bool, v
         }
         // No service is ever empty.
         for healths in all_healths.iter().filter(|_| !listed.is_empty()) {
-            let mut evidence = checked.clone();
-            for (at, server) in evidence.iter_mut().enumerate() {
+            let mut facts = checked.clone();
+            for (at, server) in facts.iter_mut().enumerate() {
                 server.drain = drains[at];
                 server.up = (healths[at] == Health::Up).into();
                 server.down = (healths[at] == Health::Down).into();
@@ -173,7 +173,7 @@ fn with_outcomes(kind: Kind, outcomes: &[Option<Outcome>], has_majority: bool, v
                 has_majority,
                 outcomes,
                 healths,
-                evidence,
+                facts,
                 listed: &listed,
                 mode: &mode,
             });
@@ -195,22 +195,23 @@ impl World<'_> {
     }
 
     pub(crate) fn is_broken(&self, at: usize) -> bool {
-        self.healths[at] == Health::Down || self.outcomes[at].is_some_and(|outcome| outcome != Outcome::Passed)
+        self.healths[at] == Health::Down || self.outcomes[at].is_some_and(|outcome| outcome != CheckOutcome::Passed)
     }
 
     /// Whether readers end at the primary in every turn, once the router has found out which servers connect.
     fn reaches_only_the_primary(&self) -> bool {
-        let connects = |at: &usize| self.outcomes[*at] == Some(Outcome::Rejected) && self.healths[*at] != Health::Down;
+        let connects =
+            |at: &usize| self.outcomes[*at] == Some(CheckOutcome::Rejected) && self.healths[*at] != Health::Down;
         let left: Vec<_> = self.listed.iter().filter(|(at, ..)| connects(at)).cloned().collect();
         let router = World {
             listed: &left,
-            evidence: Vec::new(),
+            facts: Vec::new(),
             ..*self
         };
-        self.evidence[0].is_primary_elsewhere && (0..3).all(|turn| router.tried(turn).first() == Some(&0))
+        self.facts[0].is_primary_elsewhere && (0..3).all(|turn| router.tried(turn).first() == Some(&0))
     }
 
-    fn violation(&self, judgement: &Judgement) -> Option<&'static str> {
+    fn violation(&self, judgement: &ServiceHealth) -> Option<&'static str> {
         let tried = self.tried(0);
         let all_fail = tried.iter().all(|at| self.is_broken(*at));
         let is_warning = all_fail && self.reaches_only_the_primary();
@@ -227,10 +228,10 @@ impl World<'_> {
         for (at, state) in judgement.servers.iter().enumerate() {
             let is_replica = matches!(self.mode, Mode::Primary(Some(_)))
                 && tried != [at]
-                && self.outcomes[at] == Some(Outcome::Rejected);
+                && self.outcomes[at] == Some(CheckOutcome::Rejected);
             if is_replica && *state != ServerState::Standby {
                 return Some("a standby stays a standby");
-            } else if *state == ServerState::Standby && self.outcomes[at] != Some(Outcome::Rejected) {
+            } else if *state == ServerState::Standby && self.outcomes[at] != Some(CheckOutcome::Rejected) {
                 return Some("a standby responds");
             } else if *state != ServerState::Standby && state.is_faulty() != self.is_broken(at) {
                 return Some("a server is faulty exactly when it is broken");
@@ -243,7 +244,7 @@ impl World<'_> {
                 Some("the blamed server is a broken one that clients get")
             }
             Some(Problem::Down { spare: Some(at), .. })
-                if self.is_broken(*at) || self.evidence[*at].drain != Some(Drain::Address) =>
+                if self.is_broken(*at) || self.facts[*at].drain != Some(Drain::Address) =>
             {
                 Some("an undrain of the spare server helps")
             }
@@ -255,16 +256,16 @@ impl World<'_> {
 #[test]
 fn the_judgement_agrees_with_routers_in_every_state() {
     let states = for_each_world(|world| {
-        let judgement = judge(&world.evidence, world.kind.has_primary());
+        let judgement = judge(&world.facts, world.kind.has_primary());
         if let Some(rule) = world.violation(&judgement) {
             let World {
                 kind,
                 has_majority,
                 outcomes,
-                evidence,
+                facts,
                 ..
             } = world;
-            panic!("{rule}: {kind:?}, majority: {has_majority}, {outcomes:?}\n{evidence:#?}\n{judgement:?}");
+            panic!("{rule}: {kind:?}, majority: {has_majority}, {outcomes:?}\n{facts:#?}\n{judgement:?}");
         }
     });
     if is_exhaustive() {
@@ -282,10 +283,10 @@ fn a_server_is_unreachable_from_a_tenth_of_the_routers_on() {
         (0, ServerState::Unreachable, ServiceState::Down),
     ] {
         let judgement = judge(
-            &[Evidence {
+            &[ServerFacts {
                 up,
                 down: 1,
-                ..Evidence::default()
+                ..ServerFacts::default()
             }],
             false,
         );

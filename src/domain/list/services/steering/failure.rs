@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::services::verdicts::CheckStatus;
+use crate::services::verdicts::RoutingVerdict;
 
 /// How long another address must keep passing after a failed liveness check. A common dependency fails them all, but
 /// not at the same moment.
@@ -38,31 +38,31 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub fn follow(&mut self, status: Option<CheckStatus>, any_passes: bool, now: Duration) {
-        if matches!(status, None | Some(CheckStatus::Passing)) {
+    pub fn follow(&mut self, status: Option<RoutingVerdict>, any_passes: bool, now: Duration) {
+        if matches!(status, None | Some(RoutingVerdict::Passing)) {
             *self = Self::default();
             return;
         }
         self.is_shared |= !any_passes;
         self.since = any_passes.then(|| self.since.unwrap_or(now));
-        self.not_live_since = (status == Some(CheckStatus::NotLive)).then(|| self.not_live_since.unwrap_or(now));
+        self.not_live_since = (status == Some(RoutingVerdict::NotLive)).then(|| self.not_live_since.unwrap_or(now));
     }
 
     /// Why its connections end now, if a passing address connects. `silence` is the time since it sent this router bytes.
     #[must_use]
     pub fn reset_reason(
         &self,
-        status: CheckStatus,
+        status: RoutingVerdict,
         silence: Duration,
         grace: Duration,
         now: Duration,
     ) -> Option<ResetReason> {
         let since = self.since?;
         match status {
-            CheckStatus::Reset => Some(ResetReason::Failing),
+            RoutingVerdict::Reset => Some(ResetReason::Failing),
             _ if now >= since + grace => Some(ResetReason::Failing),
             _ if self.is_shared => None,
-            CheckStatus::Dead { silent_ms } if silence.as_millis() >= silent_ms.into() => Some(ResetReason::Dead),
+            RoutingVerdict::Dead { silent_ms } if silence.as_millis() >= silent_ms.into() => Some(ResetReason::Dead),
             _ => (now >= self.not_live_since? + COMMON_FAULT_WINDOW).then_some(ResetReason::NotLive),
         }
     }

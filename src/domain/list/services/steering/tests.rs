@@ -3,7 +3,7 @@
 use super::Verdict::{Failing, Passing};
 use super::*;
 use crate::fixtures::id;
-use crate::services::verdicts::{CheckStatus, Primary};
+use crate::services::verdicts::{Primary, RoutingVerdict};
 
 const HEALTHS: [Health; 4] = [Health::Up, Health::Unknown, Health::Mute, Health::Down];
 const VERDICTS: [Option<Verdict>; 3] = [None, Some(Passing), Some(Failing)];
@@ -23,9 +23,9 @@ fn view(primary: bool, verdicts: &[Option<Verdict>]) -> ServiceView {
             address(place),
             (
                 if (*verdict)? == Passing {
-                    CheckStatus::Passing
+                    RoutingVerdict::Passing
                 } else {
-                    CheckStatus::Failing
+                    RoutingVerdict::Failing
                 },
                 0,
             ),
@@ -157,19 +157,19 @@ fn a_new_router_knows_the_named_primary_while_it_fails() {
 
 #[test]
 fn a_failing_server_keeps_its_connections_for_the_grace() {
-    const DEAD: CheckStatus = CheckStatus::Dead { silent_ms: 3_000 };
+    const DEAD: RoutingVerdict = RoutingVerdict::Dead { silent_ms: 3_000 };
     let grace = Duration::from_secs(30);
     for (status, silence_s, none_passes_s, expected) in [
-        (CheckStatus::Passing, 9, 0..0, None),
-        (CheckStatus::Failing, 9, 0..0, Some((30, ResetReason::Failing))),
-        (CheckStatus::Reset, 0, 0..0, Some((0, ResetReason::Failing))),
+        (RoutingVerdict::Passing, 9, 0..0, None),
+        (RoutingVerdict::Failing, 9, 0..0, Some((30, ResetReason::Failing))),
+        (RoutingVerdict::Reset, 0, 0..0, Some((0, ResetReason::Failing))),
         (DEAD, 3, 0..0, Some((0, ResetReason::Dead))),
         (DEAD, 2, 0..0, Some((30, ResetReason::Failing))),
-        (CheckStatus::NotLive, 0, 0..0, Some((3, ResetReason::NotLive))),
-        (CheckStatus::NotLive, 0, 2..8, Some((38, ResetReason::Failing))),
+        (RoutingVerdict::NotLive, 0, 0..0, Some((3, ResetReason::NotLive))),
+        (RoutingVerdict::NotLive, 0, 2..8, Some((38, ResetReason::Failing))),
         (DEAD, 9, 0..8, Some((38, ResetReason::Failing))),
         (DEAD, 9, 0..99, None),
-        (CheckStatus::Reset, 9, 0..99, None),
+        (RoutingVerdict::Reset, 9, 0..99, None),
     ] {
         let mut failure = Failure::default();
         let first_reset = (0..99).find_map(|second| {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::decision::Decision;
 use super::votes::{Rank, Votes};
-use super::{CheckResult, Outcome, Policy, Report};
+use super::{CheckOutcome, CheckResult, Policy, Report};
 use crate::ids::ControllerId;
 use crate::services::verdicts::{Primary, ServiceView, View};
 use crate::services::{Address, ServiceName};
@@ -41,24 +41,24 @@ impl Scope {
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct Panel {
+pub struct CheckAggregator {
     /// The last report of each controller, this one included, and when it arrived.
     reports: BTreeMap<ControllerId, (Report, u64)>,
     decisions: BTreeMap<ServiceName, Decision>,
     has_decided: bool,
 }
 
-impl Panel {
+impl CheckAggregator {
     /// Starts at time 0 with the primaries that the controller has saved.
     #[must_use]
     pub fn new(primaries: BTreeMap<ServiceName, Primary>) -> Self {
-        let mut panel = Self::default();
+        let mut aggregator = Self::default();
         for (name, primary) in primaries {
-            let decision = panel.decisions.entry(name).or_default();
+            let decision = aggregator.decisions.entry(name).or_default();
             decision.policy.primary = true;
             decision.succession.primary = Some(primary);
         }
-        panel
+        aggregator
     }
 
     pub fn receive(&mut self, from: ControllerId, report: Report, now_ms: u64) {
@@ -237,13 +237,13 @@ impl Report {
             .is_some_and(|primary| primary.address == *address)
             && self
                 .result(name, address)
-                .is_some_and(|result| result.outcome == Outcome::Passed)
+                .is_some_and(|result| result.outcome == CheckOutcome::Passed)
     }
 
     fn has_vote(&self, name: &ServiceName, address: &Address) -> bool {
         self.services.contains_key(name)
             && self
                 .result(name, address)
-                .is_none_or(|result| result.outcome != Outcome::CannotRun)
+                .is_none_or(|result| result.outcome != CheckOutcome::CannotRun)
     }
 }

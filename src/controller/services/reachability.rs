@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::usage::VIEWPOINTS_MAX;
 use pilothouse_domain::ids::RouterId;
-use pilothouse_domain::services::guard::Viewpoint;
+use pilothouse_domain::services::guard::UnusableServers;
 use pilothouse_domain::services::judgement::Port;
 use pilothouse_proto::admin::RouterGroup;
 use pilothouse_proto::relay::Applications;
@@ -50,11 +50,11 @@ pub(super) fn cut_off(service: &str, known: &[&Applications]) -> Option<RouterGr
     })
 }
 
-pub(super) fn viewpoints(service: &str, known: &[&Applications]) -> BTreeSet<Viewpoint> {
+pub(super) fn unusable_by_router(service: &str, known: &[&Applications]) -> BTreeSet<UnusableServers> {
     let mut all = BTreeSet::new();
     for own in known {
         match own.services.iter().find(|used| used.service == service) {
-            Some(used) => all.extend(used.viewpoints.iter().take(VIEWPOINTS_MAX).map(|one| Viewpoint {
+            Some(used) => all.extend(used.viewpoints.iter().take(VIEWPOINTS_MAX).map(|one| UnusableServers {
                 down: one.down.iter().flat_map(|text| text.parse()).collect(),
                 mute: one.mute.iter().flat_map(|text| text.parse()).collect(),
             })),
@@ -65,14 +65,14 @@ pub(super) fn viewpoints(service: &str, known: &[&Applications]) -> BTreeSet<Vie
 }
 
 /// A controller before 0.10 says only on which servers some routers depend.
-fn of_older_controller(service: &str, own: &Applications) -> Vec<Viewpoint> {
+fn of_older_controller(service: &str, own: &Applications) -> Vec<UnusableServers> {
     let uses = own.uses.iter().filter(|used| used.service == service);
     let mut all = Vec::new();
     for needed in uses.clone().filter(|used| used.dependent > 0.0) {
         let down = uses
             .clone()
             .filter(|used| used.down > 0.0 && used.address != needed.address);
-        all.push(Viewpoint {
+        all.push(UnusableServers {
             down: down.flat_map(|used| used.address.parse()).collect(),
             mute: BTreeSet::new(),
         });
