@@ -28,18 +28,6 @@ pub struct Scope {
     pub backups: BTreeMap<ServiceName, BTreeSet<Address>>,
 }
 
-impl Scope {
-    fn rank(&self, name: &ServiceName, address: &Address) -> Rank {
-        if self.drained.contains(address) {
-            Rank::Drained
-        } else if self.backups.get(name).is_some_and(|backups| backups.contains(address)) {
-            Rank::Backup
-        } else {
-            Rank::Regular
-        }
-    }
-}
-
 #[derive(Debug, Clone, Default)]
 pub struct CheckAggregator {
     /// The last report of each controller, this one included, and when it arrived.
@@ -206,8 +194,10 @@ impl CheckAggregator {
         let by_learners = self.needs_learners(name, scope, now_ms);
         let recent = self.recent(if by_learners { &scope.learners } else { &scope.voters }, now_ms);
         let heard: Vec<_> = recent.filter(|report| report.has_vote(name, address)).collect();
+        let is_backup = scope.backups.get(name).is_some_and(|backups| backups.contains(address));
         Votes {
-            rank: scope.rank(name, address),
+            rank: Rank::of(is_backup, scope.drained.contains(address)),
+            is_backup,
             electorate: if voters == 0 { heard.len() } else { voters },
             heard: heard.len(),
             backers: heard.iter().filter(|report| report.backs(name, address)).count(),
