@@ -79,8 +79,8 @@ impl Lookup for HostLookup {
                 .iter()
                 .map(|ip| server(*ip, host.port, conf.only_tcp))
                 .collect();
-            let mut names = conf.absolute(&name);
-            host.shortcuts.reorder(&name, &mut names);
+            let search_order = conf.absolute(&name);
+            let names = host.shortcuts.order(&name, &search_order);
             let mut refused = None;
             // A domain without answers must leave time for the names after it.
             let share = Duration::from_millis(RESOLVE_MS_MAX / names.len() as u64).max(NAME_TIMEOUT_MIN);
@@ -93,8 +93,8 @@ impl Lookup for HostLookup {
                 {
                     Ok(true) => {
                         // After a failed query, an earlier domain may be the right one.
-                        if at > 0 && refused.is_none() {
-                            host.shortcuts.answered(&name, absolute);
+                        if refused.is_none() {
+                            host.shortcuts.answered(&name, absolute, &search_order);
                         }
                         return Ok(());
                     }

@@ -26,7 +26,14 @@ type FileVersion = (u64, u64, i64, i64);
 #[derive(Debug, Default)]
 pub(super) struct Shortcuts {
     in_hosts: Mutex<HashMap<String, (FileVersion, Vec<IpAddr>)>>,
-    full_names: Mutex<HashMap<String, (Instant, String)>>,
+    full_names: Mutex<HashMap<String, FullName>>,
+}
+
+/// Of the full names that have ever answered for a short name, the earliest in the search order.
+#[derive(Debug)]
+struct FullName {
+    name: String,
+    searched_at: Instant,
 }
 
 impl Shortcuts {
@@ -47,19 +54,36 @@ impl Shortcuts {
         listed.clone()
     }
 
-    /// Puts the full name first that has answered last.
-    pub(super) fn reorder(&self, name: &str, full_names: &mut [String]) {
-        let mut known = self.full_names.lock();
-        known.retain(|_, (since, _)| since.elapsed() < SEARCH_INTERVAL);
-        if let Some((_, last)) = known.get(name) {
-            full_names.sort_by_key(|full| full != last);
+    /// The order in which to try the full names. The remembered one comes first, unless a full search is due.
+    pub(super) fn order(&self, name: &str, search_order: &[String]) -> Vec<String> {
+        let mut order = search_order.to_vec();
+        match self.full_names.lock().get_mut(name) {
+            Some(known) if known.searched_at.elapsed() >= SEARCH_INTERVAL => known.searched_at = Instant::now(),
+            Some(known) => order.sort_by_key(|full| *full != known.name),
+            None => {}
         }
+        order
     }
 
-    pub(super) fn answered(&self, name: &str, full_name: &str) {
-        let mut known = self.full_names.lock();
-        if known.len() < REMEMBERED_MAX {
-            known.insert(name.to_owned(), (Instant::now(), full_name.to_owned()));
+    /// A later domain never replaces an earlier one. Its host is another, and answers only during a gap in DNS.
+    pub(super) fn answered(&self, name: &str, full_name: &str, search_order: &[String]) {
+        let mut all = self.full_names.lock();
+        let mut earlier = search_order.iter().take_while(|other| *other != full_name);
+        if let Some(known) = all.get_mut(name) {
+            if !earlier.any(|other| *other == known.name) {
+                full_name.clone_into(&mut known.name);
+            }
+            return;
+        }
+        if all.len() >= REMEMBERED_MAX {
+            all.retain(|_, known| known.searched_at.elapsed() < SEARCH_INTERVAL);
+        }
+        if all.len() < REMEMBERED_MAX {
+            let known = FullName {
+                name: full_name.to_owned(),
+                searched_at: Instant::now(),
+            };
+            all.insert(name.to_owned(), known);
         }
     }
 }
@@ -71,4 +95,29 @@ pub(super) fn read(path: &Path) -> String {
         let _ = file.take(FILE_BYTES_MAX).read_to_end(&mut bytes);
     }
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_gap_in_dns_does_not_put_a_later_domain_first() {
+        let search = ["web.a", "web.b", "web.c"].map(str::to_owned);
+        let shortcuts = Shortcuts::default();
+        for (pause_s, tried_first, answering) in [
+            (0, "web.a", "web.b"),
+            (0, "web.b", "web.c"),
+            (59, "web.b", "web.c"),
+            (1, "web.a", "web.c"),
+            (0, "web.b", "web.b"),
+            (60, "web.a", "web.a"),
+            (0, "web.a", "web.b"),
+            (0, "web.a", "web.a"),
+        ] {
+            tokio::time::advance(Duration::from_secs(pause_s)).await;
+            assert_eq!(shortcuts.order("web", &search)[0], tried_first);
+            shortcuts.answered("web", answering, &search);
+        }
+    }
 }
