@@ -102,8 +102,9 @@ def primary_is_frozen(network):
     # A forwarder notes once a second that a server answers.
     until("the router's report", lambda: "5432: up" in succeed("routers show edge-0").stdout)
     site.servers[1].is_frozen = True
-    waiting = edge.connect()
-    waiting.request("GET", "/")
+    waiting = [edge.connect() for _ in range(3)]
+    for connection in waiting:
+        connection.request("GET", "/")
     delay = time_until_logged("it is mute")
     assert_screens("primary-is-frozen")
     assert_metric(f'pilothouse_service_address_working{{service="db",address="{addresses([1])}"}} 0')

@@ -10,6 +10,8 @@ const PROBE_CHECKS_MAX: u32 = 8;
 const ANSWER_CHECKS_MAX: u32 = 3;
 /// Checks after which a mute address gets new connections again. Only a client's bytes can show that it works.
 const MUTE_CHECKS_MAX: u32 = 30;
+/// Unanswered connections that confirm a mute server. One or two may be slow requests, or workers that wait for a job.
+const UNANSWERED_CONNECTIONS_MIN: u32 = 3;
 
 /// What a forwarder knows about an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::IntoStaticStr, strum::EnumString)]
@@ -48,6 +50,17 @@ pub enum Attempt {
     Unanswered,
 }
 
+/// What the connections to a server have done since the last check.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Traffic {
+    pub has_received: bool,
+    /// The server has closed a connection in order, which a frozen process cannot do.
+    pub has_closed: bool,
+    /// The new connections that have sent their first bytes since the last such answer.
+    pub awaiting: u32,
+}
+
 /// The observations of one address. The forwarder checks it about once a second.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Observations {
@@ -60,6 +73,10 @@ pub struct Observations {
     awaited_checks: u32,
     /// Checks for which it is still reported as mute, although it gets connections again.
     retrial_checks: u32,
+    /// The `awaiting` connections of the last checks, the oldest first. They are not overdue yet.
+    awaiting: [u32; ANSWER_CHECKS_MAX as usize - 1],
+    /// The connections that have become overdue since the server's last answer.
+    unanswered_connections: u32,
 }
 
 impl Observations {
@@ -76,10 +93,22 @@ impl Observations {
 
     /// Records a check: whether bytes have arrived since the last one, and whether a new connection awaits its first.
     pub fn checked(&mut self, has_received: bool, is_awaited: bool) {
+        self.observed(Traffic {
+            has_received,
+            has_closed: false,
+            awaiting: is_awaited.into(),
+        });
+    }
+
+    /// Records a check.
+    #[doc(hidden)]
+    pub fn observed(&mut self, traffic: Traffic) {
         self.down_checks = self.down_checks.map(|checks| checks.wrapping_add(1));
-        if has_received {
+        if traffic.has_received {
             self.has_answered = true;
             self.unanswered_attempts = 0;
+        }
+        if traffic.has_received || traffic.has_closed {
             self.stop_waiting();
         }
         self.retrial_checks = self.retrial_checks.saturating_sub(1);
@@ -87,9 +116,15 @@ impl Observations {
             self.retrial_checks = MUTE_CHECKS_MAX;
         }
         // Some applications, such as those for logs, never answer.
-        if self.has_answered && (is_awaited || self.awaited_checks > 0) {
+        if !self.has_answered {
+            return;
+        }
+        if traffic.awaiting > 0 || self.awaited_checks > 0 {
             self.awaited_checks = (self.awaited_checks + 1) % MUTE_CHECKS_MAX;
         }
+        let [overdue, recent] = self.awaiting;
+        self.awaiting = [recent, traffic.awaiting];
+        self.unanswered_connections = self.unanswered_connections.saturating_add(overdue);
     }
 
     /// Whether the application has ever sent something.
@@ -103,24 +138,45 @@ impl Observations {
         self.has_answered = true;
     }
 
-    /// Ends [`Health::Mute`], because a health check has got a response.
+    /// Ends [`Health::Mute`], because a client or a health check has got a response.
     #[doc(hidden)]
     pub const fn stop_waiting(&mut self) {
         self.awaited_checks = 0;
         self.retrial_checks = 0;
+        self.awaiting = [0; _];
+        self.unanswered_connections = 0;
     }
 
-    /// The health for operators. That a mute address gets another chance does not show that it works.
+    /// The health by which a forwarder orders its servers. Round robin avoids a server after one unanswered connection,
+    /// because that costs nothing. A sticky forwarder would split its clients, so it waits for several.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn steering_health(&self, is_sticky: bool) -> Health {
+        if is_sticky {
+            self.confirmed(self.health())
+        } else {
+            self.health()
+        }
+    }
+
+    const fn confirmed(&self, health: Health) -> Health {
+        match health {
+            Health::Mute if self.unanswered_connections < UNANSWERED_CONNECTIONS_MIN => Health::Up,
+            _ => health,
+        }
+    }
+
+    /// The health for operators and guards. That a mute address gets another chance does not show that it works.
     #[doc(hidden)]
     #[must_use]
     pub const fn reported_health(&self) -> Health {
         match self.health() {
-            Health::Up if self.retrial_checks > 0 => Health::Mute,
-            health => health,
+            Health::Up if self.retrial_checks > 0 => self.confirmed(Health::Mute),
+            health => self.confirmed(health),
         }
     }
 
-    /// The verdict on the address.
+    /// The health of the address. One unanswered connection is enough to make it mute here.
     #[must_use]
     pub const fn health(&self) -> Health {
         if self.down_checks.is_some() {
@@ -203,13 +259,61 @@ impl Standing {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_frozen_server_is_reported_as_mute_until_it_answers() {
+    fn answering() -> Observations {
         let mut seen = Observations::default();
         seen.attempted(Attempt::Connected);
         seen.expect_answers();
+        seen
+    }
+
+    /// A digit counts new connections. The server sends bytes at `b`, and closes a connection at `c`.
+    fn traffic(letter: char) -> Traffic {
+        Traffic {
+            has_received: letter == 'b',
+            has_closed: letter == 'c',
+            awaiting: letter.to_digit(10).unwrap_or(0),
+        }
+    }
+
+    #[test]
+    fn only_several_unanswered_connections_confirm_a_mute_server() {
+        use Health::{Mute, Up};
+        let half_minute = "0".repeat(30);
+        for (checks, for_round_robin, confirmed) in [
+            ("100", Mute, Up),
+            ("20000", Mute, Up),
+            ("30", Up, Up),
+            ("300", Mute, Mute),
+            ("10020", Mute, Up),
+            ("100200", Mute, Mute),
+            ("3c00", Up, Up),
+            ("300c", Up, Up),
+            ("200b200", Mute, Up),
+            ("2b200", Mute, Up),
+            (&format!("1{half_minute}"), Up, Up),
+            (&format!("2{half_minute}100"), Mute, Mute),
+        ] {
+            let mut seen = answering();
+            checks.chars().for_each(|letter| seen.observed(traffic(letter)));
+            assert_eq!(seen.steering_health(false), for_round_robin, "{checks}");
+            assert_eq!(seen.steering_health(true), confirmed, "{checks}");
+            assert_eq!(seen.reported_health(), confirmed, "{checks}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_only_closes_is_not_expected_to_send_bytes() {
+        let mut seen = Observations::default();
+        seen.attempted(Attempt::Connected);
+        "1c9000".chars().for_each(|letter| seen.observed(traffic(letter)));
+        assert_eq!(seen.health(), Health::Up);
+    }
+
+    #[test]
+    fn a_frozen_server_is_reported_as_mute_until_it_answers() {
+        let mut seen = answering();
         for check in 1..=3 * MUTE_CHECKS_MAX {
-            seen.checked(false, true);
+            seen.observed(traffic('3'));
             assert_eq!(seen.reported_health() == Health::Mute, check >= ANSWER_CHECKS_MAX);
         }
         assert_eq!(seen.health(), Health::Up);

@@ -95,9 +95,13 @@ impl Relay {
     /// Ready when both directions have ended, or one side has failed.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let before = self.moved();
+        let was_open = !self.down.is_done;
         let up = self.up.poll(cx, &mut self.client, &mut self.server, &self.down);
         let down = self.down.poll(cx, &mut self.server, &mut self.client, &self.up);
         self.count(before);
+        if was_open && self.down.is_done {
+            self.link.closed();
+        }
         let has_ended = up?.is_ready() & down?.is_ready();
         // A side that only writes would never learn that the other is gone.
         let is_stuck = |broken: &Pipe, other: &Pipe| broken.broken.is_some() && (has_ended || other.is_blocked());
@@ -121,7 +125,8 @@ impl Relay {
             self.moved_at = Instant::now();
         }
         if self.up.read_bytes > sent {
-            self.link.sent(self.up.read_bytes - sent, [sent, received] == [0, 0]);
+            let awaits_answer = [sent, received] == [0, 0] && !self.down.is_done;
+            self.link.sent(self.up.read_bytes - sent, awaits_answer);
         }
         if self.down.read_bytes > received {
             self.link.received(self.down.read_bytes - received, self.moved_at);

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::stream;
@@ -16,7 +16,7 @@ use super::metrics::AddressMetrics;
 use super::refusals::Refusal;
 use super::{port, sockets};
 use pilothouse_domain::services::Address;
-use pilothouse_domain::services::forwarding::{Attempt, Health, Observations};
+use pilothouse_domain::services::forwarding::{Attempt, Health, Observations, Traffic};
 use pilothouse_domain::timing::millis;
 use pilothouse_net::ServerName;
 use pilothouse_net::stagger::{self, Schedule};
@@ -27,9 +27,10 @@ pub(super) const ATTEMPTS: Schedule = Schedule {
     interval: Duration::from_millis(250),
     concurrent_max: 4,
 };
-/// Bits of `Target::signs`: bytes have arrived, and a new connection has sent some since and waits for its first.
-const RECEIVED: u8 = 1;
-const AWAITED: u8 = 2;
+/// `Target::signs` packs a [`Traffic`] into two bits and a count above them, so that an answer costs one store.
+const RECEIVED: u32 = 1;
+const CLOSED: u32 = 2;
+const ONE_AWAITING: u32 = 4;
 
 /// An address, shared with its connections.
 pub(super) struct Target {
@@ -40,7 +41,7 @@ pub(super) struct Target {
     listen: SocketAddr,
     pub(super) observations: Mutex<Observations>,
     /// What connections have noticed since the last check.
-    signs: AtomicU8,
+    signs: AtomicU32,
     created: Instant,
     /// When the server last sent bytes to any connection, since `created`.
     received_ms: AtomicU64,
@@ -62,7 +63,7 @@ impl Target {
             name: ServerName::of(address.endpoint()),
             listen,
             observations: Mutex::default(),
-            signs: AtomicU8::new(0),
+            signs: AtomicU32::new(0),
             created: Instant::now(),
             received_ms: AtomicU64::new(0),
             open: AtomicU64::new(0),
@@ -87,7 +88,7 @@ impl Target {
 
     /// The health check passes again, so what the forwarder saw during the fault is out of date.
     pub(super) fn recovered(self: &Arc<Self>) {
-        self.signs.fetch_and(!AWAITED, Relaxed);
+        self.signs.fetch_and(RECEIVED, Relaxed);
         self.observations.lock().stop_waiting();
         if self.health() == Health::Down {
             tokio::spawn(self.clone().probe());
@@ -190,7 +191,11 @@ impl Target {
     pub(super) fn check(&self) -> bool {
         let signs = self.signs.swap(0, Relaxed);
         let mut observations = self.observations.lock();
-        observations.checked(signs & RECEIVED != 0, signs & AWAITED != 0);
+        observations.observed(Traffic {
+            has_received: signs & RECEIVED != 0,
+            has_closed: signs & CLOSED != 0,
+            awaiting: signs / ONE_AWAITING,
+        });
         observations.needs_probe(false)
     }
 
@@ -216,11 +221,17 @@ impl Link {
         self.target.signs.store(RECEIVED, Relaxed);
     }
 
-    /// Notes bytes from the client. `are_first`: the connection has carried none before.
-    pub(super) fn sent(&self, bytes: u64, are_first: bool) {
+    /// Notes that the server has closed its side in order.
+    pub(super) fn closed(&self) {
+        self.target.signs.fetch_and(RECEIVED, Relaxed);
+        self.target.signs.fetch_or(CLOSED, Relaxed);
+    }
+
+    /// Notes bytes from the client. A connection `awaits_answer` after its first bytes, unless the server was quicker.
+    pub(super) fn sent(&self, bytes: u64, awaits_answer: bool) {
         self.target.metrics.bytes.inc_by(bytes);
-        if are_first {
-            self.target.signs.fetch_or(AWAITED, Relaxed);
+        if awaits_answer {
+            self.target.signs.fetch_add(ONE_AWAITING, Relaxed);
         }
     }
 }

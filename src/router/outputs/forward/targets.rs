@@ -151,7 +151,11 @@ impl Targets {
         let candidates = listed.map(|entry| Candidate {
             backend: &entry.backend,
             affinity: entry.affinity,
-            health: entry.target.health(),
+            health: entry
+                .target
+                .observations
+                .lock()
+                .steering_health(self.sticky_as.is_some()),
             verdict: entry.verdict(),
         });
         candidates.collect()
