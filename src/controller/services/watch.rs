@@ -71,7 +71,9 @@ impl ServiceWatch {
 /// Whether a condition that is no longer found is only hidden, by an outage or by a lack of evidence.
 fn may_last(condition: &Event, of: &Service) -> bool {
     match condition {
-        Event::ServiceDown { service, .. } | Event::NoReplica { service, .. } if service == of.name.as_str() => {
+        Event::ServiceDown { service, .. } | Event::NoReplica { service, .. } | Event::BackupInUse { service, .. }
+            if service == of.name.as_str() =>
+        {
             of.checked && matches!(of.health.state, ServiceState::Down | ServiceState::Unknown)
         }
         Event::AddressFailing { service, address, .. } if service == of.name.as_str() => {

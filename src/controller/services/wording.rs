@@ -69,6 +69,14 @@ impl Service {
                 service,
                 address: self.addresses[at].address.to_string(),
             },
+            Problem::BackupInUse(at) => Event::BackupInUse {
+                service,
+                address: self.addresses[at].address.to_string(),
+            },
+            Problem::PrimaryReturning(at) => Event::PrimaryReturning {
+                service,
+                address: self.addresses[at].address.to_string(),
+            },
             Problem::RoutersCutOff => Event::RoutersCutOff {
                 service,
                 routers: self.cut_off_routers(),

@@ -665,4 +665,28 @@ pub enum Event {
         /// Whether broken links have lowered the failure tolerance to 0.
         urgent: bool,
     },
+
+    #[error("the clients of the service {service} use its backup {address}")]
+    #[strum(
+        message = "they return by themselves once a regular server in service has passed its check for 30 s; if that \
+                   server must first catch up, keep it drained with `pilothouse cluster services drain`"
+    )]
+    BackupInUse { service: String, address: String },
+
+    #[error(
+        "server {address} passes its check, so the clients of {service} move there from the backup within 30 s, and \
+         their connections are reset"
+    )]
+    #[strum(
+        message = "no action needed if that server has the backup's writes; otherwise drain it now with `pilothouse \
+                   cluster services drain`"
+    )]
+    PrimaryReturning { service: String, address: String },
+
+    #[error("the built-in template for {path} ignores the primary of {services}, so writes can reach any server")]
+    #[strum(
+        message = "add a forwarder for each such service to the router, and point its clients or your proxy at that \
+                   port; if this host does not use the service, write a template without it"
+    )]
+    TemplateIgnoresPrimary { services: String, path: String },
 }

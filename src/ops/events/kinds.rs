@@ -264,4 +264,13 @@ kinds! {
     LinkDown: Leader, Measured, Warning,
         "A running voter has failed three times in a row to connect to another. Ends when it connects, or when another \
          controller leads. It is an error if it lowers the failure tolerance to 0.";
+
+    BackupInUse: Cluster, Lasting, Warning,
+        "A backup server is the primary of its service. Ends when a regular server is the primary.";
+    PrimaryReturning: Cluster, Lasting, Warning,
+        "A regular server passes its check, and will take the clients from the backup within 30 s. Ends when it has \
+         done so, fails again, or is drained.";
+    TemplateIgnoresPrimary: Router, Lasting, Warning,
+        "A built-in template for nginx, HAProxy or a hosts file lists all servers of a service that has a primary. Ends \
+         when the router has a forwarder for that service, or no such template.";
 }

@@ -30,6 +30,8 @@ impl Kind {
             Self::ServiceDown,
             Self::SeveralPrimaries,
             Self::NoReplica,
+            Self::BackupInUse,
+            Self::PrimaryReturning,
             Self::RoutersCutOff,
             Self::AddressFailing,
         ];
@@ -108,6 +110,8 @@ impl Event {
             Self::ServiceDown { service, .. }
             | Self::SeveralPrimaries { service, .. }
             | Self::NoReplica { service, .. }
+            | Self::BackupInUse { service, .. }
+            | Self::PrimaryReturning { service, .. }
             | Self::RoutersCutOff { service, .. }
             | Self::PrimaryChanged { service, .. }
             | Self::CheckIneffective { service, .. } => Subject::Service(service.clone()),
@@ -309,6 +313,8 @@ impl Event {
             LimitNear { what, used, limit },
             CapacityShort { sessions, capacity },
             StorageLost { controller, path }, LinkDown { one, other, urgent },
+            BackupInUse { service, address }, PrimaryReturning { service, address },
+            TemplateIgnoresPrimary { services, path },
             BacklogShort { limit };
 
             Self::LeaderChanged { leader: controller, term, before: None } => facts![controller, term],

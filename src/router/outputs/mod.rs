@@ -144,6 +144,7 @@ pub(super) fn start(
         for program in template::Program::all(templates, &tasks.events) {
             spawn(Output::Templates(program), lists.clone());
         }
+        template::primaries::start(config, lists, &telemetry.verdicts, tasks);
     }
     let metrics = ForwardMetrics::new(registry);
     let forwarders = Forwarders::new(config, (lists, &telemetry.verdicts), &progress, metrics, tasks);

@@ -211,6 +211,8 @@ pub(super) async fn show(reach: &Reach, console: Console) -> Result<(), Failure>
     let shown = [
         Kind::SeveralPrimaries,
         Kind::NoReplica,
+        Kind::BackupInUse,
+        Kind::PrimaryReturning,
         Kind::ServerUnresolved,
         Kind::AddressFlapping,
         Kind::ServicesHeldBack,

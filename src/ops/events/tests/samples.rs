@@ -349,6 +349,18 @@ fn service_events() -> Vec<Event> {
 
 fn server_events() -> Vec<Event> {
     vec![
+        Event::BackupInUse {
+            service: "db".into(),
+            address: "10.0.0.2:5432".into(),
+        },
+        Event::PrimaryReturning {
+            service: "db".into(),
+            address: "10.0.0.1:5432".into(),
+        },
+        Event::TemplateIgnoresPrimary {
+            services: "db".into(),
+            path: "backends.cfg".into(),
+        },
         Event::ServerUnresolved {
             address: "web2:80".into(),
             controller: ControllerId::new(3).unwrap(),

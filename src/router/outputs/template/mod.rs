@@ -1,6 +1,7 @@
 //! Renders the templates of one program, replaces their destinations, and has the program check and reload them.
 
 mod names;
+pub(super) mod primaries;
 mod rendering;
 mod trial;
 mod variables;

@@ -100,7 +100,7 @@ fn the_state_of_a_server_joins_its_check_and_its_routers() {
 
 #[test]
 fn a_service_has_its_state_and_its_problems_in_order() {
-    use Problem::{Faulty, OnlyPrimary, SeveralPrimaries};
+    use Problem::{BackupInUse, Faulty, OnlyPrimary, PrimaryReturning, SeveralPrimaries};
     use ServiceState::*;
     let outage = |blamed, spare| [Problem::Down { blamed, spare }];
     for (servers, state, problems) in [
@@ -112,6 +112,14 @@ fn a_service_has_its_state_and_its_problems_in_order() {
         ("passes primary, passes", Working, &[SeveralPrimaries]),
         ("passes primary, passes drained", Working, &[SeveralPrimaries]),
         ("passes primary, passes backup", Working, &[]),
+        ("dead, passes backup primary", Degraded, &[Faulty(0), BackupInUse(1)]),
+        ("passes drained, passes backup primary", Working, &[BackupInUse(1)]),
+        (
+            "passes, passes backup primary",
+            Working,
+            &[BackupInUse(1), PrimaryReturning(0)],
+        ),
+        ("dead drained, dead backup primary", Down, &outage(1, None)),
         ("passes primary, passes, passes backup", Working, &[SeveralPrimaries]),
         ("passes primary, passes drained, passes backup", Working, &[]),
         (

@@ -105,6 +105,10 @@ pub enum Problem {
     RoutersCutOff,
     /// A server in service has a fault that is not part of an outage.
     Faulty(usize),
+    /// This backup is the primary.
+    BackupInUse(usize),
+    /// This regular server passes, so it will take the clients back from a backup.
+    PrimaryReturning(usize),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -165,6 +169,10 @@ impl ServerFacts {
     #[must_use]
     pub fn takes_clients(&self) -> bool {
         !self.is_lost() && !self.is_mute() && (self.passes() || self.up > 0)
+    }
+
+    fn relieves_backup(&self) -> bool {
+        self.passes() && !self.is_backup && self.drain.is_none()
     }
 
     /// Whether a client would fail there.
@@ -248,6 +256,15 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     } else {
         ServiceState::Degraded
     };
+    // Clients are served as the operator has planned, so these do not change the state.
+    if let Some(backup) = primary.filter(|at| all[*at].is_backup && !is_down) {
+        problems.push(Problem::BackupInUse(backup));
+        problems.extend(
+            all.iter()
+                .position(ServerFacts::relieves_backup)
+                .map(Problem::PrimaryReturning),
+        );
+    }
     ServiceHealth {
         state,
         servers,
