@@ -21,6 +21,8 @@ pub mod join_token;
 pub mod list_codec;
 #[doc(hidden)]
 pub mod problems;
+#[doc(hidden)]
+pub mod readiness;
 pub mod session;
 pub mod status;
 pub mod view;

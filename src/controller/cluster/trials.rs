@@ -7,7 +7,7 @@ use crate::services::checks::dial;
 use crate::services::overview::{Answers, Overview};
 use crate::transport::peers::{self, count_request};
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::services::definitions::Definition;
+use pilothouse_domain::services::definitions::{Definition, is_tcp};
 use pilothouse_domain::services::guard::Situation;
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, ServiceName};
 use pilothouse_domain::text::excerpt;
@@ -33,6 +33,8 @@ pub(crate) struct TrialResult {
     pub(crate) trials: Vec<AddressTrial>,
     pub(crate) file_has_check: bool,
     pub(crate) file_has_primary: bool,
+    /// Whether the check in effect, on any controller, only opens a connection.
+    pub(crate) has_tcp_check: bool,
 }
 
 impl<'a> Survey<'a> {
@@ -99,6 +101,10 @@ impl<'a> Survey<'a> {
             trials,
             file_has_check,
             file_has_primary: responses.iter().all(|own| own.file_has_primary),
+            has_tcp_check: match &definition.check {
+                Some(stored) => is_tcp(&stored.url),
+                None => responses.iter().any(|own| own.file_has_tcp_check),
+            },
         }
     }
 

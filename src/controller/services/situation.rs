@@ -3,9 +3,10 @@
 use super::overview::Overview;
 use pilothouse_domain::services::definitions::Definition;
 use pilothouse_domain::services::guard::{Server, Situation};
-use pilothouse_domain::services::judgement::{Drain, MajorityResult, Port, ServerFacts};
+use pilothouse_domain::services::judgement::{Drain, Port, ServerFacts};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin::{AddressTrial, Recheck};
+use pilothouse_rpc::readiness::result_of;
 
 impl Overview {
     /// `trials` are in the order of the definition's addresses.
@@ -28,7 +29,7 @@ impl Overview {
             servers.push(Server {
                 address: address.clone(),
                 facts,
-                trial: checked(trial),
+                trial: result_of(trial),
                 connects: trial.connects || is_walled_off && facts.up + facts.mute > 0,
             });
         }
@@ -57,12 +58,4 @@ pub(crate) fn before_drain(
         now.unusable_by_router.clear();
     }
     now
-}
-
-const fn checked(trial: &AddressTrial) -> MajorityResult {
-    match trial {
-        AddressTrial { connects: false, .. } | AddressTrial { silent: true, .. } => MajorityResult::NoResponse,
-        AddressTrial { passes: true, .. } => MajorityResult::Passes,
-        _ => MajorityResult::BadStatus,
-    }
 }

@@ -58,8 +58,8 @@ impl Draining<'_> {
                     let again = DefineServiceRequest {
                         change: Some(Change::Drain(address.clone())),
                         dry_run: true,
-                        accept_risk: false,
                         recheck,
+                        ..DefineServiceRequest::default()
                     };
                     call(&again, &reach).await?.or_fail()?;
                 }

@@ -7,16 +7,16 @@ use super::plan::{Plan, definitions};
 use super::{Replacement, member};
 use crate::cluster::draining::{Connections, Drained, Draining};
 use crate::cluster::services::define::call;
-use crate::cluster::services::drain::{Excuse, unready};
+use crate::cluster::services::drain::unready;
 use crate::cluster::services::hosts::named;
 use crate::cluster::waiting::{Reply, Wait};
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::services::definitions::Definition;
 use pilothouse_domain::services::definitions::moving::Batch;
-use pilothouse_domain::services::judgement::ServerState;
+use pilothouse_domain::services::readiness::ReadinessPolicy;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin::define_service_request::Change;
-use pilothouse_proto::admin::{AddressTrial, DefineServiceRequest, ServiceStatus, SetService, StatusResponse};
+use pilothouse_proto::admin::{DefineServiceRequest, SetService, StatusResponse};
 use pilothouse_rpc::convert::status::MemberState;
 
 const SERVICE_AT_RISK: &str = "service_at_risk";
@@ -26,7 +26,7 @@ impl Replacement {
     /// Fails if a new server would be a second primary, or if the controllers are too old to try a server.
     pub(super) async fn try_additions(&self, plan: &Plan, cluster: &StatusResponse) -> Result<(), Failure> {
         if let Some(old) = plan.moves.0.keys().next().filter(|_| !self.accepts_risk()) {
-            unready(old, Excuse::PassesElsewhere, may_work, &self.reach).await?;
+            unready(old, ReadinessPolicy::Replaced, &self.reach).await?;
         }
         for (name, service) in definitions(cluster)
             .services
@@ -118,13 +118,13 @@ impl Replacement {
     async fn fault_of_new_host(&self, plan: &Plan, servers: &[&Address]) -> Result<Option<String>, Failure> {
         let stored = definitions(&self.cluster().await?);
         let has_old_servers = plan.moves.0.keys().any(|old| stored.has_address(old));
-        let excuse = if has_old_servers {
-            Excuse::IsAlsoUsual
+        let policy = if has_old_servers {
+            ReadinessPolicy::Replacing
         } else {
-            Excuse::PassesElsewhere
+            ReadinessPolicy::Replaced
         };
         for server in servers {
-            if let Some(reason) = unready(server, excuse, may_work, &self.reach).await? {
+            if let Some(reason) = unready(server, policy, &self.reach).await? {
                 return Ok(Some(reason));
             }
         }
@@ -160,7 +160,7 @@ impl Replacement {
             change: Some(change),
             dry_run,
             accept_risk: self.accepts_risk(),
-            recheck: None,
+            ..DefineServiceRequest::default()
         }
     }
 }
@@ -179,14 +179,6 @@ fn set(name: &ServiceName, read: &Definition, plan: &Plan, addresses: &[Address]
             .collect(),
         ..SetService::default()
     })
-}
-
-/// A service that works nowhere would not work on the new host either.
-fn may_work(service: &ServiceStatus, trials: &[AddressTrial]) -> bool {
-    let mut own = trials.iter().filter(|trial| trial.service == service.name);
-    let mut states = service.addresses.iter().map(|server| server.state.parse());
-    own.any(|trial| trial.connects && trial.passes)
-        || service.checked && states.any(|state| state == Ok(ServerState::Working))
 }
 
 fn is_in_files(address: &str, cluster: &StatusResponse) -> bool {

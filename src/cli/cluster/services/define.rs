@@ -148,7 +148,7 @@ pub(crate) async fn send(
         change: Some(change),
         dry_run: flags.dry_run,
         accept_risk: flags.accept_risk.is_some(),
-        recheck: None,
+        ..DefineServiceRequest::default()
     };
     let response = call(&asked, &flags.reach).await?.or_fail()?;
     warn(&response.warnings, console);

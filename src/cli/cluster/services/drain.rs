@@ -13,10 +13,12 @@ use crate::shell::output::failure::Failure;
 use crate::shell::process::signals::explain_interruption;
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::definitions::is_tcp;
-use pilothouse_domain::services::judgement::ServerState;
+use pilothouse_domain::services::judgement::MajorityResult;
+use pilothouse_domain::services::readiness::ReadinessPolicy;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::define_service_request::Change;
-use pilothouse_proto::admin::{AddressTrial, DefineServiceRequest, ServiceStatus, StatusResponse};
+use pilothouse_proto::admin::{AddressTrial, DefineServiceRequest, ServerReadiness, StatusResponse};
+use pilothouse_rpc::readiness::{ReadinessFacts, result_of};
 
 const DRAIN_INTERRUPTED: &str = "error: interrupted: a drain that has begun stays in effect, but clients may still use the server\n\
     hint: repeat the command before you stop the server, or run `pilothouse cluster services undrain ADDRESS`";
@@ -74,7 +76,7 @@ pub(super) async fn end(address: &Address, asked: &DrainFlags, console: Console)
     let mut wait = Wait::new(flags.reach.deadline_or(OPERATOR_TIMEOUT), console);
     while asked.wait
         && !flags.dry_run
-        && let Some(reason) = unready(address, Excuse::PassesElsewhere, |_, _| true, &flags.reach).await?
+        && let Some(reason) = unready(address, ReadinessPolicy::Undrain, &flags.reach).await?
     {
         wait.because(Failure::new(reason).hint("nothing was changed: repair the server, or undrain it without --wait"))
             .await?;
@@ -84,7 +86,7 @@ pub(super) async fn end(address: &Address, asked: &DrainFlags, console: Console)
     if let Some(failed) = response
         .trials
         .iter()
-        .find(|trial| asked.wait && !flags.dry_run && !responds(trial))
+        .find(|trial| asked.wait && !flags.dry_run && result_of(trial) == MajorityResult::NoResponse)
     {
         return Err(Failure::new(format!(
             "{address} is undrained, but has failed again: it {}",
@@ -96,39 +98,35 @@ pub(super) async fn end(address: &Address, asked: &DrainFlags, console: Console)
     print(&response, &line, json!({ "address": address }), flags, console)
 }
 
-/// When a bad status in one service does not keep a server from being ready.
-#[derive(Clone, Copy)]
-pub(crate) enum Excuse {
-    PassesElsewhere,
-    /// Another server must have a bad status there too. A new replica that still lags must not displace a healthy one.
-    IsAlsoUsual,
-}
-
-impl Excuse {
-    fn covers(self, failed: &AddressTrial, all: &[AddressTrial]) -> bool {
-        let mut others = all
-            .iter()
-            .filter(|other| other.service == failed.service && other.address != failed.address);
-        matches!(self, Self::PassesElsewhere) || others.any(|other| responds(other) && !other.passes && !other.standby)
-    }
-}
-
-/// Why a stored server neither works nor is a standby, in one of the services that `counts`.
+/// Asks the leader why a stored server is not ready; `None` if it is.
 pub(crate) async fn unready(
     address: &Address,
-    excuse: Excuse,
-    counts: impl Fn(&ServiceStatus, &[AddressTrial]) -> bool,
+    policy: ReadinessPolicy,
     reach: &Reach,
 ) -> Result<Option<String>, Failure> {
     let reach = patient(reach);
-    let address = address.to_string();
-    let trial = DefineServiceRequest {
-        change: Some(Change::Undrain(address.clone())),
+    let question = DefineServiceRequest {
+        change: Some(Change::Undrain(address.to_string())),
         dry_run: true,
+        ready_for: <&str>::from(policy).to_owned(),
         ..DefineServiceRequest::default()
     };
-    let trials = call(&trial, &reach).await?.or_fail()?.trials;
-    let cluster = status::ask(&reach).await?;
+    let response = call(&question, &reach).await?.or_fail()?;
+    let answer = match response.readiness {
+        Some(answer) => answer,
+        None => answer_for_older_leader(address, policy, &response.trials, &status::ask(&reach).await?)?,
+    };
+    Ok(answer.obstacle)
+}
+
+/// The status does not say what kind of check a controller has in its file, so only a stored TCP check is recognized.
+fn answer_for_older_leader(
+    address: &Address,
+    policy: ReadinessPolicy,
+    trials: &[AddressTrial],
+    cluster: &StatusResponse,
+) -> Result<ServerReadiness, Failure> {
+    let address = address.to_string();
     let mut in_use = cluster
         .definitions
         .iter()
@@ -139,55 +137,12 @@ pub(crate) async fn unready(
                 .hint("upgrade them first, or use the command of their own version"),
         );
     }
-    let own: Vec<_> = trials.iter().filter(|trial| trial.address == address).collect();
-    // A healthy replica fails either the check for synchronous replicas or that for asynchronous ones.
-    let passes_somewhere = cluster.services.iter().any(|service| {
-        let passes = own.iter().any(|trial| trial.service == service.name && trial.passes);
-        passes
-            && service.checked
-            && !has_tcp_check(service, &cluster)
-            && shortfall(service, &address, &trials).is_none()
-    });
-    let excused: Vec<_> = own
-        .iter()
-        .filter(|trial| passes_somewhere && responds(trial) && !trial.passes && excuse.covers(trial, &trials))
-        .map(|trial| &trial.service)
-        .collect();
-    let mut services = cluster
-        .services
-        .iter()
-        .filter(|service| counts(service, &trials) && !excused.contains(&&service.name));
-    Ok(services.find_map(|service| {
-        let shortfall = shortfall(service, &address, &trials)?;
-        Some(format!("{address} of the service {} {shortfall}", service.name))
-    }))
-}
-
-/// An open port does not show that a server has finished its start.
-fn has_tcp_check(service: &ServiceStatus, cluster: &StatusResponse) -> bool {
-    let stored = cluster.definitions.iter().filter(|stored| stored.name == service.name);
-    stored.flat_map(|stored| &stored.check).any(|check| is_tcp(&check.url))
-}
-
-const fn responds(trial: &AddressTrial) -> bool {
-    trial.connects && !trial.silent
-}
-
-/// The verdict may be from before a restart, and routers do not follow the trial. So both must agree.
-fn shortfall(service: &ServiceStatus, address: &str, trials: &[AddressTrial]) -> Option<String> {
-    let server = service.addresses.iter().find(|server| server.address == address)?;
-    let trial = trials
-        .iter()
-        .find(|trial| trial.service == service.name && trial.address == address);
-    if let Some(failed) = trial.filter(|trial| !trial.connects || !(trial.passes || trial.standby)) {
-        return Some(failed.finding.clone());
-    }
-    match server.state.parse().unwrap_or_default() {
-        ServerState::Unreachable if server.routers_up == 0 => Some("is down for the routers".to_owned()),
-        ServerState::Mute => Some("does not answer the routers".to_owned()),
-        ServerState::Failing | ServerState::Unknown if service.checked => {
-            Some("has not passed its check yet".to_owned())
-        }
-        _ => None,
-    }
+    let stored = cluster.definitions.iter();
+    let with_tcp_check = stored.filter(|stored| stored.check.as_ref().is_some_and(|check| is_tcp(&check.url)));
+    let facts = ReadinessFacts {
+        services: &cluster.services,
+        trials,
+        with_tcp_check: with_tcp_check.map(|stored| stored.name.clone()).collect(),
+    };
+    Ok(facts.answer(&address, policy))
 }

@@ -8,6 +8,7 @@ use crate::config::stored_checks;
 use crate::events::audit::Action;
 use crate::services::overview::Overview;
 use pilothouse_domain::services::definitions::{Definition, Definitions, StoredCheck};
+use pilothouse_domain::services::readiness::ReadinessPolicy;
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, InvalidService, ServiceName};
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::admin::define_service_request::Change;
@@ -26,6 +27,7 @@ pub(crate) struct Request {
     pub(super) dry_run: bool,
     pub(super) accepts_risk: bool,
     pub(super) recheck: Option<Recheck>,
+    pub(super) ready_for: Option<ReadinessPolicy>,
 }
 
 #[derive(Clone)]
@@ -120,6 +122,7 @@ impl Request {
             dry_run: wire.dry_run,
             accepts_risk: wire.accept_risk,
             recheck: wire.recheck,
+            ready_for: wire.ready_for.parse().ok(),
         }))
     }
 

@@ -18,6 +18,7 @@ use pilothouse_ops::join_all;
 use pilothouse_proto::admin::DefineServiceResponse;
 use pilothouse_raft::Node;
 use pilothouse_rpc::errors::AdminError;
+use pilothouse_rpc::readiness::ReadinessFacts;
 
 pub(super) struct Review<'a> {
     pub(super) survey: &'a Survey<'a>,
@@ -73,8 +74,20 @@ impl Review<'_> {
     }
 
     async fn undrain(&self, address: &Address, response: &mut DefineServiceResponse) {
-        for (_, tried) in self.try_services(address).await {
+        let mut with_tcp_check = BTreeSet::new();
+        for (name, tried) in self.try_services(address).await {
             response.trials.extend(tried.trials);
+            with_tcp_check.extend(tried.has_tcp_check.then(|| name.to_string()));
+        }
+        if let Some(policy) = self.asked.ready_for {
+            let now_ms = self.node().clock_ms();
+            let services = self.survey.overview.services.iter();
+            let facts = ReadinessFacts {
+                services: &Vec::from_iter(services.map(|service| service.to_wire(now_ms))),
+                trials: &response.trials,
+                with_tcp_check,
+            };
+            response.readiness = Some(facts.answer(&address.to_string(), policy));
         }
         if let Some(id) = self.drained_host(address) {
             response.warnings.push(format!(

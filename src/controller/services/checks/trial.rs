@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use super::Checker;
 use super::attempt::Attempts;
 use super::dial;
+use crate::config::checks::Method;
 use crate::config::stored_checks::effective;
 use pilothouse_domain::services::checks::{CheckOutcome, CheckResult};
 use pilothouse_domain::services::definitions::Definition;
@@ -29,6 +30,9 @@ impl Checker {
         TryServiceResponse {
             trials: trials.into_iter().flatten().collect(),
             file_has_check: of_file.is_some(),
+            file_has_tcp_check: of_file
+                .as_ref()
+                .is_some_and(|check| matches!(check.method, Method::Tcp(_))),
             file_has_primary: of_file.is_some_and(|check| check.primary),
         }
     }

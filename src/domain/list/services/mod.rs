@@ -30,6 +30,8 @@ pub mod guard;
 #[doc(hidden)]
 pub mod judgement;
 #[doc(hidden)]
+pub mod readiness;
+#[doc(hidden)]
 pub mod silence;
 #[doc(hidden)]
 pub mod steering;

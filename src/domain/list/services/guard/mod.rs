@@ -75,6 +75,9 @@ pub enum Shortfall {
     Answer,
     #[error("does not pass its check")]
     Check,
+    /// It passes a fresh trial, but routers follow the verdicts.
+    #[error("has not passed its check yet")]
+    Verdict,
 }
 
 impl Server {

@@ -1,0 +1,85 @@
+//! Asks `domain::services::readiness` with the facts in a status and in fresh trials. Pure.
+//!
+//! The leader does that. The command line does it only for a leader before 0.11, which sends no answer.
+
+use std::collections::BTreeSet;
+
+use pilothouse_domain::services::guard::Shortfall;
+use pilothouse_domain::services::judgement::MajorityResult;
+use pilothouse_domain::services::readiness::{
+    CheckKind, Readiness, ReadinessPolicy, ServerReport, ServiceReport, readiness,
+};
+use pilothouse_proto::admin::{AddressStatus, AddressTrial, ServerReadiness, ServiceStatus};
+
+pub struct ReadinessFacts<'a> {
+    pub services: &'a [ServiceStatus],
+    pub trials: &'a [AddressTrial],
+    /// The names of the services whose check only opens a connection.
+    pub with_tcp_check: BTreeSet<String>,
+}
+
+#[must_use]
+pub const fn result_of(trial: &AddressTrial) -> MajorityResult {
+    match trial {
+        AddressTrial { connects: false, .. } | AddressTrial { silent: true, .. } => MajorityResult::NoResponse,
+        AddressTrial { passes: true, .. } => MajorityResult::Passes,
+        _ => MajorityResult::BadStatus,
+    }
+}
+
+impl ReadinessFacts<'_> {
+    #[must_use]
+    pub fn answer(&self, address: &str, policy: ReadinessPolicy) -> ServerReadiness {
+        let mut names = Vec::new();
+        let mut reports = Vec::new();
+        for service in self.services {
+            if let Some(report) = self.service_report(service, address) {
+                names.push(&service.name);
+                reports.push(report);
+            }
+        }
+        let Readiness::Unready(at, shortfall) = readiness(&reports, policy) else {
+            return ServerReadiness { obstacle: None };
+        };
+        let words = match self.trial(names[at], address) {
+            Some(trial) if matches!(shortfall, Shortfall::Connection | Shortfall::Check) => trial.finding.clone(),
+            _ => shortfall.to_string(),
+        };
+        ServerReadiness {
+            obstacle: Some(format!("{address} of the service {} {words}", names[at])),
+        }
+    }
+
+    fn service_report(&self, service: &ServiceStatus, address: &str) -> Option<ServiceReport> {
+        let own = service.addresses.iter().find(|server| server.address == address)?;
+        let others = service.addresses.iter().filter(|server| server.address != address);
+        let check = if !service.checked {
+            CheckKind::Unchecked
+        } else if self.with_tcp_check.contains(&service.name) {
+            CheckKind::Port
+        } else {
+            CheckKind::Application
+        };
+        Some(ServiceReport {
+            check,
+            server: self.server_report(&service.name, own),
+            others: others.map(|other| self.server_report(&service.name, other)).collect(),
+        })
+    }
+
+    fn server_report(&self, service: &str, server: &AddressStatus) -> ServerReport {
+        let trial = self.trial(service, &server.address);
+        ServerReport {
+            trial: trial.map(result_of),
+            is_standby: trial.is_some_and(|trial| trial.standby),
+            state: server.state.parse().unwrap_or_default(),
+            is_reached_by_a_router: server.routers_up > 0,
+        }
+    }
+
+    fn trial(&self, service: &str, address: &str) -> Option<&AddressTrial> {
+        self.trials
+            .iter()
+            .find(|trial| trial.service == service && trial.address == address)
+    }
+}
