@@ -9,6 +9,7 @@
 //! | [`client`] | the client for operators |
 //! | [`fleet`] | filters and counts routers |
 //! | `problems` | what needs repair, for `check` and the dashboard |
+//! | `readiness` | whether a server is ready, from a status and its trials |
 //! | [`session`] | the state of a router's session |
 //! | [`join_token`] | the text form of a join token |
 //! | [`view`] | how current a response to an operator is |

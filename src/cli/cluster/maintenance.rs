@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::arguments::Change;
-use super::draining::{Connections, Drained, Draining, Open};
+use super::draining::{Drained, Draining, Open};
 use super::membership::consent;
 use super::services::hosts::unaffected;
 use super::status;
@@ -20,6 +20,7 @@ use crate::shell::output::view::View;
 use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, connect, within};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::placement::{Move, next_move};
+use pilothouse_domain::services::drain_wait::Purpose;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{DrainRequest, MoveSessionsRequest, StatusResponse};
 use pilothouse_rpc::convert::status::MemberState;
@@ -51,7 +52,8 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
         within(reach.deadline_or(CHANGE_MAX), until_empty(id, reach, console)).await?;
         let draining = Draining {
             drained: Drained::Host(asked),
-            connections: Connections::MayStay,
+            purpose: Purpose::Host,
+            replaced: None,
             before: &before,
             accepts_risk: asked.accept_stranded_routers,
             reach,

@@ -14,9 +14,6 @@ use pilothouse_domain::text::is_unprintable;
 use pilothouse_rpc::client::{AdminClient, ClientError};
 use pilothouse_rpc::status::CHANGE_IN_PROGRESS;
 
-/// Default time limit for a controller or a server to start, for a switchover, and for connections to end.
-pub(super) const OPERATOR_TIMEOUT: Duration = Duration::from_secs(300);
-
 /// The response of a controller that was reached.
 pub(crate) enum Reply<T> {
     Done(T),

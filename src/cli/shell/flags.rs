@@ -125,8 +125,12 @@ impl Reach {
     /// The `--timeout`, or `default` if it was not given.
     #[must_use]
     pub fn deadline_or(&self, default: Duration) -> Duration {
+        self.time_limit().unwrap_or(default)
+    }
+
+    pub(crate) fn time_limit(&self) -> Option<Duration> {
         self.timeout
-            .map_or(default, |seconds| Duration::from_secs(u64::from(seconds.get())))
+            .map(|seconds| Duration::from_secs(u64::from(seconds.get())))
     }
 }
 

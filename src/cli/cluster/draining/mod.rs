@@ -1,18 +1,19 @@
 //! What follows a drain, for `cluster drain`, `services drain` and `replace`: one wait for the routers, and a second look.
+//!
+//! This file fetches the facts and words the results. `domain::services::drain_wait` decides.
 
 mod open;
 mod second_look;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::open::Open;
 use super::render::services::state;
-use super::services::define::{PRIMARY_TIMEOUT, is_passing_primary};
+use super::services::define::is_passing_primary;
 use super::status;
-use super::waiting::{OPERATOR_TIMEOUT, patient};
+use super::waiting::patient;
 use crate::routers::selection::count;
 use crate::shell::flags::Reach;
 use crate::shell::output::console::Console;
@@ -20,6 +21,7 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::view::View;
 use crate::shell::reach::REPEAT_EVERY;
+use pilothouse_domain::services::drain_wait::{DrainWait, Observation, Obstacle, Purpose, Step};
 use pilothouse_domain::services::judgement::ServiceState;
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::text::counted;
@@ -27,31 +29,16 @@ use pilothouse_proto::admin::{AddressStatus, DrainQuery, DrainRequest, RouterFil
 use pilothouse_rpc::convert::status::MemberState;
 use pilothouse_rpc::convert::verdicts;
 
-/// Default time limit for the routers to follow. It leaves room for a controller that restarts while a router is away.
-const FOLLOW_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time that connections get if a router cannot count them, and by default in a replacement.
-pub(super) const GRACE: Duration = Duration::from_secs(30);
-
 pub(super) enum Drained {
     Servers(Vec<String>),
     Host(DrainRequest),
 }
 
-/// What a wait demands of the open connections.
-#[derive(Clone, Copy)]
-pub(super) enum Connections {
-    MayStay,
-    MustEnd,
-    /// They get this time, unless the host of this member is dead.
-    AreCut {
-        after: Duration,
-        member: u64,
-    },
-}
-
 pub(super) struct Draining<'a> {
     pub(super) drained: Drained,
-    pub(super) connections: Connections,
+    pub(super) purpose: Purpose,
+    /// The member that is being replaced.
+    pub(super) replaced: Option<u64>,
     /// The cluster before the drain.
     pub(super) before: &'a StatusResponse,
     pub(super) accepts_risk: bool,
@@ -59,21 +46,14 @@ pub(super) struct Draining<'a> {
     pub(super) console: Console,
 }
 
-/// What a wait remembers between two looks.
-#[derive(Default)]
-struct Course {
+/// One look at the cluster, with the details for its messages.
+struct Look {
+    seen: Observation,
+    open: Open,
+    /// The drained server that is still a primary; empty if there is none.
+    primary: String,
+    /// The first list with the drain.
     list_index: u64,
-    followed_at: Option<Instant>,
-    primary_since: Option<Instant>,
-}
-
-enum Step {
-    Done(Open),
-    /// With the default time limit.
-    Wait(Failure, Duration),
-    /// Nothing is wrong, and this wait ends by itself.
-    Grace(String),
-    Fail(Failure),
 }
 
 impl Drained {
@@ -109,8 +89,8 @@ impl Drained {
         Open::estimated(cluster, &self.servers(cluster))
     }
 
-    fn require_in_effect(&self, cluster: &StatusResponse) -> Result<(), Failure> {
-        let has_ended = match self {
+    fn is_undrained(&self, cluster: &StatusResponse) -> bool {
+        match self {
             Self::Servers(_) => self
                 .servers(cluster)
                 .iter()
@@ -119,15 +99,15 @@ impl Drained {
                 .members
                 .iter()
                 .any(|member| member.id == request.controller && !member.drained),
-        };
-        if has_ended {
-            return Err(Failure::new(format!(
-                "another command has undrained {}, so it gets clients again",
-                self.name()
-            ))
-            .hint("do not stop it; the audit log shows who has ended the drain"));
         }
-        Ok(())
+    }
+
+    fn undrained(&self) -> Failure {
+        Failure::new(format!(
+            "another command has undrained {}, so it gets clients again",
+            self.name()
+        ))
+        .hint("do not stop it; the audit log shows who has ended the drain")
     }
 }
 
@@ -143,36 +123,42 @@ impl Draining<'_> {
     async fn wait(&self) -> Result<Open, Failure> {
         let began = Instant::now();
         let progress = Progress::begin(self.console, "draining …");
-        let mut course = Course::default();
-        let grace = match self.connections {
-            Connections::AreCut { after, .. } => after,
-            _ => Duration::ZERO,
-        };
+        let mut wait = DrainWait::new(self.purpose, self.accepts_risk, self.reach.time_limit());
+        let mut list_index = 0;
+        let mut has_warned = false;
         loop {
-            let limit = course.followed_at.map_or(FOLLOW_TIMEOUT, |_| OPERATOR_TIMEOUT);
-            // A controller may fail during the wait, and the next request then finds another.
-            let step = self
-                .look(&mut course)
-                .await
-                .unwrap_or_else(|failure| Step::Wait(failure, limit));
-            let reason = match step {
-                Step::Done(open) => return Ok(open),
-                Step::Fail(failure) => return Err(failure),
-                Step::Grace(reason) => reason,
-                Step::Wait(obstacle, limit) => {
-                    let excused = course.followed_at.map_or(Duration::ZERO, |at| at.elapsed().min(grace));
-                    if began.elapsed() >= self.reach.deadline_or(limit) + excused {
-                        return Err(obstacle);
-                    }
-                    obstacle.into_texts().0
+            let look = match self.look(list_index).await {
+                Ok(look) => look,
+                Err(failure) if wait.is_overdue(began.elapsed()) => return Err(failure),
+                // A controller may fail during the wait, and the next request then finds another.
+                Err(failure) => {
+                    pause(&progress, failure).await;
+                    continue;
                 }
             };
-            progress.waiting(format!("waiting, because {reason}"));
-            sleep(REPEAT_EVERY).await;
+            list_index = look.list_index;
+            if wait.needs_guard(&look.seen) {
+                self.look_again().await?;
+            }
+            if self.accepts_risk && look.seen.has_primary && !has_warned {
+                let (message, _) = self.explain(Obstacle::Primary, &look).into_texts();
+                self.console.note(&format!("warning: {message}"));
+                has_warned = true;
+            }
+            match wait.next_step(&look.seen, began.elapsed()) {
+                Step::Done => return Ok(look.open),
+                Step::Cut => {
+                    let connections = counted(look.open.connections, "connection");
+                    self.console.note(&format!("the grace is over; cutting {connections}"));
+                    return Ok(look.open);
+                }
+                Step::Fail(obstacle) => return Err(self.explain(obstacle, &look)),
+                Step::Wait(obstacle) => pause(&progress, self.explain(obstacle, &look)).await,
+            }
         }
     }
 
-    async fn look(&self, course: &mut Course) -> Result<Step, Failure> {
+    async fn look(&self, list_index: u64) -> Result<Look, Failure> {
         let name = self.drained.name();
         let reach = patient(self.reach);
         let cluster = status::ask(&reach).await?;
@@ -180,7 +166,7 @@ impl Draining<'_> {
         let addresses = BTreeSet::from_iter(servers.iter().map(|server| server.address.clone()));
         let query = DrainQuery {
             servers: addresses.into_iter().collect(),
-            list_index: course.list_index,
+            list_index,
         };
         let summary = count(
             &RouterFilter {
@@ -196,92 +182,49 @@ impl Draining<'_> {
                     .hint("it stays drained: run `pilothouse check`, and repeat the command"),
             );
         }
-        if let Err(failure) = self.drained.require_in_effect(&cluster) {
-            return Ok(Step::Fail(failure));
-        }
-        // An outage must not wait for the last connection.
-        if !self.accepts_risk
-            && self.drained.has_outage(&cluster)
-            && !self.drained.has_outage(self.before)
-            && let Err(failure) = self.look_again().await
-        {
-            return Ok(Step::Fail(failure));
-        }
-        course.list_index = summary.drain.as_ref().map_or(0, |progress| progress.list_index);
+        let list_index = summary.drain.as_ref().map_or(0, |progress| progress.list_index);
         let open = Open::estimated(&cluster, &servers).corrected(summary);
         let primary = servers.iter().find(|server| is_passing_primary(server));
-        if let Some(step) = primary.and_then(|primary| self.for_primary(primary, course)) {
-            return Ok(step);
-        }
-        if let Some(awaited) = open
-            .awaited
-            .as_ref()
-            .filter(|_| primary.is_none() && self.waits_for_routers())
-        {
-            return Err(Failure::new(format!(
-                "the outputs of {awaited} may still use {name}; a router without a session is awaited for 55 s"
+        let replaced = cluster.members.iter().find(|member| Some(member.id) == self.replaced);
+        let seen = Observation {
+            is_undrained: self.drained.is_undrained(&cluster),
+            has_new_outage: self.drained.has_outage(&cluster) && !self.drained.has_outage(self.before),
+            has_primary: primary.is_some(),
+            awaits_routers: open.awaited.is_some(),
+            has_connections: open.connections > 0,
+            has_uncounted: open.unreporting.is_some(),
+            is_controller_down: replaced.is_some_and(|member| MemberState::of(member) == MemberState::Down),
+            any_passes: servers
+                .iter()
+                .any(|server| verdicts::named(&server.verdict) == Some(Verdict::Passing)),
+        };
+        Ok(Look {
+            seen,
+            open,
+            primary: primary.map(|server| server.address.clone()).unwrap_or_default(),
+            list_index,
+        })
+    }
+
+    fn explain(&self, obstacle: Obstacle, look: &Look) -> Failure {
+        let name = self.drained.name();
+        match obstacle {
+            Obstacle::Undrained => self.drained.undrained(),
+            Obstacle::Primary => Failure::new(format!(
+                "{} is marked as drained, but gets connections for as long as it is the primary",
+                look.primary
             ))
-            .hint("it stays drained: repeat the command; `pilothouse check --routers` shows why"));
-        }
-        let followed_for = course.followed_at.get_or_insert_with(Instant::now).elapsed();
-        Ok(self.for_connections(open, followed_for, &cluster))
-    }
-
-    /// For a host, the risk that an operator accepts includes routers that never follow.
-    const fn waits_for_routers(&self) -> bool {
-        let is_host =
-            matches!(self.drained, Drained::Host(_)) || matches!(self.connections, Connections::AreCut { .. });
-        !(is_host && self.accepts_risk)
-    }
-
-    /// Among equal writers, the controllers name another primary a moment after the drain.
-    fn for_primary(&self, primary: &AddressStatus, course: &mut Course) -> Option<Step> {
-        let message = format!(
-            "{} is marked as drained, but gets connections for as long as it is the primary",
-            primary.address
-        );
-        if self.accepts_risk && course.primary_since.is_none() {
-            self.console.note(&format!("warning: {message}"));
-        }
-        let waited = course.primary_since.get_or_insert_with(Instant::now).elapsed();
-        let obstacle = Failure::new(message).hint("switch over to another server");
-        match self.connections {
-            _ if self.accepts_risk => None,
-            Connections::MayStay | Connections::MustEnd if waited >= PRIMARY_TIMEOUT => Some(Step::Fail(obstacle)),
-            _ => Some(Step::Wait(obstacle, OPERATOR_TIMEOUT)),
+            .hint("switch over to another server"),
+            Obstacle::Routers => look.open.explain_routers(&name),
+            Obstacle::Connections => Failure::new(format!("{name} has {}", look.open)).hint(
+                "it stays drained; routers end its connections after their grace_s, and those that they cannot count \
+                 get 30 s",
+            ),
         }
     }
+}
 
-    fn for_connections(&self, open: Open, followed_for: Duration, cluster: &StatusResponse) -> Step {
-        let reason = format!("{} has {open}", self.drained.name());
-        let may_have_more = open.unreporting.is_some();
-        match self.connections {
-            Connections::MustEnd if open.connections > 0 || may_have_more && followed_for < GRACE => {
-                let hint = "it stays drained; routers end its connections after their grace_s, and those that they cannot count get 30 s";
-                Step::Wait(Failure::new(reason).hint(hint), OPERATOR_TIMEOUT)
-            }
-            Connections::AreCut { after, member }
-                if (open.connections > 0 || may_have_more) && !self.is_dead(member, cluster) =>
-            {
-                if followed_for < after {
-                    return Step::Grace(reason);
-                }
-                self.console.note(&format!(
-                    "the grace is over; cutting {}",
-                    counted(open.connections, "connection")
-                ));
-                Step::Done(open)
-            }
-            _ => Step::Done(open),
-        }
-    }
-
-    fn is_dead(&self, id: u64, cluster: &StatusResponse) -> bool {
-        let mut servers = self.drained.servers(cluster).into_iter();
-        cluster
-            .members
-            .iter()
-            .any(|member| member.id == id && MemberState::of(member) == MemberState::Down)
-            && !servers.any(|server| verdicts::named(&server.verdict) == Some(Verdict::Passing))
-    }
+async fn pause(progress: &Progress, obstacle: Failure) {
+    progress.waiting(format!("waiting, because {}", obstacle.into_texts().0));
+    sleep(REPEAT_EVERY).await;
 }

@@ -6,8 +6,10 @@ use serde_json::{Value, json};
 
 use crate::routers::render_fleet::some_routers;
 use crate::shell::output::console::Console;
+use crate::shell::output::failure::Failure;
 use pilothouse_domain::services::waiting::AWAY_AFTER_MS;
 use pilothouse_domain::text::{counted, is_unprintable};
+use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{AddressStatus, RouterGroup, RouterSummary, StatusResponse};
 
 #[derive(Default)]
@@ -16,6 +18,8 @@ pub(crate) struct Open {
     pub(crate) unreporting: Option<RouterGroup>,
     /// The routers that may still send new connections there, in words.
     pub(super) awaited: Option<String>,
+    /// One of those routers that reports a failing output.
+    failing: Option<String>,
     away: Option<RouterGroup>,
 }
 
@@ -39,12 +43,32 @@ impl Open {
             };
         };
         let estimate = if exact.uncounted.is_some() { self.connections } else { 0 };
+        let stale = summary
+            .by_condition
+            .iter()
+            .filter(|group| group.name == Kind::OutputStale.as_str());
+        let mut failing = stale.flat_map(|group| &group.examples);
+        let awaited = exact.awaited.clone().unwrap_or_default().examples;
         Self {
+            failing: failing.find(|id| awaited.contains(id)).cloned(),
             connections: exact.connections.max(estimate),
             unreporting: exact.uncounted,
             awaited: exact.awaited.as_ref().map(some_routers),
             away: exact.away,
         }
+    }
+
+    pub(super) fn explain_routers(&self, drained: &str) -> Failure {
+        let awaited = self.awaited.as_deref().unwrap_or("some routers");
+        let outlook = match &self.failing {
+            Some(id) => format!("an output of {id} fails, and `pilothouse routers show {id}` says what to repair"),
+            None => format!(
+                "a connected router is awaited until it follows, and a disconnected one for {} s",
+                AWAY_AFTER_MS / 1_000
+            ),
+        };
+        Failure::new(format!("the outputs of {awaited} may still use {drained}; {outlook}"))
+            .hint("it stays drained: fix what `pilothouse check --routers` shows, and repeat the command")
     }
 
     pub(super) fn warn_of_away(&self, console: Console) {

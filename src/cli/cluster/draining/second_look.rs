@@ -32,8 +32,13 @@ impl Draining<'_> {
             );
             wait.because(Failure::new(message).hint(hint)).await?;
         }
-        self.drained
-            .require_in_effect(&status::of_leader(&patient(self.reach)).await?)
+        if self
+            .drained
+            .is_undrained(&status::of_leader(&patient(self.reach)).await?)
+        {
+            return Err(self.drained.undrained());
+        }
+        Ok(())
     }
 
     async fn try_again(&self) -> Result<(), Failure> {

@@ -2,9 +2,10 @@
 
 use super::{Replacement, change_of};
 use crate::cluster::membership;
-use crate::cluster::waiting::{OPERATOR_TIMEOUT, Reply, Wait, in_turn};
+use crate::cluster::waiting::{Reply, Wait, in_turn};
 use crate::shell::output::failure::Failure;
 use crate::shell::reach::request;
+use pilothouse_domain::services::drain_wait::OPERATOR_TIMEOUT;
 use pilothouse_proto::admin::change_request::Change;
 use pilothouse_proto::admin::{
     AddMember, ChangePlan, ChangeRequest, ListTokensRequest, MemberStatus, StatusResponse, TokenStatus,

@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use super::plan::{Plan, definitions};
 use super::{Replacement, member};
-use crate::cluster::draining::{Connections, Drained, Draining};
+use crate::cluster::draining::{Drained, Draining};
 use crate::cluster::services::define::call;
 use crate::cluster::services::drain::unready;
 use crate::cluster::services::hosts::named;
@@ -13,6 +13,7 @@ use crate::cluster::waiting::{Reply, Wait};
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::services::definitions::Definition;
 use pilothouse_domain::services::definitions::moving::Batch;
+use pilothouse_domain::services::drain_wait::Purpose;
 use pilothouse_domain::services::readiness::ReadinessPolicy;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin::define_service_request::Change;
@@ -87,10 +88,10 @@ impl Replacement {
     pub(super) fn draining<'a>(&'a self, drained: Drained, plan: &Plan, before: &'a StatusResponse) -> Draining<'a> {
         Draining {
             drained,
-            connections: Connections::AreCut {
-                after: self.asked.grace,
-                member: plan.old.id,
+            purpose: Purpose::Replacement {
+                grace: self.asked.grace,
             },
+            replaced: Some(plan.old.id),
             before,
             accepts_risk: self.accepts_risk(),
             reach: &self.asked.change.reach,

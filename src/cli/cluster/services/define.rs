@@ -1,7 +1,5 @@
 //! `cluster services set` and `unset`, and what all changes of definitions share.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
@@ -18,15 +16,13 @@ use crate::shell::process::signals::explain_interruption;
 use crate::shell::reach::REPEAT_EVERY;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::services::definitions::is_tcp;
+use pilothouse_domain::services::drain_wait::PRIMARY_TIMEOUT;
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::define_service_request::Change;
 use pilothouse_proto::admin::{self, AddressStatus, AddressTrial, DefineServiceRequest, DefineServiceResponse};
 use pilothouse_rpc::convert::verdicts;
-
-/// Longest wait for the controllers to name a primary. A new check has its first verdict within two timeouts.
-pub(crate) const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const INTERRUPTED: &str = "error: interrupted: the change may have been stored\n\
     hint: `pilothouse cluster services show` prints what is in effect";

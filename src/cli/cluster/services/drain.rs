@@ -4,15 +4,16 @@ use serde_json::json;
 
 use super::define::{call, outcome, print, send};
 use crate::cluster::arguments::DrainFlags;
-use crate::cluster::draining::{Connections, Drained, Draining};
+use crate::cluster::draining::{Drained, Draining};
 use crate::cluster::status;
-use crate::cluster::waiting::{OPERATOR_TIMEOUT, Wait, patient};
+use crate::cluster::waiting::{Wait, patient};
 use crate::shell::flags::{Output, Reach};
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::process::signals::explain_interruption;
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::definitions::is_tcp;
+use pilothouse_domain::services::drain_wait::{OPERATOR_TIMEOUT, Purpose};
 use pilothouse_domain::services::judgement::MajorityResult;
 use pilothouse_domain::services::readiness::ReadinessPolicy;
 use pilothouse_domain::text::is_unprintable;
@@ -38,10 +39,11 @@ pub(super) async fn begin(address: &Address, asked: &DrainFlags, console: Consol
     }
     let draining = Draining {
         drained: Drained::Servers(vec![address.clone()]),
-        connections: if asked.wait {
-            Connections::MustEnd
+        replaced: None,
+        purpose: if asked.wait {
+            Purpose::IdleServer
         } else {
-            Connections::MayStay
+            Purpose::Server
         },
         before: &before,
         accepts_risk: flags.accept_risk.is_some(),

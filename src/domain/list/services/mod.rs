@@ -24,6 +24,8 @@ mod address;
 pub mod checks;
 #[doc(hidden)]
 pub mod definitions;
+#[doc(hidden)]
+pub mod drain_wait;
 pub mod forwarding;
 #[doc(hidden)]
 pub mod guard;

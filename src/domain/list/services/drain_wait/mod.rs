@@ -1,0 +1,167 @@
+//! The next step of the wait that follows a drain, for `cluster drain`, `services drain` and `cluster replace`.
+//!
+//! The command waits until another server is the primary, then until the routers have followed, and then for the open
+//! connections. It looks at the cluster, and this module decides. All times count from the start of the wait.
+
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+/// Default time limit for the routers to follow. It leaves room for a controller that restarts while a router is away.
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(120);
+/// Default time limit for a controller or a server to start, for a switchover, and for connections to end.
+pub const OPERATOR_TIMEOUT: Duration = Duration::from_secs(300);
+/// Longest wait for the controllers to name a primary. A new check has its first verdict within two timeouts.
+pub const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that connections get if a router cannot count them, and by default in a replacement.
+pub const GRACE: Duration = Duration::from_secs(30);
+
+/// The command that waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// `cluster drain`, after which connections may stay.
+    Host,
+    /// `services drain`, after which connections may stay.
+    Server,
+    /// `services drain --wait`, which needs all connections to end.
+    IdleServer,
+    /// `cluster replace`, which cuts the connections after this time.
+    Replacement { grace: Duration },
+}
+
+/// One look at the drained servers, as a leader has confirmed it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Observation {
+    pub is_undrained: bool,
+    /// A service of theirs has gone down since the drain.
+    pub has_new_outage: bool,
+    /// One of them is a primary that passes its check.
+    pub has_primary: bool,
+    /// Some routers may still send them new clients. `waiting` decides that for each router.
+    pub awaits_routers: bool,
+    pub has_connections: bool,
+    /// Some routers cannot count their connections.
+    pub has_uncounted: bool,
+    /// The controller that is being replaced is down.
+    pub is_controller_down: bool,
+    pub any_passes: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Obstacle {
+    Undrained,
+    Primary,
+    Routers,
+    Connections,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    Done,
+    /// The grace is over, and the command goes on although connections are open.
+    Cut,
+    Wait(Obstacle),
+    Fail(Obstacle),
+}
+
+#[derive(Debug, Clone)]
+pub struct DrainWait {
+    purpose: Purpose,
+    accepts_risk: bool,
+    /// The operator's limit, which replaces the default ones.
+    timeout: Option<Duration>,
+    followed_at: Option<Duration>,
+    primary_since: Option<Duration>,
+}
+
+impl DrainWait {
+    #[must_use]
+    pub const fn new(purpose: Purpose, accepts_risk: bool, timeout: Option<Duration>) -> Self {
+        Self {
+            purpose,
+            accepts_risk,
+            timeout,
+            followed_at: None,
+            primary_since: None,
+        }
+    }
+
+    /// Whether to ask the guard again before the next step. An outage must not wait for the last connection.
+    #[must_use]
+    pub const fn needs_guard(&self, seen: &Observation) -> bool {
+        seen.has_new_outage && !seen.is_undrained && !self.accepts_risk
+    }
+
+    /// Whether the time for the routers, or for a leader that does not respond, is over.
+    #[must_use]
+    pub fn is_overdue(&self, now: Duration) -> bool {
+        let default = self.followed_at.map_or(FOLLOW_TIMEOUT, |_| OPERATOR_TIMEOUT);
+        self.exceeds(default, now)
+    }
+
+    pub fn next_step(&mut self, seen: &Observation, now: Duration) -> Step {
+        if seen.is_undrained {
+            return Step::Fail(Obstacle::Undrained);
+        }
+        if seen.has_primary && !self.accepts_risk {
+            return self.for_primary(now);
+        }
+        // Routers never leave a primary, so an operator who accepts that would wait in vain.
+        if seen.awaits_routers && !seen.has_primary && self.waits_for_routers() {
+            return wait_unless(self.is_overdue(now), Obstacle::Routers);
+        }
+        self.for_connections(seen, now)
+    }
+
+    /// For a host, the risk that an operator accepts includes routers that never follow.
+    const fn waits_for_routers(&self) -> bool {
+        !self.accepts_risk || matches!(self.purpose, Purpose::Server | Purpose::IdleServer)
+    }
+
+    /// The controllers name an equal writer or a backup within moments. Only a replacement waits for a switchover.
+    fn for_primary(&mut self, now: Duration) -> Step {
+        let since = *self.primary_since.get_or_insert(now);
+        let awaits_switchover = matches!(self.purpose, Purpose::Replacement { .. });
+        let is_stuck = !awaits_switchover && now >= since + PRIMARY_TIMEOUT;
+        wait_unless(is_stuck || self.exceeds(OPERATOR_TIMEOUT, now), Obstacle::Primary)
+    }
+
+    fn for_connections(&mut self, seen: &Observation, now: Duration) -> Step {
+        let followed_at = *self.followed_at.get_or_insert(now);
+        let followed_for = now.saturating_sub(followed_at);
+        let is_host_dead = seen.is_controller_down && !seen.any_passes;
+        match self.purpose {
+            Purpose::IdleServer if seen.has_connections || (seen.has_uncounted && followed_for < GRACE) => {
+                wait_unless(self.is_overdue(now), Obstacle::Connections)
+            }
+            Purpose::Replacement { grace } if (seen.has_connections || seen.has_uncounted) && !is_host_dead => {
+                if followed_for < grace {
+                    Step::Wait(Obstacle::Connections)
+                } else {
+                    Step::Cut
+                }
+            }
+            _ => Step::Done,
+        }
+    }
+
+    /// The grace of a replacement does not count against the limit.
+    fn exceeds(&self, default: Duration, now: Duration) -> bool {
+        let mut waited = now;
+        if let Purpose::Replacement { grace } = self.purpose
+            && let Some(followed_at) = self.followed_at
+        {
+            waited = now.saturating_sub(grace).max(followed_at);
+        }
+        waited >= self.timeout.unwrap_or(default)
+    }
+}
+
+const fn wait_unless(is_over: bool, obstacle: Obstacle) -> Step {
+    if is_over {
+        Step::Fail(obstacle)
+    } else {
+        Step::Wait(obstacle)
+    }
+}
