@@ -96,6 +96,8 @@ def commands_know_a_backup(network):
     edge = Edge(1, "db")
     site.start_server(4)
     site.add_controller(4)
+    (printed,) = re.findall("pilothouse (cluster services .*)", refused(REPLACE, "nothing has moved").stderr)
+    succeed(printed)
     succeed(REPLACE)
     assert edge.spread() == {2}
     shown = succeed("cluster services show").stdout
@@ -103,17 +105,6 @@ def commands_know_a_backup(network):
     succeed(f"cluster services drain {addresses([2])} --wait")
     assert edge.spread() == {4}
     refused(f"cluster services drain {addresses([4])}", "is its primary")
-
-
-def active_host_is_replaced(network):
-    site = Site(network)
-    succeed(f"cluster services set db {addresses([1])} --backup {addresses([2])} --primary --check tcp")
-    edge = Edge(1, "db")
-    site.start_server(4)
-    refused(f"cluster services set db {addresses([1, 2, 4])}", "second primary")
-    site.add_controller(4)
-    succeed(REPLACE)
-    assert edge.spread() == {4}
 
 
 def readers_leave_lagging_replicas(network):
@@ -217,7 +208,6 @@ if __name__ == "__main__":
     ALL = [
         page_agrees_with_haproxy,
         commands_know_a_backup,
-        active_host_is_replaced,
         readers_leave_lagging_replicas,
         sticky_router_uses_one_server,
         deleted_name_fails_only_where_that_is_safe,

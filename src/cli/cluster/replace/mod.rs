@@ -1,6 +1,7 @@
 //! `cluster replace`. The new controller gets its vote before the old one loses it, so the failure tolerance never falls,
 //! and its servers work before the old ones are drained. What waiting cannot cure is refused before the first step.
 
+mod backups;
 mod newcomer;
 mod plan;
 mod servers;

@@ -1,5 +1,6 @@
 //! The steps that a replacement has left, from the status of the cluster. Pure, so a repeated command continues.
 
+use super::backups;
 use crate::cluster::services::hosts::{hosts, named, stored_on};
 use crate::cluster::services::show::set_line;
 use crate::shell::output::failure::Failure;
@@ -28,7 +29,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Fails if the stored services have no room to move.
+    /// Fails if the stored services have no room to move, or if the operator must move one.
     pub(super) fn new(cluster: &StatusResponse, old: MemberStatus, new: MemberStatus) -> Result<Self, Failure> {
         let moved = stored_on(cluster, old.id).into_iter();
         let moves = Moves(
@@ -37,6 +38,7 @@ impl Plan {
                 .collect(),
         );
         let all = definitions(cluster);
+        backups::require_none(&moves, &all, cluster)?;
         let records: Vec<_> = cluster
             .members
             .iter()
@@ -197,13 +199,7 @@ fn refusal(NoRoom(batch, excess): &NoRoom, moves: &Moves, all: &Definitions) -> 
         .iter()
         .filter(|(_, service)| moves.of(service).next().is_some());
     let lines: Vec<_> = moving
-        .map(|(name, service)| {
-            let backups = service
-                .backups
-                .iter()
-                .map(|old| format!(" --backup '{}'", moves.0.get(old).unwrap_or(old)));
-            set_line(name.as_str(), &moves.after(service)) + &backups.collect::<String>()
-        })
+        .map(|(name, service)| set_line(name.as_str(), &moves.after(service)))
         .collect();
     Failure::new(format!(
         "with both hosts in {names}, the stored services would have {excess}"

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use super::plan::{Plan, definitions};
-use super::{Replacement, member};
+use super::{Replacement, backups, member};
 use crate::cluster::draining::{Drained, Draining};
 use crate::cluster::services::define::call;
 use crate::cluster::services::drain::unready;
@@ -34,7 +34,7 @@ impl Replacement {
             .iter()
             .filter(|(_, service)| service.primary)
         {
-            let addition = self.request(set(name, service, plan, &plan.moves.during(service)), true);
+            let addition = self.request(set(name, service, &plan.moves.during(service)), true);
             match call(&addition, &self.reach).await? {
                 Reply::Refused(reason, failure) if reason == SERVICE_AT_RISK => return Err(failure),
                 _ => {}
@@ -44,10 +44,14 @@ impl Replacement {
     }
 
     pub(super) async fn move_services(&self, batch: &Batch, plan: &Plan, wait: &mut Wait) -> Result<(), Failure> {
-        let mut services = definitions(&self.cluster().await?).services;
+        let cluster = self.cluster().await?;
+        let stored = definitions(&cluster);
+        // Another operator may have added a backup since the plan was made.
+        backups::require_none(&plan.moves, &stored, &cluster)?;
+        let mut services = stored.services;
         services.retain(|name, _| batch.contains(name));
         for (name, service) in &services {
-            self.change(name, set(name, service, plan, &plan.moves.during(service)), wait)
+            self.change(name, set(name, service, &plan.moves.during(service)), wait)
                 .await?;
         }
         let moves: BTreeMap<_, _> = services.values().flat_map(|service| plan.moves.of(service)).collect();
@@ -79,7 +83,7 @@ impl Replacement {
             .iter()
             .filter(|(name, _)| batch.contains(name))
         {
-            self.change(name, set(name, service, plan, &plan.moves.after(service)), wait)
+            self.change(name, set(name, service, &plan.moves.after(service)), wait)
                 .await?;
         }
         Ok(())
@@ -166,18 +170,12 @@ impl Replacement {
     }
 }
 
-/// The leader keeps what others have changed since `read`. The successor of a backup is a backup.
-fn set(name: &ServiceName, read: &Definition, plan: &Plan, addresses: &[Address]) -> Change {
+/// The leader keeps what others have changed since `read`.
+fn set(name: &ServiceName, read: &Definition, addresses: &[Address]) -> Change {
     Change::Set(SetService {
         name: name.to_string(),
         addresses: addresses.iter().map(Address::to_string).collect(),
         based_on: read.addresses.iter().map(Address::to_string).collect(),
-        backups: read
-            .backups
-            .iter()
-            .filter_map(|old| plan.moves.0.get(old))
-            .map(Address::to_string)
-            .collect(),
         ..SetService::default()
     })
 }

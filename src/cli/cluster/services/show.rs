@@ -32,11 +32,7 @@ pub(super) async fn run(reach: &Reach, console: Console) -> Result<(), Failure> 
             .iter()
             .map(|definition| command_for(definition, cluster.feature_level)),
     );
-    lines.extend(
-        all.drained
-            .keys()
-            .map(|address| format!("{COMMAND} drain {}", quoted(address))),
-    );
+    lines.extend(all.drained.keys().map(|address| drain_line(address)));
     console.data(&match reach.output.output {
         Output::Json => {
             json(&json!({ "definitions": all.services, "drained_since_ms": all.drained, "retired": retired }))
@@ -51,16 +47,12 @@ fn command_for(definition: &Definition, level: u32) -> String {
         Some(check) => format!("--check {}", check_flag::text(check)),
         None => "--no-check".to_owned(),
     };
-    let backups: String = definition
-        .backups
-        .iter()
-        .map(|address| format!("--backup {} ", quoted(address)))
-        .collect();
+    let backups = backup_flags(&definition.backups);
     let primary = match definition.primary {
         // The line must still work after a rollback.
         true if level < FeatureLevel::NINE.get() => "--primary".to_owned(),
         true if backups.is_empty() => "--primary --no-backup".to_owned(),
-        true => format!("--primary {}", backups.trim_end()),
+        true => format!("--primary{backups}"),
         false => "--no-primary".to_owned(),
     };
     format!(
@@ -72,6 +64,18 @@ fn command_for(definition: &Definition, level: u32) -> String {
 pub(crate) fn set_line(name: &str, addresses: &[impl ToString]) -> String {
     let addresses: Vec<_> = addresses.iter().map(|address| quoted(&address.to_string())).collect();
     format!("{COMMAND} set {name} {}", addresses.join(" "))
+}
+
+/// Each flag begins with a space.
+pub(crate) fn backup_flags(backups: &[impl ToString]) -> String {
+    backups
+        .iter()
+        .map(|address| format!(" --backup {}", quoted(&address.to_string())))
+        .collect()
+}
+
+pub(crate) fn drain_line(address: &str) -> String {
+    format!("{COMMAND} drain {}", quoted(address))
 }
 
 /// A shell would take the brackets of IPv6 for a pattern.

@@ -215,11 +215,6 @@ impl Given {
 }
 
 impl Edit {
-    /// Whether it is a step of `cluster replace`.
-    pub(super) fn is_of_a_move(&self) -> bool {
-        matches!(self, Self::Set(_, given) if !given.based_on.is_empty())
-    }
-
     /// The definitions afterwards.
     pub(super) fn apply(
         &self,

@@ -167,8 +167,6 @@ impl Review<'_> {
             ));
         }
         match risk(&before.situation, &after, has_new_check) {
-            // Beside a backup, every healthy server passes, and so must the successor of the active one.
-            Some(Risk::SecondPrimary(_)) if self.asked.edit.is_of_a_move() && !definition.backups.is_empty() => {}
             Some(risk) if !self.is_retired(name) => self.refuse(name, &risk, &after, response)?,
             _ if !after.works_anywhere() => response
                 .warnings

@@ -41,6 +41,28 @@ impl Moves {
         addresses
     }
 
+    /// Whether only the operator may move a service. Where there is a backup, every running server passes the check, so
+    /// nothing shows whether a new server has the data.
+    #[must_use]
+    pub fn needs_operator(&self, definition: &Definition) -> bool {
+        !definition.backups.is_empty() && self.of(definition).next().is_some()
+    }
+
+    /// The backups once the service has moved. A server that is regular, or succeeds a regular one, is no backup.
+    #[must_use]
+    pub fn backups_after(&self, definition: &Definition) -> Vec<Address> {
+        let mut backups = self.after(definition);
+        for regular in definition
+            .addresses
+            .iter()
+            .filter(|address| !definition.backups.contains(address))
+        {
+            let successor = self.0.get(regular).unwrap_or(regular);
+            backups.retain(|address| address != successor);
+        }
+        backups
+    }
+
     /// The services that move at a time, in order. `records` are those of all members, with the services of their files.
     ///
     /// # Errors

@@ -87,3 +87,25 @@ fn as_many_services_move_at_a_time_as_fit() {
         "abc: 33 addresses, and the limit is 32"
     );
 }
+
+#[test]
+fn only_the_operator_moves_a_server_of_a_service_with_backups() {
+    let list = |hosts: &str| Vec::<Address>::from_iter(hosts.chars().map(|host| format!("{host}:1").parse().unwrap()));
+    let moves = moving::Moves(list("o").into_iter().zip(list("n")).collect());
+    for (servers, backups, needs_operator, backups_after) in [
+        ("oa", "", false, ""),
+        ("ab", "b", false, "b"),
+        ("ob", "b", true, "b"),
+        ("ao", "o", true, "n"),
+        ("obn", "bn", true, "b"),
+        ("nbo", "bo", true, "b"),
+    ] {
+        let service = Definition {
+            addresses: list(servers),
+            backups: list(backups).into_iter().collect(),
+            ..Definition::default()
+        };
+        assert_eq!(moves.needs_operator(&service), needs_operator, "{servers}");
+        assert_eq!(moves.backups_after(&service), list(backups_after), "{servers}");
+    }
+}

@@ -1,0 +1,57 @@
+//! Stops a replacement that would move a service with backups, and prints the commands that move it by hand.
+
+use std::collections::BTreeSet;
+
+use crate::cluster::services::show::{backup_flags, drain_line, set_line};
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::listed;
+use pilothouse_domain::services::definitions::Definitions;
+use pilothouse_domain::services::definitions::moving::Moves;
+use pilothouse_domain::services::{Address, ServiceName};
+use pilothouse_proto::admin::StatusResponse;
+
+pub(super) fn require_none(moves: &Moves, all: &Definitions, cluster: &StatusResponse) -> Result<(), Failure> {
+    let mut names = Vec::new();
+    let mut lines = Vec::new();
+    let mut drains = BTreeSet::new();
+    let mut removals = Vec::new();
+    for (name, service) in all.services.iter().filter(|(_, service)| moves.needs_operator(service)) {
+        names.push(name);
+        let backups = moves.backups_after(service);
+        let mut regular = moves.after(service);
+        regular.retain(|address| !backups.contains(address));
+        let line = set_line(name.as_str(), &regular) + &backup_flags(&backups);
+        // The guard lets no primary go. It stays as a backup, so that its drain sends the clients straight to the new server.
+        if let Some(primary) = primary_of(name, cluster).filter(|primary| moves.0.contains_key(primary)) {
+            lines.push(line.clone() + &backup_flags(&[&primary]));
+            drains.insert(drain_line(&primary.to_string()));
+        }
+        removals.push(line);
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    lines.extend(drains);
+    lines.extend(removals);
+    Err(Failure::new(format!(
+        "the old host has a server of {}, and you must move a service with a backup yourself: its health check cannot \
+         show whether the new server has the data",
+        listed(&names)
+    ))
+    .hint(format!(
+        "nothing has moved: once the data is copied and the new server is running, run these lines, and then repeat \
+         this command:\n  {}",
+        lines.join("\n  ")
+    )))
+}
+
+fn primary_of(name: &ServiceName, cluster: &StatusResponse) -> Option<Address> {
+    let service = cluster.services.iter().find(|service| service.name == name.as_str())?;
+    service
+        .addresses
+        .iter()
+        .find(|server| server.primary)?
+        .address
+        .parse()
+        .ok()
+}
