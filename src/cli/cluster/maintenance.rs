@@ -7,6 +7,7 @@ use super::arguments::Change;
 use super::draining::{Drained, Draining, Open};
 use super::membership::consent;
 use super::services::hosts::unaffected;
+use super::services::primaries;
 use super::status;
 use super::waiting::in_turn;
 use crate::shell::flags::{Output, Reach};
@@ -41,6 +42,11 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
     for note in unaffected(&before, id, asked.lift) {
         console.note(&format!("note: {note}"));
     }
+    primaries::announce(
+        &before,
+        &primaries::with_host_drained(&before, id, !asked.lift),
+        console,
+    );
     if !consent(&plan, change, confirm, console)? {
         return Ok(ExitStatus::Done);
     }

@@ -5,6 +5,7 @@ use std::io::IsTerminal as _;
 use super::arguments::{Change, RemovalFlags};
 use super::render::{MembershipChange, changed};
 use super::services::hosts::stored_on;
+use super::services::primaries;
 use super::{needed, render};
 use crate::routers::render_fleet::spread;
 use crate::routers::selection::converge;
@@ -62,7 +63,9 @@ pub(crate) async fn remove(
     console: Console,
 ) -> Result<ExitStatus, Failure> {
     // If this fails, the removal gives the better reason.
-    for address in stored_on(&super::status::ask(&change.reach).await.unwrap_or_default(), id.get()) {
+    let before = super::status::ask(&change.reach).await.unwrap_or_default();
+    primaries::announce(&before, &primaries::without_member(&before, id.get()), console);
+    for address in stored_on(&before, id.get()) {
         console.note(&format!(
             "warning: {address} on its host stays in its services; `pilothouse cluster services set` changes them"
         ));

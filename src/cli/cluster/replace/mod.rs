@@ -63,6 +63,9 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
     let draft = Plan::new(&cluster, old, new)?;
     let tolerance = this.tolerance_afterwards(&draft).await?;
     this.try_additions(&draft, &cluster).await?;
+    for note in draft.notes_on_primaries(&cluster) {
+        console.note(&format!("note: {note}"));
+    }
     if this.asked.change.dry_run {
         return this.show(&draft, &cluster, tolerance).await;
     }
@@ -191,18 +194,6 @@ impl Replacement {
                         .of(&all[name])
                         .map(|(old, new)| format!("  {name}: + server {new}, - server {old}")),
                 );
-            }
-        }
-        for service in &cluster.services {
-            let mut leaving = service
-                .addresses
-                .iter()
-                .filter(|server| server.controllers == [plan.old.id]);
-            if let Some(primary) = leaving.find(|server| server.primary) {
-                self.console.note(&format!(
-                    "note: {} is the primary of {}, so the replacement will wait for your switchover",
-                    primary.address, service.name
-                ));
             }
         }
         consent(&shown, &self.asked.change, confirm, self.console).map(|_| ExitStatus::Done)

@@ -1,8 +1,10 @@
 //! The steps that a replacement has left, from the status of the cluster. Pure, so a repeated command continues.
 
 use super::backups;
+use crate::cluster::services::define::is_passing_primary;
 use crate::cluster::services::hosts::{hosts, named, stored_on};
-use crate::cluster::services::show::set_line;
+use crate::cluster::services::primaries::{self, Move};
+use crate::cluster::services::show::{drain_line, set_line};
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::{known, listed};
 use pilothouse_domain::services::Address;
@@ -114,6 +116,48 @@ impl Plan {
             )));
         }
         None
+    }
+
+    /// What the drain of the old host would do to its primaries now.
+    fn primary_moves<'a>(&self, cluster: &'a StatusResponse) -> Vec<Move<'a>> {
+        let mut moves = primaries::moves(cluster, &primaries::with_host_drained(cluster, self.old.id, true));
+        moves.retain(|one| one.from.controllers == [self.old.id]);
+        moves
+    }
+
+    pub(super) fn notes_on_primaries(&self, cluster: &StatusResponse) -> Vec<String> {
+        let mut notes = Vec::new();
+        for one in self.primary_moves(cluster) {
+            if is_passing_primary(one.from) && (one.to.is_none() || self.is_to_successor(&one)) {
+                notes.push(format!(
+                    "{} is the primary of {}, so the replacement will wait for your switchover",
+                    one.from.address, one.service
+                ));
+            } else {
+                notes.push(one.to_string());
+            }
+        }
+        notes
+    }
+
+    /// The guard refuses to add a second primary, but it cannot foresee a server that starts only afterwards.
+    pub(super) fn second_primary(&self, cluster: &StatusResponse) -> Option<Failure> {
+        let moves = self.primary_moves(cluster);
+        let unasked = moves
+            .iter()
+            .find(|one| is_passing_primary(one.from) && self.is_to_successor(one))?;
+        let old = &unasked.from.address;
+        let failure = Failure::new(format!(
+            "both {old} and its successor pass the check of {}, which cannot show whether the new server has the data; \
+             once it has, switch over with `{}`",
+            unasked.service,
+            drain_line(old)
+        ));
+        Some(failure.hint("the old server is still the primary: repeat this command after the switchover"))
+    }
+
+    fn is_to_successor(&self, primary: &Move<'_>) -> bool {
+        self.moves.0.values().any(|new| primary.to == Some(new.to_string()))
     }
 
     /// What does not move by itself.

@@ -57,6 +57,11 @@ impl Replacement {
         let moves: BTreeMap<_, _> = services.values().flat_map(|service| plan.moves.of(service)).collect();
         self.until_new_host_works(plan, moves.values().copied(), START_IT, wait)
             .await?;
+        while !self.accepts_risk()
+            && let Some(obstacle) = plan.second_primary(&self.cluster().await?)
+        {
+            wait.because(obstacle).await?;
+        }
         let mut old: Vec<_> = moves.keys().map(ToString::to_string).collect();
         let before = self.cluster().await?;
         // An address that a service of the files has too is drained with its host.

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::check_flag;
+use super::{check_flag, primaries};
 use crate::cluster::arguments::{DefinitionFlags, SetService};
 use crate::cluster::status;
 use crate::cluster::waiting::{Reply, in_turn};
@@ -134,21 +134,47 @@ pub(super) async fn unset(name: &ServiceName, flags: &DefinitionFlags, console: 
     print(&response, &line, json!({ "service": name }), flags, console)
 }
 
-/// Makes a change, and prints its warnings.
+/// Says which primaries a change moves, makes it, and prints its warnings.
 pub(crate) async fn send(
     change: Change,
     flags: &DefinitionFlags,
     console: Console,
 ) -> Result<DefineServiceResponse, Failure> {
+    let before = status::ask(&flags.reach).await?;
+    let may_move_primary = before
+        .services
+        .iter()
+        .any(|service| service.primary && concerns(&change, service));
     let asked = DefineServiceRequest {
         change: Some(change),
         dry_run: flags.dry_run,
         accept_risk: flags.accept_risk.is_some(),
         ..DefineServiceRequest::default()
     };
+    if may_move_primary {
+        let dry_run = DefineServiceRequest {
+            dry_run: true,
+            ..asked.clone()
+        };
+        // The change itself reports a refusal, so that the audit trail has it.
+        if let Reply::Done(planned) = call(&dry_run, &flags.reach).await?
+            && planned.changed
+        {
+            primaries::announce(&before, &primaries::with_definitions(&before, &planned), console);
+        }
+    }
     let response = call(&asked, &flags.reach).await?.or_fail()?;
     warn(&response.warnings, console);
     Ok(response)
+}
+
+fn concerns(change: &Change, service: &admin::ServiceStatus) -> bool {
+    match change {
+        Change::Set(admin::SetService { name, .. }) | Change::Unset(name) => *name == service.name,
+        Change::Drain(address) | Change::Undrain(address) => {
+            service.addresses.iter().any(|server| server.address == *address)
+        }
+    }
 }
 
 pub(crate) async fn call(asked: &DefineServiceRequest, reach: &Reach) -> Result<Reply<DefineServiceResponse>, Failure> {

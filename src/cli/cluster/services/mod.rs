@@ -5,6 +5,7 @@ pub(super) mod define;
 pub(super) mod drain;
 pub(super) mod hosts;
 mod list;
+pub(super) mod primaries;
 pub(super) mod show;
 
 use serde_json::json;

@@ -1,0 +1,147 @@
+//! Says which primaries a command will move. It applies the change to a copy of the status, and asks
+//! `domain::services::checks::forecast` about both, so it works under any leader.
+
+use std::fmt;
+
+use super::hosts::hosts;
+use crate::shell::output::console::Console;
+use pilothouse_domain::services::Address;
+use pilothouse_domain::services::checks::{Contender, PrimaryMove, RETURN_AFTER_MS, Rank, forecast};
+use pilothouse_domain::services::judgement::MajorityResult;
+use pilothouse_domain::services::verdicts::Verdict;
+use pilothouse_proto::admin::{AddressStatus, DefineServiceResponse, ServiceStatus, StatusResponse};
+use pilothouse_rpc::convert::verdicts;
+use pilothouse_rpc::readiness::result_of;
+
+#[derive(PartialEq)]
+pub(crate) struct Move<'a> {
+    pub(crate) service: &'a str,
+    pub(crate) from: &'a AddressStatus,
+    /// `None` while no other server passes.
+    pub(crate) to: Option<String>,
+    is_return: bool,
+}
+
+impl fmt::Display for Move<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let to = self.to.as_deref().unwrap_or("the next server that passes its check");
+        write!(
+            f,
+            "this moves the primary of {} from {} to {to}",
+            self.service, self.from.address
+        )?;
+        if self.is_return {
+            write!(
+                f,
+                ", as soon as that server has been healthy for {} s",
+                RETURN_AFTER_MS / 1_000
+            )?;
+        }
+        write!(f, "; the move resets the open connections")
+    }
+}
+
+/// Leaves out the moves that would also happen without the change.
+pub(crate) fn announce(before: &StatusResponse, after: &StatusResponse, console: Console) {
+    let anyway = moves(before, before);
+    for caused in moves(before, after).iter().filter(|one| !anyway.contains(one)) {
+        console.note(&format!("note: {caused}"));
+    }
+}
+
+pub(crate) fn moves<'a>(before: &'a StatusResponse, after: &StatusResponse) -> Vec<Move<'a>> {
+    before
+        .services
+        .iter()
+        .filter_map(|service| move_of(service, after))
+        .collect()
+}
+
+fn move_of<'a>(before: &'a ServiceStatus, after: &StatusResponse) -> Option<Move<'a>> {
+    let from = before.addresses.iter().find(|server| server.primary)?;
+    let servers = &after
+        .services
+        .iter()
+        .find(|service| service.name == before.name && service.primary)?
+        .addresses;
+    let contenders = servers.iter().map(|server| Contender {
+        rank: Rank::of(server.backup, is_drained(server, after)),
+        passes: verdicts::named(&server.verdict) == Some(Verdict::Passing),
+        is_primary: server.address == from.address,
+    });
+    let foreseen = forecast(&Vec::from_iter(contenders))?;
+    Some(Move {
+        service: &before.name,
+        from,
+        to: match foreseen {
+            PrimaryMove::To(at) | PrimaryMove::BackTo(at) => Some(servers[at].address.clone()),
+            PrimaryMove::ToNextPassing => None,
+        },
+        is_return: matches!(foreseen, PrimaryMove::BackTo(_)),
+    })
+}
+
+fn is_drained(server: &AddressStatus, cluster: &StatusResponse) -> bool {
+    let mut in_service = cluster.members.iter().filter(|member| !member.drained);
+    let is_on_drained_host =
+        !server.controllers.is_empty() && !in_service.any(|member| server.controllers.contains(&member.id));
+    server.drained_for_ms.is_some() || is_on_drained_host
+}
+
+pub(crate) fn with_host_drained(before: &StatusResponse, id: u64, is_drained: bool) -> StatusResponse {
+    let mut after = before.clone();
+    for member in after.members.iter_mut().filter(|member| member.id == id) {
+        member.drained = is_drained;
+    }
+    after
+}
+
+/// The servers in a member's file leave with it. Stored ones stay.
+pub(crate) fn without_member(before: &StatusResponse, id: u64) -> StatusResponse {
+    let mut after = before.clone();
+    for service in &mut after.services {
+        if before.definitions.iter().all(|stored| stored.name != service.name) {
+            service.addresses.retain(|server| server.controllers != [id]);
+        }
+    }
+    after
+}
+
+/// `planned` is the response to a dry run. It has a trial for each server of a service that gets other servers.
+pub(super) fn with_definitions(before: &StatusResponse, planned: &DefineServiceResponse) -> StatusResponse {
+    let all = planned.definitions.clone().unwrap_or_default();
+    let mut after = before.clone();
+    for service in &mut after.services {
+        let mut tried = Vec::new();
+        for trial in planned.trials.iter().filter(|trial| trial.service == service.name) {
+            tried.push(AddressStatus {
+                address: trial.address.clone(),
+                controllers: members_at(&trial.address, before),
+                verdict: verdicts::name(Some(Verdict::of(result_of(trial) == MajorityResult::Passes))),
+                ..AddressStatus::default()
+            });
+        }
+        if !tried.is_empty() {
+            service.addresses = tried;
+        }
+        let stored = all.services.iter().find(|stored| stored.name == service.name);
+        service.primary = stored.map_or(service.primary, |stored| stored.primary);
+        for server in &mut service.addresses {
+            server.backup = stored.is_some_and(|stored| stored.backups.contains(&server.address));
+            server.drained_for_ms = all.drained.contains_key(&server.address).then_some(0);
+        }
+    }
+    after
+}
+
+fn members_at(address: &str, cluster: &StatusResponse) -> Vec<u64> {
+    let Ok(address) = address.parse::<Address>() else {
+        return Vec::new();
+    };
+    let host = address.endpoint().host().to_owned();
+    let there = cluster
+        .members
+        .iter()
+        .filter(|member| hosts(member).concat().contains(&host));
+    there.map(|member| member.id).collect()
+}

@@ -1,0 +1,116 @@
+//! Where `succession` will move a primary, so that a command can say so before it changes anything.
+
+use super::Rank;
+
+/// A server as it will be after a change.
+#[derive(Debug, Clone, Copy)]
+pub struct Contender {
+    pub rank: Rank,
+    pub passes: bool,
+    /// It is the primary before the change.
+    pub is_primary: bool,
+}
+
+/// The numbers are indexes of servers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PrimaryMove {
+    /// It takes over within seconds.
+    To(usize),
+    /// It relieves a backup once it has passed for 30 s, which it may have done already.
+    BackTo(usize),
+    /// The next server that passes takes over.
+    ToNextPassing,
+}
+
+/// `None` if the primary stays. `servers` are in the order of their service, and lack the primary if the change drops it.
+#[must_use]
+pub fn forecast(servers: &[Contender]) -> Option<PrimaryMove> {
+    let passing = (0..servers.len()).filter(|at| servers[*at].passes);
+    let best = passing.min_by_key(|at| servers[*at].rank);
+    let Some(primary) = servers.iter().find(|server| server.is_primary && server.passes) else {
+        return Some(best.map_or(PrimaryMove::ToNextPassing, PrimaryMove::To));
+    };
+    let better = best.filter(|at| servers[*at].rank < primary.rank);
+    match primary.rank {
+        Rank::Regular => None,
+        Rank::Backup => {
+            let regular = servers.iter().position(|server| server.rank == Rank::Regular);
+            better.or(regular).map(PrimaryMove::BackTo)
+        }
+        Rank::Drained => Some(better.map_or(PrimaryMove::ToNextPassing, PrimaryMove::To)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::Address;
+    use crate::services::checks::tests::{address, decide, name, policy, scope};
+    use crate::services::checks::{CheckAggregator, CheckOutcome, CheckResult, ServiceResults};
+    use crate::services::verdicts::Primary;
+
+    /// The primary that a controller names after 5 s and after 35 s. It begins with server 1.
+    fn named(servers: &[Contender]) -> [Address; 2] {
+        let mut scope = scope(1);
+        let mut own = ServiceResults {
+            policy: policy(true),
+            ..ServiceResults::default()
+        };
+        for (at, server) in servers.iter().enumerate() {
+            let outcome = if server.passes {
+                CheckOutcome::Passed
+            } else {
+                CheckOutcome::Unreachable
+            };
+            own.results.insert(address(at), CheckResult::new(outcome, ""));
+            scope
+                .drained
+                .extend((server.rank == Rank::Drained).then(|| address(at)));
+            scope
+                .backups
+                .entry(name())
+                .or_default()
+                .extend((server.rank == Rank::Backup).then(|| address(at)));
+        }
+        let mut aggregator = CheckAggregator::new(
+            [(
+                name(),
+                Primary {
+                    term: 1,
+                    address: address(1),
+                },
+            )]
+            .into(),
+        );
+        decide(&mut aggregator, 0, own.clone(), &scope, 0);
+        [5_000, 35_000].map(|now_ms| {
+            decide(&mut aggregator, 0, own.clone(), &scope, now_ms).primaries[&name()]
+                .address
+                .clone()
+        })
+    }
+
+    #[test]
+    fn the_forecast_agrees_with_the_controllers_in_every_state() {
+        for number in 0..216 {
+            let mut servers = [number % 6, number / 6 % 6, number / 36].map(|state| Contender {
+                rank: [Rank::Regular, Rank::Backup, Rank::Drained][state % 3],
+                passes: state < 3,
+                is_primary: false,
+            });
+            servers[1].is_primary = true;
+            let foreseen = forecast(&servers);
+            let expected = match foreseen {
+                Some(PrimaryMove::To(at)) => [at, at],
+                Some(PrimaryMove::BackTo(at)) if servers[at].passes => [1, at],
+                _ => [1, 1],
+            };
+            assert_eq!(named(&servers), expected.map(address), "{servers:?}");
+            if let Some(PrimaryMove::To(at) | PrimaryMove::BackTo(at)) = foreseen {
+                assert_ne!(at, 1, "{servers:?}");
+                servers[at].passes = true;
+                assert_eq!(named(&servers)[1], address(at), "{servers:?}");
+            }
+        }
+    }
+}
