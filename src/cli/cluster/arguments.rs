@@ -257,6 +257,21 @@ pub enum ServicesCommand {
     },
     /// Show the health of each server, as `cluster services` alone does
     List(Reach),
+    /// Remove a service: routers stop forwarding to it, and its definition is deleted
+    ///
+    /// This is `retire` followed by `unset`. A later `set` creates the service again. With `-o json`: `service`, `changed`.
+    #[command(display_order = 1)]
+    #[non_exhaustive]
+    Remove {
+        /// Name of the service
+        name: ServiceName,
+        /// Do not ask
+        #[arg(long, short = 'y')]
+        yes: bool,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
 }
 
 /// Arguments of `cluster services set`.

@@ -22,16 +22,18 @@ pub(super) async fn run(reach: &Reach, console: Console) -> Result<(), Failure> 
     let cluster = status::ask(reach).await?;
     staleness::warn(&View::of(&cluster), console);
     let retired = cluster.retired_services;
-    // Retired first, so that routers never get such a service.
-    let mut lines: Vec<_> = retired
-        .iter()
-        .map(|name| format!("{COMMAND} retire {name} --yes"))
-        .collect();
-    lines.extend(
-        all.services
-            .iter()
-            .map(|definition| command_for(definition, cluster.feature_level)),
-    );
+    let mut lines = Vec::new();
+    let mut undefined = retired.clone();
+    for definition in &all.services {
+        lines.push(command_for(definition, cluster.feature_level));
+        // A new definition lifts a retirement, so that has to follow it.
+        lines.extend(
+            undefined
+                .extract_if(.., |name| *name == definition.name)
+                .map(|name| retire_line(&name)),
+        );
+    }
+    lines.extend(undefined.iter().map(|name| retire_line(name)));
     lines.extend(all.drained.keys().map(|address| drain_line(address)));
     console.data(&match reach.output.output {
         Output::Json => {
@@ -76,6 +78,10 @@ pub(crate) fn backup_flags(backups: &[impl ToString]) -> String {
 
 pub(crate) fn drain_line(address: &str) -> String {
     format!("{COMMAND} drain {}", quoted(address))
+}
+
+fn retire_line(name: &str) -> String {
+    format!("{COMMAND} retire {name} --yes")
 }
 
 /// A shell would take the brackets of IPv6 for a pattern.

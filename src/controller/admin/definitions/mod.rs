@@ -94,6 +94,10 @@ pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result
     }
     // Also without a change: an earlier request may have ended between the two entries.
     services::publish(changes, &turn, &followed).await?;
+    // This comes last, so that routers get the new servers and never those of a file.
+    if let Some(name) = asked.edit.created(&before) {
+        services::retire_in_turn(changes, &turn, name.clone(), true).await?;
+    }
     Ok(response)
 }
 

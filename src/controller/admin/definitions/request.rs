@@ -215,6 +215,14 @@ impl Given {
 }
 
 impl Edit {
+    /// The service that gets a new definition, which lifts its retirement.
+    pub(super) fn created(&self, before: &Definitions) -> Option<&ServiceName> {
+        match self {
+            Self::Set(name, _) if !before.services.contains_key(name) => Some(name),
+            _ => None,
+        }
+    }
+
     /// The definitions afterwards.
     pub(super) fn apply(
         &self,
@@ -253,7 +261,7 @@ impl Edit {
         {
             Some((name, _)) => Err(invalid(
                 format!("the service {name} would have no address in service"),
-                "give it an address or undrain one; `pilothouse cluster services retire` ends a service",
+                "give it an address or undrain one; `pilothouse cluster services remove` ends a service",
             )),
             None => Ok(next),
         }

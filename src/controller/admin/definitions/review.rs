@@ -44,6 +44,16 @@ impl Review<'_> {
         response
             .differences
             .extend(difference::of_drains(self.before, self.next));
+        if let Edit::Set(name, _) = &self.asked.edit
+            && self.is_retired(name)
+        {
+            match self.asked.edit.created(self.before) {
+                Some(_) => response.differences.push("- retired".to_owned()),
+                None => response.warnings.push(format!(
+                    "the service {name} is retired: routers get it only after `pilothouse cluster services unretire {name}`"
+                )),
+            }
+        }
         Ok(())
     }
 
@@ -105,10 +115,12 @@ impl Review<'_> {
             response.differences = difference::of_service(name, &self.before.services[name], &of_files, None);
             return Ok(());
         } else if of_files.addresses.is_empty() {
-            let reason = format!("no controller's file has the service {name}");
+            let reason = format!(
+                "the service {name} would have no servers without its definition, because no controller's file has it"
+            );
             return Err(invalid(
                 reason,
-                "to end it, first run `pilothouse cluster services retire NAME`",
+                "to end it, run `pilothouse cluster services remove NAME`",
             ));
         }
         self.define(name, of_files, response).await
@@ -203,11 +215,6 @@ impl Review<'_> {
                 "routers before 0.7 cannot follow a primary: upgrade {}, among them {}",
                 counted(old.count, "router"),
                 old.examples.join(", ")
-            ));
-        }
-        if self.is_retired(name) {
-            warnings.push(format!(
-                "routers get it only after `pilothouse cluster services unretire {name}`"
             ));
         }
         warnings

@@ -216,7 +216,16 @@ pub(crate) async fn retire(
     changes.leader.confirm().await?;
     changes.leader.await_first_answers().await;
     node.read(|state| state.require_level(FeatureLevel::SEVEN))?;
-    let current = node.read(ClusterState::services);
+    retire_in_turn(changes, &turn, name, lift).await
+}
+
+pub(crate) async fn retire_in_turn(
+    changes: &MembershipChanges,
+    turn: &Turn,
+    name: ServiceName,
+    lift: bool,
+) -> Result<RetireServiceResponse, AdminError> {
+    let current = changes.leader.node().read(ClusterState::services);
     let mut retired: BTreeSet<_> = current.retired().clone();
     let changed = if lift {
         retired.remove(&name)
@@ -225,7 +234,7 @@ pub(crate) async fn retire(
     };
     if changed {
         changes
-            .make(&turn, Request::SetServices(current.with_retired(retired)))
+            .make(turn, Request::SetServices(current.with_retired(retired)))
             .await?;
     }
     Ok(RetireServiceResponse { changed })

@@ -154,8 +154,8 @@ impl Refusal {
             }
             Self::DefectiveList(_) => "correct that controller's configuration, restart it, and repeat the command",
             Self::LastAddress { .. } => {
-                "store it with `pilothouse cluster services set`, or configure it on another controller first, \
-                 or end it with `pilothouse cluster services retire NAME`; to \
+                "first give it a server on another host with `pilothouse cluster services set`, \
+                 or end it with `pilothouse cluster services remove NAME`; to \
                  continue anyway, add --accept-risk strand-routers"
             }
             Self::TooManyRetiredServices => {
