@@ -61,6 +61,7 @@ def page_agrees_with_haproxy(network):
     config, commands, tables = re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)
     for number in 1, 2:
         network.on(number).far(Server, site, number, (host(number), 8080))
+    nodes = [network.on(number).far(Server, site, number, (host(number), 3306)) for number in (1, 2)]
     pathlib.Path("haproxy.cfg").write_text(config)
     control = network.on(20)
     control.far(start, "haproxy", "haproxy", "-db", "-f", "haproxy.cfg")
@@ -72,17 +73,20 @@ def page_agrees_with_haproxy(network):
         until(f"{numbers} behind {port}", lambda: time.sleep(0.2) or spread(port) == control.far(spread, port) == set(numbers), 90)
 
     both_reach(7443, 1, 2)
-    both_reach(6432, 1)
+    both_reach(7306, 1)
     until("no alarm", lambda: "these work: db, web" in run("check").stdout)
     site.unready = {2}
-    site.servers[1].stop()
+    nodes[0].stop()
     both_reach(7443, 1)
-    both_reach(6432, 2)
+    both_reach(7306, 2)
     assert "its primary is the backup" in succeed("cluster status").stdout
+    assert "backup_in_use" in succeed("check").stdout
     began = time.monotonic()
-    site.start_server(1)
-    both_reach(6432, 1)
+    network.on(1).far(Server, site, 1, (host(1), 3306))
+    both_reach(7306, 1)
     assert time.monotonic() - began >= 30
+    assert re.search("primary_returning.*primary_changed", succeed("events -o json").stdout, re.DOTALL)
+    until("the end of the warnings", lambda: not re.search("backup_in_use|primary_returning", succeed("check").stdout))
 
 
 def commands_know_a_backup(network):
