@@ -1,23 +1,66 @@
-//! Services: named addresses of applications on the controllers' hosts. A service never becomes empty (P13).
+//! Services: named groups of servers, to which routers forward their clients.
+//!
+//! # Why did this client go to that server?
+//!
+//! Ask these questions in order. Modules are those of this folder, and paths are below `src`.
+//!
+//! | question | the rule | where |
+//! |---|---|---|
+//! | Which servers did the router have? | Those in its list. A drained server leaves the list, unless its service has a primary. A server on a drained host stays, with a mark. | `definitions` |
+//! | What did the health checks say? | Two attempts must agree, and then a majority of the controllers decides. | `checks::history`, `checks::votes` |
+//! | Which server was the primary? | The controllers name it. Only they know which servers are backups. | `checks::succession` |
+//! | What was sent to routers? | Beside a primary, all other servers are sent as failing. If all servers of a balanced service fail, one that is another service's primary is sent as passing. | `checks::decision` |
+//! | Which controller did the router believe? | The one with the latest primary, and then with the latest change. Without any session it has no verdicts, but it keeps its primary. | `verdicts::merged`, `steering::Mode::next` |
+//! | What had the router seen itself? | Whether the server accepted its last connection, and whether it answers. | `forwarding` |
+//! | Which server came first? | The primary, and no other. In a balanced service, the best by `Preference`. Equal servers take turns, or have a fixed order in a sticky forwarder. | `steering::Mode::order`, `router/outputs/forward/affinity.rs` |
+//! | Why not that first server? | It refused the connection, or took over 250 ms, and the next one was quicker. The client of a failed primary waits up to 5 s for a successor. | `connect` in `router/outputs/forward/mod.rs` |
+//! | Why was the connection reset later? | The server failed, was no longer the primary, was drained, or fell silent. | `reset_reason` in `router/outputs/forward/targets.rs`, `steering::failure`, `silence` |
+//!
+//! # Who says that a server is healthy?
+//!
+//! Six enums do, each for another observer or reader. Only the left column steers clients.
+//!
+//! ```text
+//!                     CheckOutcome: what one controller's check has found
+//!                           │
+//!                           │ each controller counts all outcomes (checks::decision)
+//!          ┌────────────────┴─────────────────────────────┐
+//!          ▼                                              ▼
+//! RoutingVerdict: what routers should do,        MajorityResult: what most controllers have
+//! and how soon open connections end              found, and whether the server responds
+//!          │                                              │
+//!          ▼                                              │
+//! Verdict: the same, as only passing or                   │
+//! failing; the public API has this form                   │
+//!          │                                              │
+//!          │ ◄──── Health: what one router's ───────────► │ ServerFacts, with the sums over
+//!          │       own connections show                   │ all routers (judgement)
+//!          ▼                                              ▼
+//! the order of the servers (steering)            ServerState: what operators are shown
+//! ```
+//!
+//! The columns differ on purpose. A healthy backup has the `MajorityResult` that it passes, and the `RoutingVerdict`
+//! that it fails. Health is not part of the list, and cannot take a service away (P14).
+//!
+//! # Is a planned change safe?
+//!
+//! | question | where |
+//! |---|---|
+//! | Could it take a service down? | `guard` |
+//! | Will it move a primary? | `checks::forecast` |
+//! | Which services can move to a new host, and in which order? | `definitions::moving` |
+//! | Is a new or restarted server ready? | `readiness` |
+//! | Does this router hold up a drain? | `waiting` |
+//! | Should the command go on, wait or fail? | `drain_wait` |
+//!
+//! # This file
+//!
+//! [`Services`] has the servers as the membership and the list state them. A service never becomes empty (P13).
 //!
 //! ```text
 //! configuration ── Services::configured ──> membership ── Services::published ──> list ── Catalog::of ──> data plane
 //!                  holds back a last address                                               keeps what a list lacks
 //! ```
-//!
-//! Health is not part of the list, and cannot take a service away (P14).
-//!
-//! | module | the question that it answers |
-//! |---|---|
-//! | `definitions` | Which member lists a stored address, and which services fit at once on a new host? |
-//! | `checks` | What does a majority of the controllers' health checks say about an address? |
-//! | `verdicts` | Which of its sessions does a router follow? |
-//! | `forwarding` | What has a router observed of it? |
-//! | `steering` | Which address does a new connection try first, and which connections end? |
-//! | `silence` | When is a connection lost? |
-//! | `judgement` | Would a new client be served, and if not, why? |
-//! | `guard` | Could a planned change take it down? |
-//! | `waiting` | Which routers hold up a drain? |
 
 mod address;
 #[doc(hidden)]

@@ -26,7 +26,8 @@ impl Verdict {
     }
 }
 
-/// A verdict, with what a failure means for open connections. `steering::Failure` has those rules.
+/// What the controllers send to routers: a verdict, with what a failure means for open connections.
+/// `steering::Failure` has those rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum RoutingVerdict {
     Passing,

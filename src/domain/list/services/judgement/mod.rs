@@ -11,7 +11,7 @@ pub(super) mod tests;
 /// fleet, some router always has a bad link.
 const UNREACHABLE_ONE_IN: u64 = 10;
 
-/// What the health check of a server finds.
+/// What most controllers have found at a server, in their running checks or in a fresh trial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MajorityResult {
     Passes,
@@ -63,6 +63,7 @@ pub struct ServerFacts {
     pub untried: u64,
 }
 
+/// What operators are shown, from the controllers' checks and the reports of all routers. No router reads it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, strum::IntoStaticStr, strum::EnumString)]
 #[strum(serialize_all = "lowercase")]
 pub enum ServerState {

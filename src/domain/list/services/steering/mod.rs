@@ -29,19 +29,31 @@ impl Candidate<'_> {
         self.verdict == Some(Verdict::Failing)
     }
 
-    /// The least is tried first. A mute address may only be slow, but a drained one may be stopped at any time.
-    fn preference(&self, zone: Option<&Zone>) -> impl Ord + Copy + use<> {
-        let (is_down, is_mute) = (self.health == Health::Down, self.health == Health::Mute);
-        (
-            self.fails(),
-            is_down,
-            self.backend.drained,
-            self.verdict.is_none(),
-            is_mute,
-            self.backend.rank(zone),
-            self.affinity,
-        )
+    fn preference(&self, zone: Option<&Zone>) -> Preference {
+        Preference {
+            fails: self.fails(),
+            is_down: self.health == Health::Down,
+            is_on_drained_host: self.backend.drained,
+            lacks_verdict: self.verdict.is_none(),
+            is_mute: self.health == Health::Mute,
+            is_in_other_zone: zone.is_some() && self.backend.zone.as_ref() != zone,
+            affinity: self.affinity,
+        }
     }
+}
+
+/// What speaks against a server, the gravest first. The order of the fields is the rule: the least value is tried first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Preference {
+    fails: bool,
+    is_down: bool,
+    /// A mute server may only be slow, but a drained host may be stopped at any time.
+    is_on_drained_host: bool,
+    /// A server that was just added has no verdict yet. Without a check, no server has one.
+    lacks_verdict: bool,
+    is_mute: bool,
+    is_in_other_zone: bool,
+    affinity: u64,
 }
 
 /// Which addresses of a service get connections. A router saves it.
