@@ -179,7 +179,7 @@ def start(name, *command):
 
 
 def pilothouse(*arguments, timeout_s=120):
-    return subprocess.run([BINARY, *arguments], capture_output=True, text=True, timeout=timeout_s, check=False)
+    return subprocess.run([BINARY, *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout_s, check=False)
 
 
 def operate(line):

@@ -43,6 +43,7 @@ SUITES = [
     Suite("gate", "views"),
     Suite("gate", "evidence"),
     Suite("gate", "problems"),
+    Suite("gate", "writers"),
     Suite("release", "alarms", is_one_test=True, launcher="alertmanager.sh"),
     Suite("release", "applications"),
     Suite("release", "balancing", "--long --older={older}"),
@@ -62,6 +63,7 @@ SUITES = [
     Suite("release", "recipes"),
     Suite("release", "upgrade", "--older={older}"),
     Suite("release", "views", "--long"),
+    Suite("release", "writers", "--older={older}", only=("any_leader",)),
     # This first builds the image, and runs the demos and docker_run.py with it.
     Suite("weekly", "compose", DEMOS, is_one_test=True, launcher="docker.sh", takes_binary=False),
     Suite("weekly", "containers", is_one_test=True),
