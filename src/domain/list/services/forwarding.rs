@@ -1,4 +1,6 @@
 //! What a forwarder has observed of an address, and when the list ends the connections to it.
+//!
+//! A "check" here is the forwarder's own look at its connections, about once a second. It is not a health check.
 
 use std::time::Duration;
 
@@ -204,7 +206,7 @@ impl Observations {
     }
 }
 
-/// Orders addresses by health, then by rank. The best take turns.
+/// Orders addresses by health, then by rank. The best take turns. It knows no verdicts, so the router does not use it.
 #[must_use]
 pub fn order<T, R: Ord + Copy>(addresses: impl Iterator<Item = (T, Health, R)>, turn: usize) -> Vec<T> {
     let key = |health, rank| (health == Health::Down, health == Health::Mute, rank);
@@ -229,7 +231,7 @@ pub enum Standing {
     Serving,
     /// It is listed, on a drained member.
     Drained,
-    /// It is not listed any more, but its member is.
+    /// It is not listed any more, but its member is. That includes a drained server of a balanced service.
     Withdrawn,
     /// Its member was removed.
     Removed,

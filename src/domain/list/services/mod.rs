@@ -4,21 +4,34 @@
 //!
 //! Ask these questions in order. Modules are those of this folder, and paths are below `src`.
 //!
-//! | question | the rule | where |
-//! |---|---|---|
-//! | Which servers did the router have? | Those in its list. A drained server leaves the list, unless its service has a primary. A server on a drained host stays, with a mark. | `definitions` |
-//! | What did the health checks say? | Two attempts must agree, and then a majority of the controllers decides. | `checks::history`, `checks::votes` |
-//! | Which server was the primary? | The controllers name it. Only they know which servers are backups. | `checks::succession` |
-//! | What was sent to routers? | Beside a primary, all other servers are sent as failing. If all servers of a balanced service fail, one that is another service's primary is sent as passing. | `checks::decision` |
-//! | Which controller did the router believe? | The one with the latest primary, and then with the latest change. Without any session it has no verdicts, but it keeps its primary. | `verdicts::merged`, `steering::Mode::next` |
-//! | What had the router seen itself? | Whether the server accepted its last connection, and whether it answers. | `forwarding` |
-//! | Which server came first? | The primary, and no other. In a balanced service, the best by `Preference`. Equal servers take turns, or have a fixed order in a sticky forwarder. | `steering::Mode::order`, `router/outputs/forward/affinity.rs` |
-//! | Why not that first server? | It refused the connection, or took over 250 ms, and the next one was quicker. The client of a failed primary waits up to 5 s for a successor. | `connect` in `router/outputs/forward/mod.rs` |
-//! | Why was the connection reset later? | The server failed, was no longer the primary, was drained, or fell silent. | `reset_reason` in `router/outputs/forward/targets.rs`, `steering::failure`, `silence` |
+//! 1. **Which servers did the router have?** It had those in its list. A drained server leaves the list, unless its
+//!    service has a primary. A server on a drained host stays in the list, with a mark. See `definitions`.
+//! 2. **What did the health checks say?** A controller has a result when two attempts agree. A server fails if most of
+//!    the controllers that are heard say so. "Unreachable" stays unconfirmed until most voters say so. See `checks`,
+//!    with its modules `history`, `aggregator` and `votes`.
+//! 3. **Which server was the primary?** The controllers name it, and only they know which servers are backups. See
+//!    `checks::succession`.
+//! 4. **What was sent to the routers?** In a service with a primary, all other servers are sent as failing. In a
+//!    balanced service whose undrained servers all fail, a server is sent as passing if it responds, and works as the
+//!    primary of another service. See `checks::decision`.
+//! 5. **Which verdicts did the router use?** It takes the latest primary that any session names, and for each server
+//!    the verdict that changed last. Verdicts end with their session, except for a short time after a reload. The
+//!    primary stays, even across a restart. See `verdicts::merged`, `steering::Mode::next` and `router/verdicts.rs`.
+//! 6. **What had the router seen itself?** A server is down after a failed or overtaken attempt to connect. It is mute
+//!    for round robin after one unanswered connection, and for sticky forwarders and operators after three. See
+//!    `forwarding::Observations` and `router/outputs/forward/target.rs`.
+//! 7. **Which server came first?** A router that knows a primary tries no other server. Otherwise it tries all servers
+//!    in the order of `steering::Preference`, and the failing ones last. Equal servers take turns, unless the forwarder
+//!    is sticky. See `steering::Mode::order` and `router/outputs/forward/affinity.rs`.
+//! 8. **Why did the client not get that first server?** The attempt failed, or took over 250 ms and was overtaken by the
+//!    next server of the same round. If the primary fails, a client waits up to 5 s for a successor, and then tries the
+//!    failed primary. See `connect` and `connect_to_first` in `router/outputs/forward/mod.rs`.
+//! 9. **Why was the connection reset later?** `steering::ResetReason` lists the reasons. See `reset_reason` in
+//!    `router/outputs/forward/targets.rs`, `steering::failure` and `silence`.
 //!
 //! # Who says that a server is healthy?
 //!
-//! Six enums do, each for another observer or reader. Only the left column steers clients.
+//! Six enums do, each for another observer or reader. Routers get only the left column.
 //!
 //! ```text
 //!                     CheckOutcome: what one controller's check has found
@@ -40,7 +53,9 @@
 //! ```
 //!
 //! The columns differ on purpose. A healthy backup has the `MajorityResult` that it passes, and the `RoutingVerdict`
-//! that it fails. Health is not part of the list, and cannot take a service away (P14).
+//! that it fails. In step 4, it is the other way round for the primary that readers fall back to.
+//!
+//! No verdict is part of the list, or can take a service away. That is P14 in `guide/promises.md`.
 //!
 //! # Is a planned change safe?
 //!

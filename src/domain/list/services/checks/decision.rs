@@ -28,7 +28,7 @@ pub struct Decision {
 /// The decision on one address.
 #[derive(Debug, Clone)]
 pub struct ServerResult {
-    /// What most controllers that are heard find now, for operators.
+    /// What most controllers that are heard find now. Operators see it, and it decides on the fallback.
     pub checked: MajorityResult,
     pub since_ms: u64,
     pub reason: String,

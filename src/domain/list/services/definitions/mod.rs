@@ -28,7 +28,7 @@ pub struct Definition {
     /// Without one, the check of each controller's file applies.
     pub check: Option<StoredCheck>,
     pub primary: bool,
-    /// Those of the addresses that are the primary only while no regular server passes.
+    /// Those of the addresses that become the primary only if no regular server in service passes.
     pub backups: BTreeSet<Address>,
 }
 

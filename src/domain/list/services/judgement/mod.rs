@@ -17,7 +17,7 @@ pub enum MajorityResult {
     Passes,
     /// It responds, as a replica does to the check for a primary.
     BadStatus,
-    /// It refuses connections, or is silent.
+    /// It refuses connections, is silent, or also fails its liveness check.
     NoResponse,
 }
 

@@ -94,6 +94,7 @@ impl Mode {
 
     /// The indexes of the candidates that a new connection tries, in this order, each with its round. The attempts of a
     /// round overlap. A worse kind of address gets a round of its own, because a better one may only be far away.
+    /// But no address waits for a predecessor that is down, because that attempt may hang.
     #[must_use]
     pub fn order(&self, candidates: &[Candidate<'_>], zone: Option<&Zone>, turn: usize) -> Vec<(usize, usize)> {
         if let Some(index) = self.primary_index(candidates) {
