@@ -8,6 +8,7 @@ import json
 import pathlib
 import re
 import socket
+import threading
 import time
 
 import hosts
@@ -58,6 +59,9 @@ def replacement_stops_under_any_leader(network):
         hint = refused(f"{REPLACE} {flags}", "nothing has moved").stderr
     assert stored() == {"db": addresses([1, 2]).split()}
     assert edge.spread() == {1}
+    # The lines must hold even for an operator who starts the new server too late.
+    site.servers[4].stop()
+    threading.Timer(4, site.start_server, [4]).start()
     with clients([edge]) as reached:
         for line in re.findall("pilothouse (cluster services .*)", hint):
             succeed(line)

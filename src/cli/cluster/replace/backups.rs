@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::services::show::{backup_flags, drain_line, set_line};
+use crate::cluster::services::show::{backup_flags, drain_line, set_line, wait_line};
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::listed;
 use pilothouse_domain::services::definitions::Definitions;
@@ -13,6 +13,7 @@ use pilothouse_proto::admin::StatusResponse;
 pub(super) fn require_none(moves: &Moves, all: &Definitions, cluster: &StatusResponse) -> Result<(), Failure> {
     let mut names = Vec::new();
     let mut lines = Vec::new();
+    let mut waits = BTreeSet::new();
     let mut drains = BTreeSet::new();
     let mut removals = Vec::new();
     for (name, service) in all.services.iter().filter(|(_, service)| moves.needs_operator(service)) {
@@ -24,6 +25,8 @@ pub(super) fn require_none(moves: &Moves, all: &Definitions, cluster: &StatusRes
         // The guard lets no primary go. It stays as a backup, so that its drain sends the clients straight to the new server.
         if let Some(primary) = primary_of(name, cluster).filter(|primary| moves.0.contains_key(primary)) {
             lines.push(line.clone() + &backup_flags(&[&primary]));
+            // If the new server did not run yet, the drain would send the clients to the backup.
+            waits.insert(wait_line(&moves.0[&primary].to_string()));
             drains.insert(drain_line(&primary.to_string()));
         }
         removals.push(line);
@@ -31,6 +34,7 @@ pub(super) fn require_none(moves: &Moves, all: &Definitions, cluster: &StatusRes
     if names.is_empty() {
         return Ok(());
     }
+    lines.extend(waits);
     lines.extend(drains);
     lines.extend(removals);
     Err(Failure::new(format!(
@@ -39,8 +43,8 @@ pub(super) fn require_none(moves: &Moves, all: &Definitions, cluster: &StatusRes
         listed(&names)
     ))
     .hint(format!(
-        "nothing has moved: once the data is copied and the new server is running, run these lines, and then repeat \
-         this command:\n  {}",
+        "nothing has moved: once the new server runs and has the data, run these lines one by one, and stop if one \
+         fails; then repeat this command:\n  {}",
         lines.join("\n  ")
     )))
 }

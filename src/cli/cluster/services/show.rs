@@ -80,6 +80,11 @@ pub(crate) fn drain_line(address: &str) -> String {
     format!("{COMMAND} drain {}", quoted(address))
 }
 
+/// The command that waits until a server is ready.
+pub(crate) fn wait_line(address: &str) -> String {
+    format!("{COMMAND} undrain {} --wait", quoted(address))
+}
+
 fn retire_line(name: &str) -> String {
     format!("{COMMAND} retire {name} --yes")
 }
