@@ -97,6 +97,11 @@ impl Service {
                     self.addresses[at].address
                 )
             }
+            Problem::PrimaryReturning(at) => format!(
+                "no action needed if that server has the backup's writes; otherwise run `pilothouse cluster services \
+                 drain {}` now",
+                self.addresses[at].address
+            ),
             _ => self.event(problem).hint().to_owned(),
         }
     }

@@ -668,8 +668,8 @@ pub enum Event {
 
     #[error("the clients of the service {service} use its backup {address}")]
     #[strum(
-        message = "they return by themselves once a regular server in service has passed its check for 30 s; if that \
-                   server must first catch up, keep it drained with `pilothouse cluster services drain`"
+        message = "they return once a regular server has been healthy for 30 s, unless it is drained: so keep that \
+                   server drained until it has the backup's writes, and then undrain it"
     )]
     BackupInUse { service: String, address: String },
 

@@ -33,7 +33,7 @@ impl fmt::Display for Move<'_> {
         if self.is_return {
             write!(
                 f,
-                ", as soon as that server has been healthy for {} s",
+                ", once that server has been healthy for {} s, which may be right now",
                 RETURN_AFTER_MS / 1_000
             )?;
         }

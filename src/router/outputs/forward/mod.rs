@@ -273,7 +273,8 @@ impl Forwarder {
         if !self.targets.lock().listed().is_empty() {
             Ok(())
         } else if list.services().retired().contains(&self.config.service) {
-            Err("the service is retired: remove this output, or unretire the service".to_owned())
+            Err("the service is retired: remove this output, or bring the service back: with `cluster services set` after \
+                 a `remove`, or else with `unretire`".to_owned())
         } else {
             Err(format!(
                 "the list has no such service; its services: {}; correct the name, or run `pilothouse cluster services set`",

@@ -79,6 +79,7 @@ fn a_refusal_says_what_the_other_servers_lack() {
     );
     for (after, remedy) in [
         ("-, passes backup!", "drain it first, so that the backup takes over"),
+        ("-, passes!", "drain it first, so that another server takes over"),
         ("-, fails!", "switch over first"),
         ("passes drained, dead backup!", "switch over first"),
     ] {

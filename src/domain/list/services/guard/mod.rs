@@ -168,6 +168,9 @@ impl Situation {
             {
                 format!("{primary} is its primary: drain it first, so that the backup takes over")
             }
+            Risk::TakesPrimary(primary) if self.is_served_by(self.in_service()) => {
+                format!("{primary} is its primary: drain it first, so that another server takes over")
+            }
             _ => risk.to_string(),
         }
     }
