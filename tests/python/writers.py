@@ -95,10 +95,10 @@ def late_server_gets_no_writers_unasked(network):
     site.add_controller(4)
     replacing = Command("replace", REPLACE).says("will wait for your switchover").says("accepts no connections")
     site.start_server(4)
-    replacing.says(f"switch over with `pilothouse {DRAIN}`")
+    replacing.ends(1, f"switch over with `pilothouse {DRAIN}`")
     assert edge.spread() == {1}
     succeed(DRAIN)
-    replacing.ends(0)
+    succeed(REPLACE)
     assert edge.spread() == {4}
 
 

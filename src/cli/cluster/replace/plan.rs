@@ -148,12 +148,14 @@ impl Plan {
             .find(|one| is_passing_primary(one.from) && self.is_to_successor(one))?;
         let old = &unasked.from.address;
         let failure = Failure::new(format!(
-            "both {old} and its successor pass the check of {}, which cannot show whether the new server has the data; \
-             once it has, switch over with `{}`",
-            unasked.service,
-            drain_line(old)
+            "both {old} and its successor pass the check of {}, which cannot show whether the new server has the data",
+            unasked.service
         ));
-        Some(failure.hint("the old server is still the primary: repeat this command after the switchover"))
+        Some(failure.hint(format!(
+            "the old server is still the primary: once the new server has the data, switch over with `{}`, and repeat \
+             this command",
+            drain_line(old)
+        )))
     }
 
     fn is_to_successor(&self, primary: &Move<'_>) -> bool {

@@ -13,7 +13,7 @@ use crate::cluster::waiting::{Reply, Wait};
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::services::definitions::Definition;
 use pilothouse_domain::services::definitions::moving::Batch;
-use pilothouse_domain::services::drain_wait::Purpose;
+use pilothouse_domain::services::drain_wait::{PRIMARY_TIMEOUT, Purpose};
 use pilothouse_domain::services::readiness::ReadinessPolicy;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin::define_service_request::Change;
@@ -57,10 +57,12 @@ impl Replacement {
         let moves: BTreeMap<_, _> = services.values().flat_map(|service| plan.moves.of(service)).collect();
         self.until_new_host_works(plan, moves.values().copied(), START_IT, wait)
             .await?;
+        // In a real switchover, both servers pass only for a moment.
+        let mut overlap = Wait::new(PRIMARY_TIMEOUT, self.console);
         while !self.accepts_risk()
             && let Some(obstacle) = plan.second_primary(&self.cluster().await?)
         {
-            wait.because(obstacle).await?;
+            overlap.because(obstacle).await?;
         }
         let mut old: Vec<_> = moves.keys().map(ToString::to_string).collect();
         let before = self.cluster().await?;
