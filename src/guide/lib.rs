@@ -26,7 +26,7 @@ macro_rules! pages {
         /// topics.
         pub const PAGES: &[Page] = &[$($($module::PAGE,)+)+ setup::PAGE, operations::PAGE];
 
-        /// Each page once, below the heading of its group. The README groups the pages in the same way.
+        /// Each page once, below the heading of its group. `README.md` beside this file groups the pages in the same way.
         #[doc(hidden)]
         pub const GROUPS: &[(&str, &[Page])] = &[$(($group, &[$($module::PAGE),+])),+];
 
@@ -59,11 +59,11 @@ pages! {
         proxy: "proxy", "proxy.md", "The TCP proxy: load balancing, timeouts and limits";
         haproxy: "haproxy", "haproxy.md", "Coming from HAProxy: its directives, translated";
         templates: "templates", "templates.md", "Render files for nginx, HAProxy, Prometheus and DNS";
-        agent: "agent", "agent.md", "The list as JSON, and a command after each change";
+        agent: "agent", "agent.md", "The list as JSON, a command after each change, and HTTP APIs";
         events: "alerts", "events.md", "Events, alerts and the audit log";
         security: "security", "security.md", "Roles, bans, and stolen keys";
         certificates: "certificates", "certificates.md", "Renewal, new issuers, and your own CA";
-        configuration: "configuration", "configuration.md", "Where daemons and commands get their settings";
+        configuration: "configuration", "configuration.md", "Where settings come from, scripts, and services in files";
         network: "network", "network.md", "Slow links and disks, wrong clocks, and DNS";
         by_hand: "by-hand", "by-hand.md", "A cluster from certificates and files of your own";
         versions: "versions", "versions.md", "The upgrade steps for each older version, and feature levels";

@@ -8,7 +8,7 @@ use pilothouse::guide::{GROUPS, PAGES, find};
 
 use super::source::document;
 
-const OTHER_PAGES: [&str; 12] = [
+const OTHER_PAGES: [&str; 13] = [
     "README.md",
     ".github/CONTRIBUTING.md",
     ".github/SECURITY.md",
@@ -17,6 +17,7 @@ const OTHER_PAGES: [&str; 12] = [
     "proto/README.md",
     "proto/examples/go/README.md",
     "proto/examples/python/README.md",
+    "src/README.md",
     "tests/README.md",
     "tests/fuzz/README.md",
     "tests/guards/README.md",
@@ -96,13 +97,17 @@ fn screens_on_the_pages_are_those_of_the_tests() {
 }
 
 #[test]
-fn readme_groups_the_pages_as_help_does() {
-    let readme = document("README.md");
+fn index_lists_the_pages_as_help_does() {
+    let index = document("src/guide/README.md");
     for (heading, pages) in GROUPS {
-        let row = readme.lines().find(|line| line.starts_with(&format!("| {heading} |")));
-        let targets = link_targets(row.unwrap());
-        let linked = targets.iter().filter_map(|target| find(target));
-        let linked = Vec::from_iter(linked.map(|page| page.topic));
-        assert_eq!(linked, Vec::from_iter(pages.iter().map(|page| page.topic)));
+        let (_, section) = index.split_once(&format!("\n## {heading}\n\n")).unwrap();
+        let table = section.lines().take_while(|line| !line.is_empty());
+        let rows = Vec::from_iter(table.skip(2));
+        assert_eq!(rows.len(), pages.len(), "{heading}");
+        for (row, page) in rows.into_iter().zip(*pages) {
+            let file = &link_targets(row)[0];
+            assert_eq!(find(file).unwrap().topic, page.topic);
+            assert_eq!(row, format!("| [{}]({file}) | {} |", page.topic, page.about));
+        }
     }
 }

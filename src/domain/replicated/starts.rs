@@ -5,6 +5,9 @@
 //!
 //! A start counter alone is not enough, because an older copy that restarts often enough reaches the same number. So
 //! each start also has a random boot id, and lists the boot ids of earlier starts.
+//!
+//! The members also notice a copy that lacks an entry which the original had acknowledged to them. So a copy goes
+//! unnoticed only if it was made after the last start, and the members that saw the later acknowledgements are down.
 
 use serde::{Deserialize, Serialize};
 

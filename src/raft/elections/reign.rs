@@ -4,6 +4,10 @@
 //! lists nor vote. Without a quorum, its heartbeats keep the voters that it still reaches from electing another leader
 //! (Raft thesis, 6.2). If heartbeats pass but entries do not, it commits nothing. After a transfer that failed,
 //! openraft would stay mute for good.
+//!
+//! A leader asks only one successor, because two would split the votes. The successor must have caught up with the log,
+//! or only with its committed part while commits stall. A leader that steps down drops the entries that it has not sent
+//! yet, because a follower that still received them would refuse to vote for another leader.
 
 use std::time::Duration;
 

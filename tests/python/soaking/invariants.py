@@ -1,4 +1,16 @@
-"""What must hold after each round."""
+"""What must hold after each round.
+
+Control clients connect to the servers directly, and record when a server was really down. Patroni's logs show when it
+reported a server as healthy. Each failed request is compared with both. A run fails, and prints its steps, if:
+
+- A request fails later than FAILOVER_S after a server has failed or a new primary has come up, or later than 4 s after its
+  router has returned. For readers, that time begins again whenever Patroni wrongly reports a stopping server as healthy.
+- A connection to a drained or unready server ends before its grace period.
+- The routers do not all use the primary once the round has settled.
+- New connections fail for ALARM_S, and `check` reports no problem. If a whole service is down, `check` must name it and fail.
+- `check` still finds a problem HEAL_S after the routers have agreed on the primary.
+- Memory, descriptors, threads or files keep growing. Only the LASTING routers run long enough to show a slow leak.
+"""
 
 import collections
 import json

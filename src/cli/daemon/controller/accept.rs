@@ -1,4 +1,8 @@
 //! Asks the cluster whether an invitation may be used on this host.
+//!
+//! A reused invitation of `cluster init` must not form a second cluster, so the controller first asks the other initial
+//! members. A sole initial member has none to ask, and listens for `CALLED_WITHIN` instead. If its former cluster has
+//! grown, a member connects in that time, and this controller refuses to start.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
 //! Probes the ports that clients use, as a second witness beside the routers. The results change no verdict.
+//!
+//! A controller tries a server's port when it learns of the server, and again every few seconds until it connects. Its
+//! failure to connect counts only if it has reached that port since its start, so a firewall that always blocks it
+//! raises no alarm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,10 @@
 //! Leaves a server early if its host is off: it acknowledges no bytes, and answers no probe.
+//!
+//! A busy server's kernel still acknowledges bytes, but a dead host acknowledges nothing. A connection is reset when
+//! its bytes have waited 1 s, the server has sent this router nothing in that time, and it ignores new connections too.
+//! The server must not be a primary, and the router must reach another server that passes the check. While the silent
+//! server still passes its check, that other server must be on another host than the router, because a local connection
+//! does not prove that the network works.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

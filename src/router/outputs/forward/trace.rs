@@ -1,4 +1,8 @@
 //! Finds out why a server ignores a connection's bytes: only its host may be lost, or the router's own link.
+//!
+//! When bytes stay unacknowledged, the router probes all servers of the service, except those on its own host. If only
+//! other servers answer, this server's host is gone. If the connection's own server answers, the break was temporary,
+//! and TCP gets half of `lost_after_s` to deliver the bytes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
