@@ -146,6 +146,13 @@ pub(super) fn has_signed(issuer: &[u8], certificate: &[u8]) -> bool {
         })
 }
 
+/// Whether a certificate (DER) is its own issuer, by name and by key. An issuer that its predecessor has signed may have
+/// the same name, but is no root.
+pub(super) fn is_root(der: &[u8]) -> bool {
+    let names_itself = parsed(der).is_some_and(|one| one.subject().as_raw() == one.issuer().as_raw());
+    names_itself && has_signed(der, der)
+}
+
 /// When a certificate (DER) becomes valid, in Unix seconds; 0 if it is not readable.
 pub(super) fn since_s(der: &[u8]) -> u64 {
     validity(der).map_or(0, |valid| valid.not_before.try_into().unwrap_or(0))

@@ -96,7 +96,7 @@ impl Credentials {
             controller,
             scheme,
             signature,
-            chain: self.chain().map(<[u8]>::to_vec).collect(),
+            chain: self.chain_below_root().map(<[u8]>::to_vec).collect(),
         };
         match endorsement.bytes() {
             bytes if bytes > ENDORSEMENT_BYTES_MAX => Err(EndorsementError::Oversized { bytes }.to_string()),

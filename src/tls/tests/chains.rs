@@ -68,3 +68,19 @@ fn intermediate_for_servers_only_is_named() {
         "{why}"
     );
 }
+
+#[test]
+fn endorsement_carries_intermediates_but_no_root() {
+    let trust = Trust::new();
+    let root = ending_in(100, None, &[]);
+    trust.write("ca-controllers.pem", &root.pem());
+    let intermediate = ending_in(99, Some(&root), &[]);
+    let namesake_of_root = ending_in(100, Some(&root), &[]);
+    for (issuer, certificates) in [(&root, 1), (&intermediate, 2), (&namesake_of_root, 2)] {
+        let signer = load(&trust, issuer).unwrap();
+        let endorsement = signer.endorse(b"list").unwrap();
+        assert_eq!(endorsement.chain.len(), certificates);
+        let now = crate::certificate::unix_time(unix_now());
+        signer.verify_endorsement(b"list", &endorsement, now).unwrap();
+    }
+}

@@ -87,7 +87,7 @@ impl ListSigner {
         let Some(derived) = gathered.derived() else { return };
         let signed = gathered
             .of(me)
-            .is_some_and(|own| own.chain.iter().map(Vec::as_slice).eq(material.chain()));
+            .is_some_and(|own| own.chain.iter().map(Vec::as_slice).eq(material.chain_below_root()));
         // Other controllers reject signatures of an expired certificate. Its expiry is an event of its own.
         if signed || material.leaf().not_after <= unix_now() {
             return;

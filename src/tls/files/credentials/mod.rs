@@ -22,7 +22,7 @@ pub(crate) use self::pem_files::{certificates_up_to, key as private_key};
 use self::own_chain::OwnChain;
 use self::pem_files::{anchors, key, read_key, store};
 use crate::authority::{Issuer, PrivateKey};
-use crate::certificate::{Leaf, read_leaf};
+use crate::certificate::{Leaf, is_root, read_leaf};
 use crate::trust::handshake::{HandshakeConfigs, ListenerKind, ServerConfigs, UNSAVED_PROTOCOL};
 use crate::trust::router_issuers::RouterIssuers;
 use crate::trust::statement::{Statement, anchor_names, newest_s};
@@ -69,6 +69,7 @@ impl CredentialFiles {
 pub struct Credentials {
     leaf: Leaf,
     chain: Vec<CertificateDer<'static>>,
+    ends_in_root: bool,
     /// The same as PEM, if it is not on the disk yet.
     pub(crate) unsaved: Option<String>,
     anchors: TrustAnchors,
@@ -160,6 +161,7 @@ impl Credentials {
         })?;
         Ok(Self {
             leaf,
+            ends_in_root: ends_in_root(&chain),
             chain,
             unsaved: None,
             anchors,
@@ -191,6 +193,7 @@ impl Credentials {
         let configs = HandshakeConfigs::new(&provider, &self.anchors, &key).map_err(|why| why.to_string())?;
         Ok(Self {
             leaf,
+            ends_in_root: ends_in_root(&chain),
             chain,
             configs,
             key,
@@ -205,6 +208,13 @@ impl Credentials {
     /// The certificate chain: the leaf, then the intermediates, each as DER.
     pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
         self.chain.iter().map(AsRef::as_ref)
+    }
+
+    /// The chain without a root at its end. A verifier must already have the root, and each router would get one copy of
+    /// it with each signature of a list.
+    #[doc(hidden)]
+    pub fn chain_below_root(&self) -> impl Iterator<Item = &[u8]> {
+        self.chain().take(self.chain.len() - usize::from(self.ends_in_root))
     }
 
     pub const fn domain(&self) -> &TrustDomain {
@@ -304,6 +314,10 @@ fn trusted(files: &CredentialFiles) -> Result<Vec<String>, CredentialsError> {
     names.sort();
     names.dedup();
     Ok(names)
+}
+
+fn ends_in_root(chain: &[CertificateDer<'_>]) -> bool {
+    matches!(chain, [_leaf, .., last] if is_root(last))
 }
 
 /// Loads the private key, and checks that it belongs to the chain.
