@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch::error::RecvError;
 
 use crate::cluster::serving::{Serving, Stage};
 use pilothouse_domain::endpoint::Endpoint;
@@ -67,9 +68,9 @@ impl AddressCheck {
     /// Checks the addresses until the controller stops.
     pub(crate) async fn follow(self) {
         tokio::time::sleep(FIRST_AFTER).await;
-        let (mut lists, mut before) = (self.node().lists(), None);
+        let mut before = None;
         loop {
-            lists.borrow_and_update();
+            let tried = self.listed();
             let found = if self.serving.stage() >= Stage::Draining {
                 None
             } else {
@@ -84,23 +85,38 @@ impl AddressCheck {
                 Some(_) => AGAIN_AFTER,
             };
             before = found;
-            // Check at once when the membership changes.
-            if let Ok(Err(_)) = tokio::time::timeout(pause, lists.changed()).await {
+            if let Ok(Err(_)) = tokio::time::timeout(pause, self.until_readdressed(tried)).await {
                 return;
             }
         }
     }
 
-    async fn try_addresses(&self) -> Option<Finding> {
+    /// This controller's addresses in the membership: for peers, for routers and for admins.
+    fn listed(&self) -> Option<[Vec<Endpoint>; 3]> {
         let me = self.node().me().id?;
         let member = self
             .node()
             .read(|state| state.membership.as_ref()?.membership.member(me).cloned())?;
+        Some([member.peer, member.router, member.admin])
+    }
+
+    /// Other changes of the list start no round, because its handshakes would delay that list on its way to the routers.
+    async fn until_readdressed(&self, tried: Option<[Vec<Endpoint>; 3]>) -> Result<(), RecvError> {
+        let mut lists = self.node().lists();
+        while self.listed() == tried {
+            lists.changed().await?;
+        }
+        Ok(())
+    }
+
+    async fn try_addresses(&self) -> Option<Finding> {
+        let me = self.node().me().id?;
+        let [peer, router, admin] = self.listed()?;
         let own = self.node().settings();
         let kinds = [
-            ("peer", member.peer, &own.peer),
-            ("router", member.router, &own.router),
-            ("admin", member.admin, &own.admin),
+            ("peer", peer, &own.peer),
+            ("router", router, &own.router),
+            ("admin", admin, &own.admin),
         ];
         let tried = kinds.into_iter().map(|(name, listed, own)| async move {
             let leads_here = join_all(listed.iter().map(|at| self.leads_here(me, name, at))).await;

@@ -133,12 +133,17 @@ impl ListPublisher {
                 let (version, controllers) = (list.version(), list.controllers().len());
                 tracing::info!(%version, controllers, rank = %publication.held().rank, "publish list");
                 self.metrics.published(list.version());
+                let next = publication.held();
+                let is_news = held.is_none_or(|held| held.digest != next.digest || held.rank != next.rank);
                 self.published.send_replace(Some(Arc::new(publication)));
                 // It may have a lower rank than the list that routers were compared with.
                 self.occupancy.lock().may_be_ahead = true;
-                self.sessions_in_memory_order()
-                    .iter()
-                    .for_each(|session| session.list_changed());
+                for session in self.sessions_in_memory_order() {
+                    // A further signature helps only a router that has refused the list.
+                    if is_news || session.read(|facts| !facts.last_refusal.is_empty()) {
+                        session.list_changed();
+                    }
+                }
                 self.events.resolve(Kind::PublicationWithheld, &Subject::Itself);
                 true
             }

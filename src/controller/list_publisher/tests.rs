@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use prometheus_client::registry::Registry;
 
 use super::*;
@@ -301,5 +302,29 @@ fn routers_are_not_ahead_with_a_committed_list_that_waits_for_signatures_here() 
         live.hear(|facts| facts.held = Some(held));
         publisher.reported(&live);
         assert_eq!(publisher.ahead().0, ahead);
+    }
+}
+
+#[test]
+fn further_signature_wakes_only_a_router_that_has_refused() {
+    let (publisher, _) = publisher(Codec::default());
+    let sessions = [session("content", 1), session("refusing", 2)];
+    let _subscriptions = sessions.clone().map(|session| publisher.subscribe(session).unwrap());
+    sessions[1].hear(|facts| facts.last_refusal = "unendorsed".to_owned());
+    let signatures = [1, 2, 3].map(|id| Endorsement {
+        controller: ControllerId::new(id).unwrap(),
+        scheme: 0x0403,
+        signature: vec![1],
+        chain: Vec::new(),
+    });
+    for (case, log_index, signers, expected) in [
+        ("the first list", 5, 0, [true, true]),
+        ("a higher rank", 5, 2, [true, true]),
+        ("a further signature", 5, 3, [false, true]),
+        ("a new list", 9, 3, [true, true]),
+    ] {
+        assert!(publisher.publish(&list(3, log_index), &signatures[..signers]));
+        let woken = sessions.each_ref().map(|one| one.requests().now_or_never().is_some());
+        assert_eq!(woken, expected, "{case}");
     }
 }

@@ -2,7 +2,7 @@
 //! gathered.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::ListSigner;
 use super::keeping::to_wire;
@@ -29,6 +29,8 @@ const NOT_TAKEN: Backoff = Backoff {
     base: Duration::from_secs(1),
     cap: Duration::from_secs(60),
 };
+/// How long the endorsements of a new list are not tested for expiry. They were just verified, and the sessions need the CPU.
+const FRESH_FOR: Duration = Duration::from_secs(1);
 /// Most lists that lead to the newest one.
 const BRIDGE_MAX: usize = 2;
 
@@ -38,14 +40,21 @@ impl ListSigner {
         let Some(store) = self.store.clone() else { return };
         let mut changes = self.changes.subscribe();
         let (mut sent, mut attempt, mut taken) = (None, 0_u32, false);
+        let mut last_list = None;
+        let mut derived_at = Instant::now();
         loop {
             changes.borrow_and_update();
             let own = self.own_endorsement();
+            let list = own.as_ref().map(|(digest, _)| *digest);
+            if list != last_list {
+                last_list = list;
+                derived_at = Instant::now();
+            }
             if own != sent {
                 (sent, attempt, taken) = (own, 0, false);
             }
             let published = self.is_published();
-            if published {
+            if published && derived_at.elapsed() >= FRESH_FOR {
                 self.gathered.lock().expire(&store);
             }
             let pause = if !self.endorses() || taken && published {
