@@ -224,8 +224,8 @@ pub(crate) struct ListUpdate {
     pub(crate) list: Vec<u8>,
     #[prost(message, optional, tag = "4")]
     pub(crate) digest: Option<Digest>,
-    #[prost(bytes = "vec", repeated, tag = "5")]
-    pub(crate) endorsements: Vec<Vec<u8>>,
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) endorsements: Vec<()>,
     #[prost(uint32, tag = "8")]
     pub(crate) ack_after_ms: u32,
 }
@@ -261,6 +261,11 @@ pub(crate) struct ControllerList {
     pub(crate) cluster_id: Vec<u8>,
     #[prost(message, optional, tag = "3")]
     pub(crate) version: Option<ListVersion>,
+}
+
+/// Another part of a `ControllerList`. It is decoded only for a reconnection, because the client shares the servers' CPU.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ListedControllers {
     #[prost(message, repeated, tag = "6")]
     pub(crate) controllers: Vec<ListedController>,
 }

@@ -13,7 +13,7 @@ use tokio::time::{Duration, Instant};
 use crate::call::{Call, Operation, System, name};
 use crate::messages::{
     Ack, ControllerList, ControllerMessage, ForwardedAddress, Forwarding, HeldVersion, Hello, ListUpdate,
-    ListedController, RouterHeartbeat, RouterMessage,
+    ListedController, ListedControllers, RouterHeartbeat, RouterMessage,
 };
 use crate::transport::Link;
 
@@ -39,8 +39,8 @@ pub(crate) struct Session {
     pub(crate) next_heartbeat: Option<Instant>,
     /// Acknowledgements that are held back, and until when.
     acks: VecDeque<(Instant, Ack)>,
-    /// Those of the held list, by id.
-    pub(crate) controllers: Vec<(u64, SocketAddr)>,
+    /// The held list, as it was received.
+    list: Vec<u8>,
     pub(crate) advice: Advice,
     /// Messages with verdicts. Each counts as a new version.
     verdicts: u64,
@@ -118,12 +118,8 @@ impl Session {
             ack_after_ms,
         }) = message.update
         {
-            let ControllerList {
-                cluster_id,
-                version,
-                controllers,
-            } = ControllerList::decode(&list[..])?;
-            self.controllers = controllers.iter().filter_map(address).collect();
+            let ControllerList { cluster_id, version } = ControllerList::decode(&list[..])?;
+            self.list = list;
             let rank = if endorsements.is_empty() {
                 UNSIGNED
             } else {
@@ -153,6 +149,12 @@ impl Session {
             .as_ref()
             .and_then(|held| held.version.as_ref())
             .map_or(0, |version| version.index + self.verdicts))
+    }
+
+    /// The controllers of the held list, by id.
+    pub(crate) fn controllers(&self) -> Vec<(u64, SocketAddr)> {
+        let listed = ListedControllers::decode(&self.list[..]).unwrap_or_default();
+        listed.controllers.iter().filter_map(address).collect()
     }
 
     /// When [`Session::send_due`] has something to send.

@@ -138,7 +138,7 @@ impl Streams {
     pub(crate) async fn roam(mut self, seeds: Vec<SocketAddr>) {
         let (mut failures, mut attempt, mut move_to) = (HashMap::new(), 0, None);
         loop {
-            let listed = &self.followers[0].session.controllers;
+            let listed = &self.followers[0].session.controllers();
             let mut pause = Duration::MAX;
             for member in candidates(listed, &seeds, move_to.take(), &failures) {
                 let turn = DIALING.acquire().await;
