@@ -223,6 +223,7 @@ function controller(member, status) {
   const leads = member.id === status.leader;
   const groups = fleet?.by_controller.filter((group) => group.controller === member.id) ?? [];
   const tone = (group) => (group.name === fleet.list ? "ok" : "warn");
+  const held = (group) => (/^\d/.test(group.name) ? `list ${group.name}` : group.name);
   const share = (group) => {
     const part = h("span", tone(group));
     part.style.flexGrow = group.count;
@@ -240,7 +241,7 @@ function controller(member, status) {
     h("p", "quiet", `id ${member.id} · version ${member.software_version || "unknown"}`),
     h("p", "", replication(member, status)),
     h("div", "bar", groups.map(share)),
-    h("p", "", groups.length ? groups.map((group) => tag(`${count(group.count, "router")} with ${group.name}`, tone(group))) : fleet?.unreachable.includes(member.id) ? "Routers unknown" : "No routers"));
+    h("p", "", groups.length ? groups.map((group) => tag(`${count(group.count, "router")} with ${held(group)}`, tone(group))) : fleet?.unreachable.includes(member.id) ? "Routers unknown" : "No routers"));
 }
 
 function replication(member, { leader, members, term }) {
