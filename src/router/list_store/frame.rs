@@ -25,7 +25,7 @@ pub(super) const FILE_BYTES_MAX: u64 = 1024 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FileKind {
     List = 1,
-    /// The router's cluster and the highest version that it ever adopted.
+    /// The router's cluster and the version and rank of the best list that it has adopted.
     Floor = 2,
     /// Controllers held since the last contact with a member of the newest list.
     Reserve = 3,

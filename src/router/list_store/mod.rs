@@ -5,8 +5,7 @@
 //! | `lock` | locked by the router that uses the directory, before it reads anything |
 //! | `list.current` | the newest saved list, with the last addresses of services that it lacks |
 //! | `list.previous` | the list before it |
-//! | `floor` | the router's cluster, the highest version that it ever adopted, and retired controllers; outlives the
-//! lists |
+//! | `floor` | the router's cluster, its best list's version and rank, and retired controllers; outlives the lists |
 //! | `reserve` | controllers held since the last contact with a member of the newest list |
 //! | `registration` | boot id and sequence number of the last registration |
 //! | `addresses` | the last good addresses of host names, for a start without nameservers |
@@ -345,7 +344,7 @@ fn was_overruled(held: &HeldList, floor: &Floor) -> bool {
         && floor.sole_voter != held.list.sole_voter()
 }
 
-/// The floor is the highest version in any of the files, so that losing one file does not lower it.
+/// The floor describes the best list in any of the files, so that losing one file does not lower it.
 fn trust_of(saved: Option<Trust>, current: Option<&Generation>, previous: Option<&Generation>) -> Trust {
     let mut trust = saved.unwrap_or_default();
     // In the order of their adoption, because the newest list decides which controllers are retired.

@@ -42,7 +42,7 @@ pub struct Generation {
 pub struct Trust {
     /// The router's cluster; `None` before the first list.
     pub cluster: Option<ClusterId>,
-    /// The floor: the highest version that the router ever adopted. It rejects older lists.
+    /// The floor: the version of the best list that the router has adopted. It rejects older lists of the same rank.
     pub floor: Option<Floor>,
     /// Controllers that were removed from the cluster, according to the adopted lists. Never a member of the newest
     /// list.

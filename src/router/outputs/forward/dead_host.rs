@@ -4,7 +4,7 @@
 //! its bytes have waited 1 s, the server has sent this router nothing in that time, and it ignores new connections too.
 //! The server must not be a primary, and the router must reach another server that passes the check. While the silent
 //! server still passes its check, that other server must be on another host than the router, because a local connection
-//! does not prove that the network works.
+//! does not prove that the network works. With `lost_after_s` above 30, the silent server must also fail its check.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
