@@ -102,5 +102,8 @@ async fn answers_about_services_reloads_and_upgrades_stay() {
     let upgraded = on_router(&fleet, "router upgrade -o json").await;
     let _successor = Successor::of(&upgraded.json());
     add_answer(&mut surface, "router upgrade", &upgraded);
+    cli(&fleet, &format!("cluster services set spare 127.0.0.1:{at}")).await;
+    let removed = cli(&fleet, "cluster services remove spare --yes -o json").await;
+    add_answer(&mut surface, "cluster services remove", &removed);
     surface.keeps("services");
 }
