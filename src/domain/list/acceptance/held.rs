@@ -9,8 +9,8 @@ use crate::identity::ids::{ClusterId, ControllerId, RecoveryId};
 use crate::list::controller_list::{ControllerList, Digest, ListVersion};
 use crate::list::endorsement::{Rank, SIGNERS_MIN};
 
-/// The highest rank and version that were ever adopted. It is stored in its own file, so that it survives the loss of
-/// the list.
+/// The highest rank that was ever adopted, and the highest version within that rank. It is stored in its own file, so
+/// that it survives the loss of the list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Floor {
     /// Lists of a lower rank are rejected, whatever their version.
@@ -30,7 +30,7 @@ pub struct Floor {
 pub struct Held {
     /// The cluster that the router belongs to; `None` before the first list, or after `router trust`.
     pub cluster: Option<ClusterId>,
-    /// The highest rank and version that were ever adopted.
+    /// Offers below the floor are rejected.
     pub floor: Option<Floor>,
     /// The list in use.
     pub list: Option<HeldList>,

@@ -58,10 +58,10 @@ pub enum Refusal {
         /// The cluster of the offered list.
         offered: ClusterId,
     },
-    /// The list is older than the newest one that was ever adopted.
+    /// The list is older than the floor, and has no higher rank.
     #[error("the offer is version {offered}, older than {floor}, which was already adopted")]
     Stale {
-        /// The highest version that was ever adopted.
+        /// The version of the floor.
         floor: ListVersion,
         offered: ListVersion,
     },
