@@ -15,6 +15,7 @@ fi
 exec </dev/null
 export CI=true CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=never RUST_BACKTRACE=1 PYTHONDONTWRITEBYTECODE=1
 
+INSTALL_SECONDS_MAX=3600
 TIMINGS=()
 NOT_RUN=()
 BEGAN=$SECONDS
@@ -139,8 +140,11 @@ from_distribution() {
     local as_root=()
     ((EUID == 0)) || as_root=(sudo -n)
     echo "==> installing ${*:2} for $1"
-    "${as_root[@]}" apt-get update -qq && "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq \
-        --no-install-recommends "${@:2}" \
+    # An interrupted dpkg blocks apt until someone repairs it. So the installation has its own session, which outlives a
+    # stage that is ended, and the next installation waits for its lock.
+    "${as_root[@]}" apt-get update -qq \
+        && "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive setsid --fork --wait timeout "$INSTALL_SECONDS_MAX" \
+            apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout="$INSTALL_SECONDS_MAX" "${@:2}" \
         || { echo "==> FAILED: $1 is missing and ${*:2} could not be installed" >&2; exit 1; }
 }
 
