@@ -59,7 +59,7 @@ pages! {
         proxy: "proxy", "proxy.md", "The TCP proxy: load balancing, timeouts and limits";
         haproxy: "haproxy", "haproxy.md", "Coming from HAProxy: its directives, translated";
         templates: "templates", "templates.md", "Render files for nginx, HAProxy, Prometheus and DNS";
-        agent: "agent", "agent.md", "The list as JSON, a command after each change, and HTTP APIs";
+        agent: "agent", "agent.md", "A router's list as JSON, a command after each change, and APIs";
         events: "alerts", "events.md", "Events, alerts and the audit log";
         security: "security", "security.md", "Roles, bans, and stolen keys";
         certificates: "certificates", "certificates.md", "Renewal, new issuers, and your own CA";
