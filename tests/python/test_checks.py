@@ -156,9 +156,9 @@ def test_a_release_leaves_out_no_check(archive):
 def test_a_failed_stage_lets_an_installation_finish(archive):
     programs = {
         "sudo": 'shift; exec "$@"',
-        "apt-get": '[[ $1 == install ]] || exit 0; touch begun; wait-for stopped; echo unpacking; touch installed',
+        "apt-get": '[[ $1 == install ]] || exit 0; touch begun; wait-for stopped && echo unpacking && touch installed',
         "wait-for": 'until [[ -e $1 ]]; do ((SECONDS < 30)) || exit 1; sleep 0.05; done',
-        "tools": 'source .ci/stages.sh; trap "touch stopped" EXIT; from_distribution tool package',
+        "tools": "source .ci/stages.sh; echo $$ >pid; from_distribution tool package",
     }
     folder = archive / "bin"
     folder.mkdir()
@@ -166,7 +166,7 @@ def test_a_failed_stage_lets_an_installation_finish(archive):
         (folder / name).write_text(f"#!/usr/bin/env bash\n{text}\n")
         (folder / name).chmod(0o755)
     stages = "beside tools 1 tools; wait-for begun; stage broken 1 false"
-    done = run(archive, f"PATH=$PWD/bin:$PATH; ({stages}) || wait-for installed")
+    afterwards = "tail --pid=$(<pid) --sleep-interval=0.05 --follow /dev/null; touch stopped; wait-for installed"
+    done = run(archive, f"PATH=$PWD/bin:$PATH; ({stages}) || ({afterwards})")
     assert "FAILED: broken" in done.stdout
-    assert (archive / "stopped").exists()
     assert (archive / "installed").exists()
