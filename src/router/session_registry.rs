@@ -37,7 +37,7 @@ struct Inner {
     next: u64,
     aliases: BTreeMap<Endpoint, (ControllerId, Instant)>,
     failures: BTreeMap<Endpoint, u32>,
-    /// Endpoints whose last connection attempt failed.
+    /// Endpoints whose last connection attempt failed, or found no usable list.
     unreachable: BTreeSet<Endpoint>,
 }
 
@@ -54,6 +54,15 @@ struct Responder {
     order: u64,
     /// Whether the controller has had no leader contact for longer than [`LEADER_UNHEARD_MAX`].
     cut_off: bool,
+    /// Whether the controller offers no list that the router accepts.
+    flawed: bool,
+}
+
+impl Responder {
+    /// Whether the cluster may have gone on without this controller.
+    const fn may_be_left_behind(self) -> bool {
+        self.cut_off || self.flawed
+    }
 }
 
 /// The identity that a controller reports. Every cluster counts its controller ids from 1, so an id is meaningless
@@ -114,11 +123,12 @@ impl SessionRegistry {
     }
 
     /// Whether a member of the held list responds, or may be about to. A member that is being connected to counts until
-    /// an attempt has failed, and then not before it responds again. A member without leader contact does not count.
+    /// an attempt has failed, and then not before it responds again. A member does not count without leader contact,
+    /// or without a usable list.
     pub fn member_answers(&self, is_member: impl Fn(Option<ClusterId>, ControllerId) -> bool) -> bool {
         let inner = self.inner.lock();
         inner.entries.values().any(|entry| match entry.answered {
-            Some(Responder { cut_off: true, .. }) => false,
+            Some(responder) if responder.may_be_left_behind() => false,
             Some(Responder {
                 by: ControllerIdentity {
                     id: Some(id), cluster, ..
@@ -136,11 +146,11 @@ impl SessionRegistry {
         let mut inner = self.inner.lock();
         let now = Instant::now();
         // An operator who replaces a lost cluster points the seeds at the new one.
-        let is_cut_off = inner
+        let is_in_doubt = inner
             .entries
             .values()
-            .any(|entry| entry.answered.is_some_and(|answered| answered.cut_off));
-        let valid = if is_cut_off { LEADER_UNHEARD_MAX } else { ALIAS_VALID };
+            .any(|entry| entry.answered.is_some_and(Responder::may_be_left_behind));
+        let valid = if is_in_doubt { LEADER_UNHEARD_MAX } else { ALIAS_VALID };
         inner.aliases.retain(|_, (_, since)| *since + valid > now);
         Circumstances {
             busy: inner.entries.values().filter_map(Entry::occupies).collect(),
@@ -217,18 +227,35 @@ impl SessionRegistry {
         self.inner.lock().unreachable.contains(endpoint)
     }
 
-    fn answered(&self, number: u64, by: ControllerIdentity) {
-        let id = by.id.filter(|_| !by.foreign);
+    fn identified(&self, number: u64, by: ControllerIdentity) {
+        let Some(id) = by.id.filter(|_| !by.foreign) else {
+            return;
+        };
         let mut inner = self.inner.lock();
-        let order = inner.next;
-        inner.next += 1;
         // The controller ends the older of two sessions of one router. End it here as well, or its end would look as if
         // another router used the same id.
         for (other, entry) in &inner.entries {
-            if id.is_some() && *other != number && entry.occupies() == id {
+            if *other != number && entry.occupies() == Some(id) {
                 entry.displaced.cancel();
             }
         }
+        let Some(entry) = inner.entries.get_mut(&number) else {
+            return;
+        };
+        let expected = entry.candidate.controller.replace(id);
+        let endpoint = entry.candidate.endpoint.clone();
+        if expected != Some(id) {
+            if inner.aliases.len() >= REMEMBERED_MAX {
+                inner.aliases.clear();
+            }
+            inner.aliases.insert(endpoint, (id, Instant::now()));
+        }
+    }
+
+    fn answered(&self, number: u64, by: ControllerIdentity) {
+        let mut inner = self.inner.lock();
+        let order = inner.next;
+        inner.next += 1;
         let Some(entry) = inner.entries.get_mut(&number) else {
             return;
         };
@@ -236,29 +263,19 @@ impl SessionRegistry {
             by,
             order,
             cut_off: false,
+            flawed: false,
         });
-        let candidate = entry.candidate.clone();
-        inner.failures.remove(&candidate.endpoint);
-        inner.unreachable.remove(&candidate.endpoint);
-        if let Some(id) = id.filter(|id| candidate.controller != Some(*id)) {
-            if inner.aliases.len() >= REMEMBERED_MAX {
-                inner.aliases.clear();
-            }
-            inner.aliases.insert(candidate.endpoint, (id, Instant::now()));
-        }
+        let endpoint = entry.candidate.endpoint.clone();
+        inner.failures.remove(&endpoint);
+        inner.unreachable.remove(&endpoint);
         drop(inner);
         self.publish_status();
     }
 
-    fn leader_contact(&self, number: u64, age: Duration) {
-        if let Some(answered) = self
-            .inner
-            .lock()
-            .entries
-            .get_mut(&number)
-            .and_then(|entry| entry.answered.as_mut())
-        {
-            answered.cut_off = age > LEADER_UNHEARD_MAX;
+    fn update_responder(&self, number: u64, update: impl FnOnce(&mut Responder)) {
+        let mut inner = self.inner.lock();
+        if let Some(responder) = inner.entries.get_mut(&number).and_then(|entry| entry.answered.as_mut()) {
+            update(responder);
         }
     }
 
@@ -310,14 +327,32 @@ impl Reservation {
         self.candidate.tier
     }
 
+    /// Records which controller has sent a welcome. An older session of this router with the same controller ends.
+    pub(crate) fn identified(&self, by: ControllerIdentity) {
+        self.registry.identified(self.number, by);
+    }
+
+    /// Records whether the controller offers no list that the router accepts. That counts as a failure of its address.
+    pub(crate) fn set_flawed(&self, flawed: bool) {
+        self.registry
+            .update_responder(self.number, |responder| responder.flawed = flawed);
+        if flawed {
+            self.registry.mark_unreachable(self.endpoint());
+        } else {
+            self.registry.inner.lock().unreachable.remove(self.endpoint());
+        }
+    }
+
     /// Records that a controller has responded. An older session of this router with the same controller ends.
     pub fn answered(&self, by: ControllerIdentity) {
+        self.identified(by);
         self.registry.answered(self.number, by);
     }
 
     /// Records how long ago the controller had contact with a leader.
     pub fn leader_contact(&self, age: Duration) {
-        self.registry.leader_contact(self.number, age);
+        self.registry
+            .update_responder(self.number, |responder| responder.cut_off = age > LEADER_UNHEARD_MAX);
     }
 
     /// Returns when a newer session of this router uses the same controller.

@@ -203,10 +203,13 @@ fn without_address(output: &Value, primaries: &[&Value]) -> Option<String> {
     is_down.then(|| format!("{target} has no working address (hint: see `pilothouse cluster services`)"))
 }
 
-/// Failed attempts matter only while the router lacks a session.
+/// Failed attempts matter only while the router lacks a session with a controller whose lists it can use.
 fn lacks_session(router: &Value) -> bool {
     let sessions = router["sessions"].as_array().into_iter().flatten();
-    let open = sessions.filter(|session| session["state"] != "connecting").count();
+    let open = sessions
+        .filter(|session| session["state"] != "connecting")
+        .filter(|session| router["failures"][session["endpoint"].as_str().unwrap_or_default()].is_null())
+        .count();
     let listed = router["held"]["controllers"].as_array().map_or(usize::MAX, Vec::len);
     open < listed
         && router["sessions_wanted"]

@@ -192,13 +192,13 @@ pub enum Event {
     },
     /// A router has had no session with any controller for too long.
     #[error(
-        "no controller reachable for {} s at any of {known} known addresses; {}",
+        "no controller of its cluster reachable for {} s at any of {known} known addresses; {}",
         .after.as_secs(),
         in_use(.held.as_deref())
     )]
     #[strum(
-        message = "the router keeps its list and retries: check that controllers run (`pilothouse cluster status`), \
-                       then the network and the certificates between them"
+        message = "the router keeps its list and retries; `pilothouse status` on its host shows what is wrong with \
+                   each address, and `pilothouse cluster status` which controllers run"
     )]
     NoControllerReachable {
         after: Duration,

@@ -56,6 +56,11 @@ pub(super) enum Request {
         from: SessionPeer,
         reply: oneshot::Sender<Answer>,
     },
+    RefuseIfBad {
+        update: ListUpdate,
+        from: SessionPeer,
+        reply: oneshot::Sender<Option<Answer>>,
+    },
     Heard(SessionPeer),
     Unreadable {
         from: SessionPeer,
@@ -80,6 +85,14 @@ impl KeeperHandle {
         // If the queue is closed or stays full, the sender is dropped and the receiver fails.
         self.send(Request::Offer { update, from, reply }).await;
         answer
+    }
+
+    /// Returns the refusal of an offer that is bad whichever other controllers respond. It adopts nothing.
+    pub(crate) async fn refuse_if_bad(&self, update: ListUpdate, from: SessionPeer) -> Option<Answer> {
+        let (reply, answer) = oneshot::channel();
+        self.send(Request::RefuseIfBad { update, from, reply }).await;
+        // If the keeper is gone or stuck, the session finds that out with the same offer.
+        answer.await.ok().flatten()
     }
 
     async fn send(&self, request: Request) {

@@ -166,6 +166,7 @@ impl Keeper {
                 // The session may have ended meanwhile. An adopted list stays adopted.
                 let _ = reply.send(answer);
             }
+            Request::RefuseIfBad { update, from, reply } => _ = reply.send(self.refuse_if_bad(&update, &from)),
             Request::Heard(from) => {
                 if let Some(member) = from.id.filter(|id| self.state.is_member(from.cluster, *id)) {
                     self.contacts.heard(member, Instant::now());
@@ -195,14 +196,32 @@ impl Keeper {
         }
     }
 
-    async fn judge(&mut self, update: ListUpdate, from: SessionPeer) -> Answer {
-        let offer = self.read(&update, &from);
-        self.state.held.member_answers = self
-            .registry
-            .member_answers(|cluster, id| self.state.is_member(cluster, id));
+    fn decide(&mut self, offer: &Offer, member_answers: bool) -> Verdict {
+        self.state.held.member_answers = member_answers;
         self.state.held.latest_time_s = Some(self.latest_time_s());
         self.state.held.retired.clone_from(&self.state.trust.retired);
-        let mut verdict = acceptance::decide(&self.state.held, &offer);
+        acceptance::decide(&self.state.held, offer)
+    }
+
+    fn refuse_if_bad(&mut self, update: &ListUpdate, from: &SessionPeer) -> Option<Answer> {
+        if update.reset_trust && self.trust_resets {
+            return None;
+        }
+        let offer = self.read(update, from);
+        // The search that asks is still finding out whether any member responds.
+        let Verdict::Refuse(refusal) = self.decide(&offer, false) else {
+            return None;
+        };
+        let late = self.refuse(from, &refusal);
+        Some(Answer::Nack { refusal, late })
+    }
+
+    async fn judge(&mut self, update: ListUpdate, from: SessionPeer) -> Answer {
+        let offer = self.read(&update, &from);
+        let member_answers = self
+            .registry
+            .member_answers(|cluster, id| self.state.is_member(cluster, id));
+        let mut verdict = self.decide(&offer, member_answers);
         let reset = update.reset_trust && self.trust_resets && matches!(verdict, Verdict::Refuse(_));
         if reset && let Some(fresh) = self.decide_without_history(&offer) {
             verdict = fresh;

@@ -55,7 +55,7 @@ pub struct AgentStatus {
     pub floor: Option<ListVersion>,
     /// Open and connecting sessions, the active one first.
     pub sessions: Vec<SessionStatus>,
-    /// Latest connection error of each controller address without a session. Bounded.
+    /// Why each controller address was of no use at its latest attempt, or is of no use in its open session. Bounded.
     pub failures: BTreeMap<String, String>,
     /// The configured number of sessions. A list with fewer controllers allows fewer.
     pub sessions_wanted: usize,

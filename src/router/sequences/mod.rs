@@ -5,6 +5,8 @@
 //! The lists come from [`super::keeper::model`], which tries them in every order, but without sessions and time.
 
 mod network;
+mod useless;
+mod way_back;
 
 use std::io;
 use std::path::Path;

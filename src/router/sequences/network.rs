@@ -119,41 +119,54 @@ impl Connector for Network {
             endpoint.host().rsplit('.').next().unwrap().parse::<u64>().unwrap(),
         );
         Box::pin(async move {
-            let failed = |reason: &str| ConnectError {
-                reason: reason.to_owned(),
-            };
             if !network.lock().get(&id).is_some_and(|controller| controller.up) {
                 return Err(failed("connection refused"));
             }
-            let (client, server) = tokio::io::duplex(64 * 1024);
-            let (service, events) = Service::new(|| {
-                Ok(RegisterResponse {
-                    effect: 1,
-                    cluster_id: cluster_bytes(),
-                })
-            });
+            let (service, events) = service();
             tokio::spawn(network.serve(id, events));
-            let accepted = futures::stream::iter([Ok::<DuplexStream, io::Error>(server)]);
-            tokio::spawn(
-                tonic::transport::Server::builder()
-                    .add_service(RouterControlServer::new(service))
-                    .serve_with_incoming(accepted),
-            );
-            let mut client = Some(TokioIo::new(client));
-            let once = tower::service_fn(move |_| {
-                let stream = client
-                    .take()
-                    .ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionRefused));
-                async move { stream }
-            });
-            let channel = tonic::transport::Endpoint::from_static("http://controller")
-                .connect_with_connector(once)
-                .await;
-            let channel = channel.map_err(|why| failed(&why.to_string()))?;
-            let principal = Some(format!("spiffe://test/controller/{id}").parse().unwrap());
-            Ok(Connected { channel, principal })
+            connect_in_memory(service, id).await
         })
     }
+}
+
+pub(super) fn failed(reason: &str) -> ConnectError {
+    ConnectError {
+        reason: reason.to_owned(),
+    }
+}
+
+/// The service of one connection. It accepts every registration.
+pub(super) fn service() -> (Service, mpsc::Receiver<Event>) {
+    Service::new(|| {
+        Ok(RegisterResponse {
+            effect: 1,
+            cluster_id: cluster_bytes(),
+        })
+    })
+}
+
+/// Connects to a service that has the certificate of this controller.
+pub(super) async fn connect_in_memory(service: Service, id: u64) -> Result<Connected, ConnectError> {
+    let (client, server) = tokio::io::duplex(64 * 1024);
+    let accepted = futures::stream::iter([Ok::<DuplexStream, io::Error>(server)]);
+    tokio::spawn(
+        tonic::transport::Server::builder()
+            .add_service(RouterControlServer::new(service))
+            .serve_with_incoming(accepted),
+    );
+    let mut client = Some(TokioIo::new(client));
+    let once = tower::service_fn(move |_| {
+        let stream = client
+            .take()
+            .ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionRefused));
+        async move { stream }
+    });
+    let channel = tonic::transport::Endpoint::from_static("http://controller")
+        .connect_with_connector(once)
+        .await;
+    let channel = channel.map_err(|why| failed(&why.to_string()))?;
+    let principal = Some(format!("spiffe://test/controller/{id}").parse().unwrap());
+    Ok(Connected { channel, principal })
 }
 
 fn cluster_bytes() -> Vec<u8> {

@@ -9,18 +9,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
-use super::Context;
 use super::connector::Connected;
+use super::flaw::Flaw;
+use super::{Context, TEXT_CHARS_MAX};
+use crate::candidates::KnownControllers;
 use crate::keeper::SessionPeer;
 use crate::session_registry::{ControllerIdentity, Reservation};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::negotiation::{ProtocolRange, ProtocolVersion};
 use pilothouse_domain::principal::{Principal, Role};
+use pilothouse_domain::text::excerpt;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_control_client::RouterControlClient;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
-use pilothouse_proto::router::{ControllerMessage, Hello, Refused, RouterMessage, Welcome};
+use pilothouse_proto::router::{ControllerMessage, Goodbye, Hello, Refused, RouterMessage, Welcome};
 use pilothouse_rpc::convert::events::CAPABILITY;
 use pilothouse_rpc::convert::session::PACED;
 use pilothouse_rpc::convert::verdicts;
@@ -47,9 +50,28 @@ pub(super) struct OpenSession {
     pub(super) client: RouterControlClient<Channel>,
     pub(super) outgoing: mpsc::Sender<RouterMessage>,
     pub(super) incoming: Streaming<ControllerMessage>,
+    /// What is wrong with the controller's lists, if anything.
+    pub(super) flaw: Option<Flaw>,
+    /// Messages that were read to vet the controller, and that the session has yet to handle.
+    pub(super) unhandled: Vec<Kind>,
 }
 
 impl OpenSession {
+    pub(super) fn identity(&self, known: &KnownControllers) -> ControllerIdentity {
+        identity_of(&self.peer, known)
+    }
+
+    /// Tells the other sessions and the router's status what is wrong with the controller, or that nothing is.
+    pub(super) fn report_standing(&self, context: &Context) {
+        self.reservation.set_flawed(self.flaw.is_some());
+        let endpoint = self.reservation.endpoint();
+        context.telemetry.update(|status| match &self.flaw {
+            Some(flaw) => status.failed(endpoint, excerpt(&flaw.to_string(), TEXT_CHARS_MAX)),
+            None if !self.sees_leader => status.failed(endpoint, "it has no contact with a leader".into()),
+            None => _ = status.failures.remove(&endpoint.to_string()),
+        });
+    }
+
     /// Closes the router's side and waits up to `grace` for the controller to close its own, so that pending messages
     /// arrive.
     pub(super) async fn close(self, grace: Duration) {
@@ -83,6 +105,17 @@ pub(super) enum DialError {
     Retired(ControllerId),
     #[error("invalid welcome: {0}")]
     Invalid(&'static str),
+    #[error("it belongs to another cluster, {0}: see \"A second cluster was founded\" in `pilothouse help recovery`")]
+    Foreign(ClusterId),
+    #[error("the controller fell silent after its welcome")]
+    Mute,
+    #[error("the session ended right after the welcome: {0}")]
+    Aborted(String),
+    #[error("the controller sent the router away ({}): {}", .0.reason, .0.hint)]
+    SentAway(Box<Goodbye>),
+    /// This says nothing against the address.
+    #[error("another attempt of this router has reached the same controller")]
+    Displaced,
 }
 
 impl DialError {
@@ -99,6 +132,7 @@ impl DialError {
     pub(super) fn retry_after(&self) -> Duration {
         match self {
             Self::Refused(refused) => Duration::from_millis(refused.retry_after_ms.into()),
+            Self::SentAway(goodbye) => Duration::from_millis(goodbye.retry_after_ms.into()),
             _ => Duration::ZERO,
         }
     }
@@ -155,19 +189,14 @@ async fn handshake(
         None => return Err(DialError::Ended("the stream ended".into())),
     };
     let peer = peer(&welcome, principal.as_ref(), &reservation)?;
-    let foreign = {
-        let known = context.known();
-        if let Some(id) = peer.id.filter(|id| known.is_shunned(*id)) {
-            return Err(DialError::Retired(id));
-        }
-        known.is_foreign(peer.cluster)
-    };
-    let has = |wanted| !foreign && welcome.capabilities.iter().any(|capability| capability == wanted);
-    reservation.answered(ControllerIdentity {
-        id: peer.id,
-        cluster: peer.cluster,
-        foreign,
-    });
+    let known = context.known();
+    let identity = identity_of(&peer, &known);
+    // The ids of another cluster's controllers mean nothing here.
+    if let Some(id) = peer.id.filter(|id| !identity.foreign && known.is_shunned(*id)) {
+        return Err(DialError::Retired(id));
+    }
+    let has = |wanted| !identity.foreign && welcome.capabilities.iter().any(|capability| capability == wanted);
+    reservation.identified(identity);
     Ok(OpenSession {
         reservation,
         peer,
@@ -179,7 +208,17 @@ async fn handshake(
         client,
         outgoing,
         incoming,
+        flaw: None,
+        unhandled: Vec::new(),
     })
+}
+
+fn identity_of(peer: &SessionPeer, known: &KnownControllers) -> ControllerIdentity {
+    ControllerIdentity {
+        id: peer.id,
+        cluster: peer.cluster,
+        foreign: known.is_foreign(peer.cluster),
+    }
 }
 
 fn hello(context: &Context) -> Hello {
@@ -243,6 +282,18 @@ fn ended(status: Status) -> DialError {
         Code::Unimplemented => DialError::Ended("this is not a router port: check the address".into()),
         _ if is_denied => DialError::Barred(text),
         _ => DialError::Ended(text),
+    }
+}
+
+/// Has the keeper report a stream error to the operator, if it means that a message was undecodable.
+pub(super) async fn report_if_unreadable(context: &Context, from: &SessionPeer, status: &Status) {
+    // An error of the network has a cause, and an error of a controller has a reason.
+    let is_of_the_decoder = std::error::Error::source(status).is_none() && reason_of(status).is_none();
+    if is_of_the_decoder && matches!(status.code(), Code::OutOfRange | Code::Internal | Code::DataLoss) {
+        context
+            .keeper
+            .unreadable(from.clone(), status.message().to_owned())
+            .await;
     }
 }
 

@@ -19,6 +19,11 @@ pub(super) enum Requirement {
         /// Whether a member without leader contact is accepted too, because the current controller is not a member.
         or_member: bool,
     },
+    /// A controller whose list the router accepts. The current one offers no such list.
+    UsableList {
+        /// Whether the current controller has leader contact. The router then keeps that advantage.
+        has_leader: bool,
+    },
 }
 
 /// The properties of a controller that requirements refer to.
@@ -32,6 +37,8 @@ pub(super) struct PeerStatus {
     pub(super) sees_leader: bool,
     /// Whether its protocol has lists that can replace the held one.
     pub(super) has_lists: bool,
+    /// Whether it offers no list that the router accepts.
+    pub(super) flawed: bool,
 }
 
 impl PeerStatus {
@@ -42,6 +49,7 @@ impl PeerStatus {
             foreign: known.is_foreign(peer.cluster),
             sees_leader: live.sees_leader,
             has_lists: peer.protocol.has_versioned_lists(),
+            flawed: live.flaw.is_some(),
         }
     }
 }
@@ -50,11 +58,16 @@ impl Requirement {
     /// Whether a controller meets the requirement. No requirement accepts a controller that is no better than the
     /// current one.
     pub(super) const fn accepts(self, found: PeerStatus) -> bool {
+        let is_good_member = found.member && !found.flawed;
+        let has_usable_list = found.has_lists && !found.foreign && !found.flawed;
+        let has_own_leader = found.sees_leader && !found.foreign;
         match self {
             Self::Any => true,
-            Self::List => found.has_lists && !found.foreign,
-            Self::Member | Self::Near => found.member && found.sees_leader,
-            Self::Leader { or_member } => found.sees_leader && !found.foreign || or_member && found.member,
+            Self::List => has_usable_list,
+            Self::Member | Self::Near => is_good_member && has_own_leader,
+            Self::Leader { or_member } => has_own_leader || or_member && is_good_member,
+            Self::UsableList { has_leader: true } => has_usable_list && has_own_leader,
+            Self::UsableList { has_leader: false } => has_usable_list || has_own_leader,
         }
     }
 
@@ -79,6 +92,7 @@ mod tests {
             foreign,
             sees_leader,
             has_lists: true,
+            flawed: false,
         };
         let (follower, cut_off) = (standing(true, false, true), standing(true, false, false));
         let (outsider, foreigner) = (standing(false, false, true), standing(false, true, true));

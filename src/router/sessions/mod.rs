@@ -10,11 +10,14 @@ mod connect;
 mod connector;
 mod diagnosis;
 mod event_reporter;
+mod flaw;
+mod heartbeat;
 mod migration;
 mod registrar;
 mod search;
 mod session;
 mod timing;
+mod vetting;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,6 +46,7 @@ use crate::reporting::status::SessionState;
 use crate::reporting::telemetry::Telemetry;
 use crate::session_registry::SessionRegistry;
 use pilothouse_domain::acceptance::HeldList;
+use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::ids::{ControllerId, RouterId, Zone};
 use pilothouse_domain::negotiation::Incompatible;
 use pilothouse_domain::retry;
@@ -88,6 +92,10 @@ impl Context {
     /// Every known controller address. The value holds no lock, so the caller may take others.
     fn known(&self) -> Arc<KnownControllers> {
         self.known.borrow().clone()
+    }
+
+    fn held_digest(&self) -> Option<Digest> {
+        self.lists.borrow().as_ref().map(|held| held.digest)
     }
 
     /// Whether the router has sessions, but none with a controller of the held list.
@@ -225,9 +233,6 @@ async fn candidates_changed(known: &mut watch::Receiver<Arc<KnownControllers>>, 
 
 fn log_opened(context: &Context, live: &OpenSession) {
     let (endpoint, tier) = (live.reservation.endpoint(), live.reservation.tier());
-    context
-        .telemetry
-        .update(|status| _ = status.failures.remove(&endpoint.to_string()));
     let controller = live.peer.id.map(tracing::field::display);
     tracing::info!(controller, %endpoint, known_from = %tier, "opened a session");
     let known = context.known();
@@ -268,12 +273,19 @@ fn log_failure(context: &Context, endpoint: &pilothouse_domain::endpoint::Endpoi
             let message = excerpt(&refused.message, TEXT_CHARS_MAX);
             tracing::warn!(%endpoint, %reason, %hint, count, "a controller refused this router: {message}");
         }
-        DialError::Retired(_) | DialError::Invalid(_) => {
+        DialError::Retired(_) | DialError::Invalid(_) | DialError::Foreign(_) => {
             if let Some(count) = context.log_throttle.allow("controller_rejected") {
                 tracing::warn!(%endpoint, count, "rejected a controller: {error}");
             }
         }
-        DialError::Unreachable(_) | DialError::Silent(_) | DialError::Ended(_) | DialError::Barred(_) => {
+        DialError::Unreachable(_)
+        | DialError::Silent(_)
+        | DialError::Ended(_)
+        | DialError::Barred(_)
+        | DialError::Mute
+        | DialError::Aborted(_)
+        | DialError::SentAway(_)
+        | DialError::Displaced => {
             tracing::debug!(%endpoint, "cannot open a session: {error}");
         }
     }

@@ -1,6 +1,6 @@
 //! Searches for a session, in rounds over all candidates. A round connects to a few at a time, so that unreachable
 //! controllers do not delay it for long, and to a configured seed early on. A member of the held list is preferred to
-//! any other controller.
+//! any other controller. A welcome alone ends no round: `vetting` first looks at what the controller offers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::connect::{DialError, OpenSession, open_session};
+use super::connect::{DialError, OpenSession};
 use super::migration::{PeerStatus, Requirement};
+use super::vetting::open_vetted;
 use super::{Context, log_failure, log_opened};
 use crate::candidates::{Candidate, Circumstances, Tier};
 use pilothouse_domain::endpoint::Endpoint;
@@ -31,18 +32,26 @@ const SEED_PLACE_MAX: usize = 2;
 /// Largest random delay before leaving a draining controller, so that its routers do not all move at once.
 const DRAIN_SPREAD: Duration = Duration::from_millis(250);
 
+/// The session that a search is to replace. The default stands for no session.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct CurrentSession {
+    pub(super) controller: Option<ControllerId>,
+    /// The controller to which that controller has asked the router to move.
+    pub(super) suggested: Option<ControllerId>,
+}
+
 /// Searches for a better session, with growing delays. Never gives up, unless the current session is `closed`: then it
 /// makes no further round.
 pub(super) async fn find_better(
     context: Arc<Context>,
     wanted: watch::Receiver<Requirement>,
-    suggested: Option<ControllerId>,
+    current: CurrentSession,
     before: u32,
     closed: CancellationToken,
 ) -> Option<OpenSession> {
     if *wanted.borrow() == Requirement::Any {
         tokio::time::sleep(DRAIN_SPREAD.mul_f64(f64::from((context.random)()) / f64::from(u32::MAX))).await;
-        if let Ok(live) = find_from(&context, Requirement::Any, suggested).await {
+        if let Ok(live) = find_from(&context, Requirement::Any, current).await {
             return Some(live);
         }
     }
@@ -53,7 +62,16 @@ pub(super) async fn find_better(
             () = tokio::time::sleep(retry::delay(context.timing.improve, attempt, (context.random)())) => {}
         }
         let wanted = *wanted.borrow();
-        if let Ok(live) = find(&context, wanted).await {
+        if let Ok(live) = find_from(
+            &context,
+            wanted,
+            CurrentSession {
+                suggested: None,
+                ..current
+            },
+        )
+        .await
+        {
             return Some(live);
         }
     }
@@ -63,31 +81,51 @@ pub(super) async fn find_better(
 /// Tries all candidates once and returns the best acceptable session. Otherwise returns the shortest delay that a
 /// controller asked for.
 pub(super) async fn find(context: &Arc<Context>, wanted: Requirement) -> Result<OpenSession, Duration> {
-    find_from(context, wanted, None).await
+    find_from(context, wanted, CurrentSession::default()).await
 }
 
-/// Like [`find`], beginning with a suggested controller.
-async fn find_from(
-    context: &Arc<Context>,
-    wanted: Requirement,
-    suggested: Option<ControllerId>,
-) -> Result<OpenSession, Duration> {
-    let now = Circumstances {
+/// The addresses that a round tries, in their order.
+fn candidates_for(context: &Context, wanted: Requirement, current: CurrentSession) -> Vec<Candidate> {
+    let mut now = Circumstances {
         near: context.near(),
-        suggested,
+        suggested: current.suggested,
         ..context.registry.circumstances()
     };
+    // A recovered controller keeps its id. So another address of that id may lead to a better process, unless the
+    // router has just found the id there.
+    let doubted = current
+        .controller
+        .filter(|_| matches!(wanted, Requirement::UsableList { .. } | Requirement::Leader { .. }));
+    if let Some(doubted) = doubted {
+        now.busy.remove(&doubted);
+        let tried = now.aliases.iter().filter(|(_, id)| **id == doubted);
+        now.busy_endpoints.extend(tried.map(|(endpoint, _)| endpoint.clone()));
+    }
     let known = context.known();
     let mut candidates = known.candidates(&now, || (context.random)());
+    // Such an address comes last, because it ends the round if it leads to the same process.
+    candidates.sort_by_key(|candidate| doubted.is_some() && candidate.controller == doubted);
+    for candidate in &mut candidates {
+        candidate.controller.take_if(|id| Some(*id) == doubted);
+    }
     candidates.retain(|candidate| match wanted {
         Requirement::Member => candidate.tier == Tier::Held,
         Requirement::Near => {
             candidate.tier == Tier::Held && candidate.controller.is_some_and(|id| now.near.contains(&id))
         }
-        Requirement::Any | Requirement::List | Requirement::Leader { .. } => true,
+        Requirement::Any | Requirement::List | Requirement::Leader { .. } | Requirement::UsableList { .. } => true,
     });
     bring_seed_forward(&mut candidates, &known.seeds);
-    let mut round = Round::new(context, candidates);
+    candidates
+}
+
+/// Like [`find`], for a router that has a session to replace.
+async fn find_from(
+    context: &Arc<Context>,
+    wanted: Requirement,
+    current: CurrentSession,
+) -> Result<OpenSession, Duration> {
+    let mut round = Round::new(context, candidates_for(context, wanted, current));
     // Until then the first candidates may still respond; after it, a controller that is not a member is accepted.
     let patience = Instant::now() + context.timing.dial + context.timing.welcome;
     let (mut best, mut errors) = (None::<OpenSession>, Vec::new());
@@ -99,6 +137,11 @@ async fn find_from(
         };
         match outcome {
             None => break,
+            // A controller serves one session of a router, so this session has already ended the current one.
+            Some(Ok(live)) if current.controller.is_some() && live.peer.id == current.controller => {
+                best.get_or_insert(live);
+                break;
+            }
             Some(Ok(live)) => {
                 let accepted = wanted.accepts(PeerStatus::of(&live, &context.known()));
                 let better = best
@@ -117,7 +160,7 @@ async fn find_from(
         }
         if best
             .as_ref()
-            .is_some_and(|best| !round.may_find_better(rank(context, best)))
+            .is_some_and(|best| !round.may_find_better(rank(context, best), wanted))
         {
             break;
         }
@@ -142,9 +185,21 @@ fn pause_after(errors: &[DialError], longest: Duration, random: u32) -> Duration
     asked.unwrap_or_default().min(longest)
 }
 
-/// Rank of a session; the lowest is best. Members of the held list come first, then the tier of the address decides.
-fn rank(context: &Context, live: &OpenSession) -> (bool, Tier) {
-    (!PeerStatus::of(live, &context.known()).member, live.reservation.tier())
+/// Orders the sessions of a round by these fields in turn; the lowest is best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SessionRank {
+    flawed: bool,
+    outsider: bool,
+    tier: Tier,
+}
+
+fn rank(context: &Context, live: &OpenSession) -> SessionRank {
+    let peer = PeerStatus::of(live, &context.known());
+    SessionRank {
+        flawed: peer.flawed,
+        outsider: !peer.member,
+        tier: live.reservation.tier(),
+    }
 }
 
 /// Moves the first seed among the candidates forward, behind [`SEED_PLACE_MAX`] others.
@@ -191,7 +246,9 @@ impl<'c> Round<'c> {
                     if let Some(place) = self.tiers.iter().position(|tier| *tier == candidate.tier) {
                         self.tiers.swap_remove(place);
                     }
-                    if let Err(error) = &outcome {
+                    if let Err(error) = &outcome
+                        && !matches!(error, DialError::Displaced)
+                    {
                         self.context.registry.mark_unreachable(&candidate.endpoint);
                         log_failure(self.context, &candidate.endpoint, error);
                     }
@@ -216,7 +273,7 @@ impl<'c> Round<'c> {
                 let (candidate, context) = (self.waiting.remove(place), Arc::clone(self.context));
                 self.tiers.push(candidate.tier);
                 self.running.push(Box::pin(async move {
-                    (candidate, open_session(&context, reservation).await)
+                    (candidate, open_vetted(&context, reservation).await)
                 }));
             }
             // Other sessions use all remaining candidates.
@@ -227,9 +284,13 @@ impl<'c> Round<'c> {
     }
 
     /// Whether a remaining candidate may lead to a session with a better rank than this.
-    fn may_find_better(&self, (outsider, tier): (bool, Tier)) -> bool {
+    fn may_find_better(&self, rank: SessionRank, wanted: Requirement) -> bool {
+        // A router that needs a session takes a flawed one at once, and goes on searching beside it.
+        if rank.flawed && wanted != Requirement::Any {
+            return true;
+        }
         let waiting = self.waiting.iter().map(|candidate| candidate.tier);
-        outsider && self.tiers.iter().copied().chain(waiting).any(|left| left < tier)
+        rank.outsider && self.tiers.iter().copied().chain(waiting).any(|left| left < rank.tier)
     }
 }
 

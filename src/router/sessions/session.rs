@@ -10,21 +10,22 @@ use futures::stream::FuturesOrdered;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status};
+use tonic::Status;
 
-use super::connect::OpenSession;
+use super::connect::{OpenSession, report_if_unreadable};
 use super::diagnosis::diagnosis;
 use super::event_reporter::ReportedConditions;
+use super::flaw::{Flaw, PublishedList, digest_in};
+use super::heartbeat::heartbeat;
 use super::migration::{PeerStatus, Requirement};
 use super::registrar::register;
-use super::search::find_better;
+use super::search::{CurrentSession, find_better};
 use super::timing::patience;
 use super::{Context, TEXT_CHARS_MAX, acks};
 use crate::candidates::Tier;
 use crate::keeper::Answer;
 use crate::verdicts::SessionView;
-use pilothouse_domain::acceptance::Refusal;
-use pilothouse_domain::controller_list::Digest;
+use pilothouse_domain::acceptance::LATE_WITHIN;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry;
 use pilothouse_domain::session_pacing::ACK_AFTER_MS_MAX;
@@ -32,9 +33,7 @@ use pilothouse_domain::text::excerpt;
 use pilothouse_ops::events::Event;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
-use pilothouse_proto::router::{ControllerHeartbeat, Goodbye, ListUpdate, RouterHeartbeat, RouterMessage};
-use pilothouse_rpc::list_codec::digest_from_wire;
-use pilothouse_rpc::list_codec::held_to_wire;
+use pilothouse_proto::router::{ControllerHeartbeat, Goodbye, ListUpdate, RouterMessage};
 
 /// Most offers of one session that wait for the keeper; further messages stay in the stream.
 const OFFERS_IN_FLIGHT_MAX: usize = 4;
@@ -70,6 +69,8 @@ struct Session {
     last_message: Instant,
     /// When the controller last was a member with leader contact, or else when the session began.
     last_good: Instant,
+    /// Since when the controller has published another list than the held one, without a successful offer.
+    differs_since: Option<Instant>,
     searching_for: Option<Requirement>,
     /// The current requirement, for the search in progress.
     wanted: watch::Sender<Requirement>,
@@ -77,8 +78,8 @@ struct Session {
     better: BoxFuture<'static, Option<OpenSession>>,
     /// Number of consecutive moves to another controller before this session.
     searches: u32,
-    /// Set when the controller has closed the stream after announcing it. Then only the search continues, until its
-    /// current round ends.
+    /// Set when the controller has closed the stream for a drain, or for a newer session. Then only the search
+    /// continues, until its current round ends.
     closed: CancellationToken,
     registration: BoxFuture<'static, ()>,
     /// The conditions that this session has reported to its controller.
@@ -104,6 +105,7 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
         heartbeat,
         last_message: Instant::now(),
         last_good: Instant::now(),
+        differs_since: None,
         searching_for: None,
         wanted: watch::Sender::new(Requirement::Any),
         better: Box::pin(std::future::pending()),
@@ -142,6 +144,11 @@ impl Session {
         let mut applied = self.context.telemetry.outputs.subscribe();
         let mut copies = self.context.telemetry.verdicts.copies();
         self.reconsider();
+        for message in std::mem::take(&mut self.live.unhandled) {
+            if let Some(end) = self.handle_message(Some(message)).await {
+                return end;
+            }
+        }
         while !(self.leaving && self.verdicts.is_empty()) {
             let open = !self.closed.is_cancelled();
             let has_room = self.verdicts.len() < OFFERS_IN_FLIGHT_MAX && !self.leaving && open;
@@ -155,7 +162,7 @@ impl Session {
                 Some((nonce, answer)) = self.verdicts.next() => self.send_verdict(nonce, answer).await,
                 _ = self.heartbeat.tick(), if open => self.send_heartbeat(false).await,
                 () = tokio::time::sleep_until(silent), if has_room => self.handle_loss("it sent no heartbeat in time"),
-                () = self.live.reservation.displaced() => Some(End::OVER),
+                () = self.live.reservation.displaced(), if open => self.handle_displacement(),
                 better = &mut self.better => Some(better.map_or(End::OVER, |better| End::Moved(Box::new(better)))),
                 () = &mut self.registration => {
                     self.registration = Box::pin(std::future::pending());
@@ -185,13 +192,44 @@ impl Session {
         if let Some(id) = self.live.peer.id.filter(|id| known.is_shunned(*id)) {
             tracing::info!(controller = %id, "leaving a controller that was removed from the cluster");
             self.leaving = true;
-        } else if self.is_on_outsider() {
-            self.start_search(Requirement::instead_of_outsider(self.live.sees_leader));
+        } else if let Some(wanted) = self.unmet_by_its_list() {
+            self.start_search(wanted);
         } else if matches!(
             self.searching_for,
-            Some(Requirement::Member | Requirement::Leader { or_member: true })
+            Some(Requirement::Member | Requirement::Leader { or_member: true } | Requirement::UsableList { .. })
         ) {
             self.stop_search();
+        }
+    }
+
+    /// What to search for if this controller has no usable list, or is not in the held list.
+    fn unmet_by_its_list(&self) -> Option<Requirement> {
+        let has_leader = self.live.sees_leader;
+        if self.live.flaw.is_some() {
+            return Some(Requirement::UsableList { has_leader });
+        }
+        self.is_on_outsider()
+            .then(|| Requirement::instead_of_outsider(has_leader))
+    }
+
+    fn set_flaw(&mut self, flaw: Option<Flaw>) {
+        self.differs_since = None;
+        if self.live.flaw != flaw {
+            self.live.flaw = flaw;
+            self.live.report_standing(&self.context);
+            self.reconsider();
+        }
+    }
+
+    /// Another session often brings a new list first, so a controller may lag behind the router for a moment.
+    fn note_published(&mut self, published: PublishedList) {
+        if published == PublishedList::Held {
+            self.set_flaw(None);
+        } else if published == PublishedList::Other && self.live.flaw.is_none() {
+            let since = self.differs_since.get_or_insert_with(Instant::now);
+            if since.elapsed() > LATE_WITHIN {
+                self.set_flaw(Some(Flaw::NoOffer));
+            }
         }
     }
 
@@ -250,13 +288,8 @@ impl Session {
         // The keeper is gone only if the whole agent restarts.
         let Ok(answer) = answer else { return Some(End::OVER) };
         // A controller of another cluster is useless and would occupy a session.
-        self.leaving |= matches!(
-            answer,
-            Answer::Nack {
-                refusal: Refusal::ForeignCluster { .. },
-                ..
-            }
-        );
+        self.leaving |= self.context.known().is_foreign(self.live.peer.cluster);
+        self.set_flaw(Flaw::of(&answer));
         if self.leaving {
             self.context.registry.failed(self.live.reservation.endpoint());
         }
@@ -264,12 +297,21 @@ impl Session {
     }
 
     async fn handle_heartbeat(&mut self, heartbeat: &ControllerHeartbeat) -> Option<End> {
-        self.context.keeper.heard(self.live.peer.clone());
+        let published = PublishedList::of(heartbeat, self.live.peer.protocol, self.context.held_digest());
+        self.note_published(published);
         let age = Duration::from_millis(heartbeat.leader_contact_age_ms);
         // The leader of another cluster is of no use to this router.
         let foreign = self.context.known().is_foreign(self.live.peer.cluster);
-        self.live.sees_leader = !foreign && age <= self.context.timing.leader_contact_age_max;
+        let sees_leader = !foreign && age <= self.context.timing.leader_contact_age_max;
+        if sees_leader != self.live.sees_leader {
+            self.live.sees_leader = sees_leader;
+            self.live.report_standing(&self.context);
+        }
         self.live.reservation.leader_contact(age);
+        // Contact with a member clears the reserve, which may have the only address of a better controller.
+        if self.live.sees_leader && self.live.flaw.is_none() && published != PublishedList::Other {
+            self.context.keeper.heard(self.live.peer.clone());
+        }
         if let Some(upkeep) = heartbeat.upkeep.as_ref().filter(|_| !foreign) {
             let mailbox = &self.context.telemetry.upkeep;
             mailbox.lock().hints.hear(upkeep, self.live.reconnect_spread);
@@ -282,8 +324,8 @@ impl Session {
             tracing::info!(endpoint = %self.live.reservation.endpoint(), "reconnecting: this seed may lead elsewhere by now");
             self.leaving = true;
         }
-        if self.is_on_outsider() {
-            self.start_search(Requirement::instead_of_outsider(self.live.sees_leader));
+        if let Some(wanted) = self.unmet_by_its_list() {
+            self.start_search(wanted);
         } else if !self.live.sees_leader {
             self.start_search(Requirement::Leader { or_member: false });
         } else if self.is_far() {
@@ -294,13 +336,9 @@ impl Session {
             self.searches = 0;
         }
         self.adjust_intervals(heartbeat);
-        let theirs = heartbeat
-            .digest
-            .as_ref()
-            .and_then(|digest| digest_from_wire(digest).ok().flatten());
-        self.view.iter().for_each(|view| view.publishes(theirs));
+        self.view.iter().for_each(|view| view.publishes(digest_in(heartbeat)));
         // An update was lost. The router's heartbeat states the held version, so the controller sends the list again.
-        if self.missed_update(theirs) && self.verdicts.is_empty() || heartbeat.diagnose {
+        if published == PublishedList::Other && self.verdicts.is_empty() || heartbeat.diagnose {
             self.send_heartbeat(heartbeat.diagnose).await
         } else {
             None
@@ -321,12 +359,6 @@ impl Session {
         }
     }
 
-    fn missed_update(&self, theirs: Option<Digest>) -> bool {
-        let ours = self.context.lists.borrow().as_ref().map(|held| held.digest);
-        let structured = self.live.peer.protocol.has_versioned_lists();
-        structured && theirs.is_some_and(|theirs| ours.is_none_or(|ours| ours.same_content(&theirs) == Some(false)))
-    }
-
     fn handle_goodbye(&mut self, goodbye: &Goodbye) -> Option<End> {
         let retry_after = Duration::from_millis(goodbye.retry_after_ms.into()).min(self.context.timing.retry_after_max);
         let endpoint = self.live.reservation.endpoint().clone();
@@ -335,7 +367,7 @@ impl Session {
         self.context.registry.failed(&endpoint);
         match reason {
             // The controller says this before it welcomes the newer session, which may be this router's own.
-            "superseded" if self.live.reservation.may_be_displaced() => Some(End::OVER),
+            "superseded" if self.live.reservation.may_be_displaced() => self.handle_displacement(),
             "superseded" => {
                 let router = self.context.router.to_string();
                 self.context.telemetry.events.raise(Event::SessionSuperseded { router });
@@ -377,7 +409,10 @@ impl Session {
             self.better = Box::pin(find_better(
                 self.context.clone(),
                 wanted,
-                self.suggested,
+                CurrentSession {
+                    controller: self.live.peer.id,
+                    suggested: self.suggested,
+                },
                 self.searches,
                 self.closed.clone(),
             ));
@@ -385,40 +420,17 @@ impl Session {
     }
 
     fn stop_search(&mut self) {
+        // A closed session has only waited for its search.
+        self.leaving |= self.closed.is_cancelled();
         self.searching_for = None;
         self.better = Box::pin(std::future::pending());
     }
 
     async fn send_heartbeat(&mut self, diagnose: bool) -> Option<End> {
         self.send_events();
-        let source = self.context.telemetry.status().borrow().source.as_str().to_owned();
-        let (held, signers) = match &*self.context.lists.borrow() {
-            Some(held) => (
-                Some(held_to_wire(held.held_version())),
-                held.signers.iter().map(|id| id.get()).collect(),
-            ),
-            None => (None, Vec::new()),
-        };
-        let reached_controllers = self.context.registry.reached().map(|id| id.get()).collect();
-        let takes_events = self.live.takes_events;
-        let reporter = &self.context.event_reporter;
-        let conditions = if takes_events {
-            reporter.conditions(&mut self.reported_conditions)
-        } else {
-            None
-        };
-        let diagnosis = diagnose.then(|| diagnosis(&self.context));
-        let heartbeat = RouterHeartbeat {
-            held,
-            reached_controllers,
-            source,
-            conditions,
-            signers,
-            diagnosis,
-            outputs: self.context.telemetry.outputs.borrow().clone(),
-            anchors: self.context.telemetry.upkeep.lock().anchors,
-            forwarding: self.view.as_mut().and_then(SessionView::next_report),
-        };
+        let mut heartbeat = heartbeat(&self.context, &self.live, &mut self.reported_conditions);
+        heartbeat.diagnosis = diagnose.then(|| diagnosis(&self.context));
+        heartbeat.forwarding = self.view.as_mut().and_then(SessionView::next_report);
         self.send(FromRouter::Heartbeat(heartbeat)).await
     }
 
@@ -452,19 +464,30 @@ impl Session {
         tracing::info!(%endpoint, reason, "lost a session");
         self.context.registry.failed(endpoint);
         self.view = None;
-        if self.searching_for == Some(Requirement::Any) {
+        if self.searching_for == Some(Requirement::Any) || self.closed.is_cancelled() {
             self.closed.cancel();
             return None;
         }
         Some(End::OVER)
     }
 
+    /// A newer session of this router uses the controller. This session's search may be opening it, and gets a moment to
+    /// finish.
+    fn handle_displacement(&mut self) -> Option<End> {
+        if self.searching_for.is_none() {
+            return Some(End::OVER);
+        }
+        self.view = None;
+        self.closed.cancel();
+        let search = std::mem::replace(&mut self.better, Box::pin(std::future::pending()));
+        let bounded = tokio::time::timeout(self.context.timing.dial, search);
+        self.better = Box::pin(async { bounded.await.ok().flatten() });
+        None
+    }
+
     /// Handles a stream error. If a message was undecodable, the keeper reports it to the operator.
     async fn handle_stream_error(&mut self, status: &Status) -> Option<End> {
-        if matches!(status.code(), Code::OutOfRange | Code::Internal | Code::DataLoss) && is_decoding(status) {
-            let detail = status.message().to_owned();
-            self.context.keeper.unreadable(self.live.peer.clone(), detail).await;
-        }
+        report_if_unreadable(&self.context, &self.live.peer, status).await;
         tracing::debug!(code = ?status.code(), error = status.message(), "the stream broke");
         self.handle_loss("the stream broke")
     }
@@ -474,9 +497,4 @@ impl Session {
         let ours = self.context.known().cluster;
         ours.is_some_and(|ours| self.live.peer.cluster != Some(ours))
     }
-}
-
-/// Whether the local decoder has made the status. One of the network has a cause, and one of a controller a reason.
-fn is_decoding(status: &Status) -> bool {
-    std::error::Error::source(status).is_none() && pilothouse_rpc::status::reason_of(status).is_none()
 }

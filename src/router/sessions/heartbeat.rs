@@ -1,0 +1,27 @@
+//! What a router reports about itself in a heartbeat.
+
+use super::Context;
+use super::connect::OpenSession;
+use super::event_reporter::ReportedConditions;
+use pilothouse_proto::router::RouterHeartbeat;
+use pilothouse_rpc::list_codec::held_to_wire;
+
+/// The heartbeat for a session. It has the router's conditions unless they are the `reported` ones.
+pub(super) fn heartbeat(context: &Context, live: &OpenSession, reported: &mut ReportedConditions) -> RouterHeartbeat {
+    let mut heartbeat = RouterHeartbeat {
+        reached_controllers: context.registry.reached().map(|id| id.get()).collect(),
+        ..RouterHeartbeat::default()
+    };
+    // Each of these statements takes a lock, and releases it before the next one.
+    heartbeat.source = context.telemetry.status().borrow().source.as_str().to_owned();
+    heartbeat.outputs = context.telemetry.outputs.borrow().clone();
+    heartbeat.anchors = context.telemetry.upkeep.lock().anchors;
+    if let Some(held) = &*context.lists.borrow() {
+        heartbeat.held = Some(held_to_wire(held.held_version()));
+        heartbeat.signers = held.signers.iter().map(|id| id.get()).collect();
+    }
+    if live.takes_events {
+        heartbeat.conditions = context.event_reporter.conditions(reported);
+    }
+    heartbeat
+}
