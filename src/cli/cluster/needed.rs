@@ -5,8 +5,8 @@ use crate::shell::flags::Reach;
 use crate::shell::output::failure::Failure;
 use crate::shell::reach::request;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_proto::admin::ChangeRequest;
 use pilothouse_proto::admin::change_request::Change as Wire;
+use pilothouse_proto::admin::{ChangeRequest, StatusResponse};
 use pilothouse_rpc::client::ClientError;
 
 /// Any other refusal counts as not done. The change itself then reports it, or waits for it to end.
@@ -25,6 +25,8 @@ pub(super) async fn is_done(change: &Wire, reach: &Reach) -> Result<bool, Failur
         | (Wire::Demote(_), "already_learner")
         | (Wire::Readdress(_), "nothing_to_change") => Ok(true),
         (Wire::Remove(id), "not_a_member") => was_member(*id, reach).await,
+        // During another change, the leader makes no plan. A removal is final, so the status can tell.
+        (Wire::Remove(id), _) => Ok(status::ask(reach).await.is_ok_and(|status| was_removed(*id, &status))),
         _ => Ok(false),
     }
 }
@@ -37,6 +39,10 @@ pub(super) async fn without_voters(ids: Vec<ControllerId>, reach: &Reach) -> Res
         }
     }
     Ok(others)
+}
+
+fn was_removed(id: u64, status: &StatusResponse) -> bool {
+    status.used_ids.contains(&id) && status.members.iter().all(|member| member.id != id)
 }
 
 /// An id that no member ever had is probably a typing mistake.
