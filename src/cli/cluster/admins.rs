@@ -5,19 +5,27 @@ use crate::shell::authority_dir::AuthorityDir;
 use crate::shell::authority_dir::in_use::authority_for;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::if_needed::IfDone;
+use crate::shell::output::confirm::confirm_on_a_terminal;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::json;
-use crate::shell::reach::{ANSWER_MAX, connect, within};
+use crate::shell::reach::{ANSWER_MAX, connect, open, within};
 use pilothouse_domain::ids::AdminId;
-use pilothouse_domain::principal::RoleKind;
+use pilothouse_domain::principal::{Role, RoleKind};
 
 pub(crate) async fn dispatch(command: AdminsCommand, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
     let (id, reach, lift) = match command {
         AdminsCommand::Ban { id, reach } => (id, reach, false),
         AdminsCommand::Unban { id, reach } => (id, reach, true),
     };
+    if !lift && is_the_caller(&id, &reach) {
+        console.note(&format!(
+            "warning: your own certificate has the name {id}, so the ban locks you out too; first get one with another \
+             name, as `pilothouse help certificates` describes"
+        ));
+        confirm_on_a_terminal(console)?;
+    }
     let changed = decide(&id, &reach, lift).await?;
     if !changed && lift {
         let refusal = Failure::new(format!("admin {id} is not banned")).hint("the certificate contains the name");
@@ -37,6 +45,15 @@ pub(crate) async fn dispatch(command: AdminsCommand, if_done: IfDone, console: C
         ),
     })?;
     Ok(ExitStatus::Done)
+}
+
+fn is_the_caller(id: &AdminId, reach: &Reach) -> bool {
+    let Ok((_, _, security)) = open(reach) else {
+        return false;
+    };
+    security
+        .store()
+        .is_some_and(|own| own.current().leaf().principal.role == Role::Admin(id.clone()))
 }
 
 async fn decide(id: &AdminId, reach: &Reach, lift: bool) -> Result<bool, Failure> {

@@ -1,7 +1,5 @@
 //! Changes of the membership: their plan, the operator's consent, and their progress.
 
-use std::io::IsTerminal as _;
-
 use super::arguments::{Change, RemovalFlags};
 use super::render::{MembershipChange, changed};
 use super::services::hosts::stored_on;
@@ -12,7 +10,7 @@ use crate::routers::selection::converge;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::if_needed::{IfDone, unchanged};
 use crate::shell::lifetimes::KEYS_LEFT_BEHIND;
-use crate::shell::output::confirm::confirm;
+use crate::shell::output::confirm::confirm_on_a_terminal;
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -135,18 +133,6 @@ pub(crate) fn consent(
         ask(console)?;
     }
     Ok(!change.dry_run)
-}
-
-/// Scripts for version 0.2 remove and demote without `--yes`, which it does not know.
-fn confirm_on_a_terminal(console: Console) -> Result<(), Failure> {
-    if std::io::stdin().is_terminal() {
-        return confirm(console);
-    }
-    let warning = console.err_paint(Tone::Doubtful, "warning:");
-    console.note(&format!(
-        "{warning} continuing without a confirmation, because stdin is not a terminal"
-    ));
-    Ok(())
 }
 
 async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> Result<bool, Failure> {

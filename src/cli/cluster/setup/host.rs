@@ -44,6 +44,13 @@ pub(crate) fn listen(peer: &Endpoint, port: Port) -> SocketAddr {
     (address, peer.port().saturating_add(port as u16)).into()
 }
 
+pub(crate) fn is_loopback(endpoint: &Endpoint) -> bool {
+    match endpoint.address() {
+        Some(address) => address.to_canonical().is_loopback(),
+        None => endpoint.host() == "localhost",
+    }
+}
+
 /// Whether a listener on `[::]` gets the connections of both families on this host.
 fn has_dual_stack() -> bool {
     let takes_both = |socket: UdpSocket| ipv6_v6only(&socket) == Ok(false);

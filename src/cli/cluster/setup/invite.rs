@@ -21,6 +21,7 @@ use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate, make_private,
 use crate::shell::flags::Output;
 use crate::shell::lifetimes::{ISSUER_DAYS, check_clock, issuer_lifetime};
 use crate::shell::new_config::absolute;
+use crate::shell::output::confirm::confirm_on_a_terminal;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -193,6 +194,7 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
     let controller = asking.await?;
     check_clock([controller.clock_s])?;
     authority.check_not_outdated(controller.anchors, &controller.trusted)?;
+    confirm_if_out_of_reach(asked, console).await?;
     let opener: [u8; 32] = rand::random();
     let creation = CreateTokenRequest {
         role: RoleKind::Controller.to_string(),
@@ -233,6 +235,38 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
         note_its_role(id, asked, console).await;
     }
     Ok(ExitStatus::Done)
+}
+
+/// Another host cannot reach a member on loopback. This is no refusal, because the host may be this machine.
+async fn confirm_if_out_of_reach(asked: &ClusterInvite, console: Console) -> Result<(), Failure> {
+    if host::is_loopback(&asked.host) {
+        return Ok(());
+    }
+    // If this fails, the request for the invitation gives the better reason.
+    let mut members = status::ask(&asked.reach).await.unwrap_or_default().members;
+    members.retain(|member| {
+        member
+            .peer
+            .iter()
+            .flat_map(|peer| peer.parse())
+            .all(|peer| host::is_loopback(&peer))
+    });
+    for member in &members {
+        console.note(&format!(
+            "warning: controller {id} has only the loopback address {}, which {} cannot reach from another machine\n\
+             hint: change `listen`, `advertise` and `initial_members` in its controller.toml, restart it, and run \
+             `pilothouse cluster set-address {id}` as `pilothouse help controllers` describes; only an invitation that \
+             you create after that has the new addresses",
+            member.peer.join(", "),
+            asked.host.host(),
+            id = member.id,
+        ));
+    }
+    if members.is_empty() {
+        Ok(())
+    } else {
+        confirm_on_a_terminal(console)
+    }
 }
 
 /// Writes the invitation to its file or to stdout. A file never gets the JSON `report`, which no controller could read.

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use crate::cluster::setup::host::is_loopback;
 use crate::shell::output::checks::{Findings, Grade};
 use pilothouse_controller::config::{Bootstrap, ControllerConfig};
 use pilothouse_domain::endpoint::Endpoint;
@@ -62,13 +63,6 @@ fn advertised(configured: &[Endpoint], listen: SocketAddr) -> Vec<Endpoint> {
 
 fn is_elsewhere(peer: &Endpoint, own: &[Endpoint]) -> bool {
     !is_loopback(peer) && own.iter().all(|own| own.host() != peer.host())
-}
-
-fn is_loopback(endpoint: &Endpoint) -> bool {
-    match endpoint.address() {
-        Some(address) => address.to_canonical().is_loopback(),
-        None => endpoint.host() == "localhost",
-    }
 }
 
 #[cfg(test)]
