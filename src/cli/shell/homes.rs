@@ -14,6 +14,8 @@ pub(crate) const CONTROLLER: &str = "controller";
 pub(crate) const ROUTER: &str = "router";
 /// The operator's settings, in their directory.
 pub(crate) const CLIENT: &str = "client.toml";
+/// What a controller's home remembers of its cluster.
+pub(crate) const HISTORY: &str = "history.toml";
 
 /// A base directory of freedesktop.org, whose variable counts only if it is absolute.
 fn base(variable: &str, in_home: &str) -> PathBuf {
@@ -94,11 +96,25 @@ fn misplaced(role: &str, usual: &Path) -> Option<PathBuf> {
 pub(crate) fn misplacement(role: &str, config: Option<PathBuf>) -> Option<String> {
     let usual = usual(role);
     let home = misplaced(role, &usual).filter(|home| config == Some(config_in(home, role)))?;
+    // The controller writes this file again from its data.
+    let forget = if role == CONTROLLER {
+        format!(" && rm -f {HISTORY}")
+    } else {
+        String::new()
+    };
     let [from, to] = [&home, &usual].map(|path| path.display());
     Some(format!(
         "the keys and data of this {role} are in {from}, which is meant for other files; stop it, and move them: \
-         cd {from} && mv {role}.toml data tls {to} && sed -Ei 's,{from}/(data|tls)([^a-z._-]),{to}/\\1\\2,' {to}/{role}.toml"
+         cd {from} && mv {role}.toml data tls {to}{forget} && sed -Ei 's,{from}/(data|tls)([^a-z._-]),{to}/\\1\\2,' {to}/{role}.toml"
     ))
+}
+
+/// The hint for a first start that may in truth be a restart under another user.
+pub(crate) fn of_another_user(role: &str) -> String {
+    format!(
+        "if this {role} has run on this host before, start it as the same user and with the same --home, because \
+         another user has another default home (root: /var/lib/pilothouse/{role}, others: ~/.local/state/pilothouse/{role})"
+    )
 }
 
 pub(crate) fn config_in(home: &Path, role: &str) -> PathBuf {

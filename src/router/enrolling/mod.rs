@@ -1,5 +1,6 @@
 //! Gets a certificate for a router with a join token. Asks the token's controllers one after the other, until one
-//! issues a certificate or rejects the token.
+//! issues a certificate or rejects the token. A controller that does not know the token may belong to another cluster,
+//! so the others are asked too.
 //!
 //! ```text
 //! connection 1, any server            ── Trust ──> certificate authorities; only those pinned in the token count
@@ -21,6 +22,7 @@ use tonic::{Code, Status};
 pub use crate::certificates::attempt::Attempt;
 use crate::sessions::{Connector, MESSAGE_BYTES_MAX, TEXT_CHARS_MAX, TcpConnector};
 use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::principal::{Principal, Role, RoleKind};
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_domain::text::excerpt;
@@ -52,6 +54,17 @@ pub struct IssuedCredentials {
     pub controllers: Vec<Endpoint>,
     /// The controller that issued the certificate.
     pub from: Endpoint,
+}
+
+/// The result of [`enroll_in_cluster`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Enrolled {
+    /// What [`enroll`] returns.
+    pub credentials: IssuedCredentials,
+    /// The cluster that accepted the token; `None` from controllers of version 0.11 and older. Give it to the router as
+    /// its `cluster`, so that the first list cannot come from another cluster with the same certificate authority.
+    pub cluster: Option<ClusterId>,
 }
 
 /// Why the enrolment failed. The messages contain no secrets.
@@ -94,7 +107,7 @@ enum AttemptError {
     Retryable(String),
     /// This controller has just started, and may succeed in a moment.
     Early(String),
-    /// All controllers would respond in the same way.
+    /// All controllers of this cluster would respond in the same way.
     Final {
         reason: String,
         message: String,
@@ -127,6 +140,20 @@ pub async fn enroll(
     within: Duration,
     random: impl Fn() -> u32,
 ) -> Result<IssuedCredentials, EnrollError> {
+    let enrolled = enroll_in_cluster(token, request_der, within, random).await?;
+    Ok(enrolled.credentials)
+}
+
+/// Like [`enroll`], and also returns which cluster has accepted the token.
+///
+/// # Errors
+/// [`EnrollError`] if no controller issued a certificate.
+pub async fn enroll_in_cluster(
+    token: &JoinToken,
+    request_der: &[u8],
+    within: Duration,
+    random: impl Fn() -> u32,
+) -> Result<Enrolled, EnrollError> {
     let enroller = Enroller {
         principal: &principal(token)?,
         token,
@@ -153,20 +180,29 @@ async fn ask_in_turn<'a, T, F: Future<Output = Result<T, AttemptError>>>(
 ) -> Result<T, EnrollError> {
     let deadline = Instant::now() + within;
     let mut round = 0;
+    let mut remaining = controllers.to_vec();
+    let mut unknown_token = None;
     loop {
         let mut attempts = Vec::new();
         let mut is_early = false;
-        for &at in controllers {
+        for at in remaining.clone() {
             let over = || AttemptError::Retryable(format!("the total time of {} s ran out", within.as_secs()));
             let why = match timeout_at(deadline, ask(at)).await.unwrap_or_else(|_| Err(over())) {
                 Ok(granted) => return Ok(granted),
                 Err(AttemptError::Final { reason, message, hint }) => {
-                    return Err(EnrollError::Refused {
+                    let is_unknown = TokenRefusal::from_public_code(&reason) == Some(TokenRefusal::Unknown);
+                    let refused = EnrollError::Refused {
                         at: at.clone(),
                         reason,
                         message,
                         hint,
-                    });
+                    };
+                    if !is_unknown {
+                        return Err(refused);
+                    }
+                    unknown_token.get_or_insert(refused);
+                    remaining.retain(|other| *other != at);
+                    continue;
                 }
                 Err(AttemptError::Retryable(why)) => why,
                 Err(AttemptError::Early(why)) => {
@@ -178,11 +214,24 @@ async fn ask_in_turn<'a, T, F: Future<Output = Result<T, AttemptError>>>(
         }
         let next = Instant::now() + delay(Backoff::DIAL, round, random());
         if !is_early || next >= deadline {
-            return Err(EnrollError::NotIssued(attempts));
+            return Err(final_error(unknown_token, attempts));
         }
         sleep_until(next).await;
         round += 1;
     }
+}
+
+/// A revoked token must be refused even while a controller is down, so a refusal outweighs the failed attempts.
+fn final_error(unknown_token: Option<EnrollError>, attempts: Vec<Attempt>) -> EnrollError {
+    let Some(mut refused) = unknown_token else {
+        return EnrollError::NotIssued(attempts);
+    };
+    if let EnrollError::Refused { hint, .. } = &mut refused
+        && !attempts.is_empty()
+    {
+        *hint += &format!("; these addresses could not be asked: {}", list_attempts(&attempts));
+    }
+    refused
 }
 
 struct Enroller<'a> {
@@ -192,7 +241,7 @@ struct Enroller<'a> {
 }
 
 impl Enroller<'_> {
-    async fn request_from(&self, at: &Endpoint) -> Result<IssuedCredentials, AttemptError> {
+    async fn request_from(&self, at: &Endpoint) -> Result<Enrolled, AttemptError> {
         let unverified = BootstrapClient::accept_any_server_certificate().map_err(retryable)?;
         let mut client = client(Security::Bootstrap(unverified), at).await?;
         let trust = in_time(
@@ -222,11 +271,15 @@ impl Enroller<'_> {
         .map_err(retryable)?;
         // Skip addresses that this build cannot parse; the certificate is usable without them.
         let controllers = answer.controllers.iter().filter_map(|text| text.parse().ok()).collect();
-        Ok(IssuedCredentials {
+        let credentials = IssuedCredentials {
             certificate: answer.certificate,
             ca_controllers,
             controllers,
             from: at.clone(),
+        };
+        Ok(Enrolled {
+            credentials,
+            cluster: ClusterId::from_slice(&answer.cluster_id),
         })
     }
 }
@@ -369,6 +422,39 @@ mod tests {
         assert_eq!(calls(NotServing::NotReady, 3).await, (true, 4));
         assert_eq!(calls(NotServing::NotReady, u32::MAX).await, (false, 10));
         assert_eq!(calls(NotServing::NotMember, 3).await, (false, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn asks_the_other_addresses_only_if_the_token_is_unknown() {
+        let addresses: [Endpoint; 2] = ["https://c:1", "https://c:2"].map(|text| text.parse().unwrap());
+        for (first, second, expected) in [
+            (TokenRefusal::Unknown, Ok(()), "issued"),
+            (
+                TokenRefusal::Unknown,
+                Err(EnrolmentError::Refused(TokenRefusal::Used)),
+                "(token_used)",
+            ),
+            (
+                TokenRefusal::Unknown,
+                Err(EnrolmentError::Refused(TokenRefusal::Unknown)),
+                "(token_refused)",
+            ),
+            (
+                TokenRefusal::Unknown,
+                Err(EnrolmentError::NoIssuer),
+                "could not be asked: https://c:2",
+            ),
+            (TokenRefusal::Expired, Ok(()), "(token_expired)"),
+        ] {
+            let responses = [Err(EnrolmentError::Refused(first)), second];
+            let ask = |at: &Endpoint| {
+                let response = responses[usize::from(at.port()) - 1].clone();
+                async { response.map_err(|error| classify(&error.into())) }
+            };
+            let outcome = ask_in_turn(&addresses.each_ref(), Duration::from_secs(30), || 0, ask).await;
+            let text = outcome.map_or_else(|error| error.to_string(), |()| "issued".to_owned());
+            assert!(text.contains(expected), "{text}");
+        }
     }
 
     #[test]

@@ -39,6 +39,8 @@ pub use inspect::{FileState, FileView, Inspection, ListView, inspect};
 pub(crate) use primaries::{Modes, SavedPrimaries};
 pub use record::{Generation, RESERVE_MAX, RegistrationId, ReserveController, Trust};
 pub use replace::SaveError;
+#[doc(hidden)]
+pub use trust::trust_if_new;
 pub use trust::{FloorPolicy, TrustChange, TrustError, trust};
 
 use quarantine::Quarantine;

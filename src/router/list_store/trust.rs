@@ -63,6 +63,19 @@ pub fn trust(dir: &Path, cluster: ClusterId, floors: FloorPolicy) -> Result<Trus
     trust_on(dir, Arc::new(HostDisk), cluster, floors)
 }
 
+/// Assigns a stopped router to a cluster, unless it has already adopted a list.
+pub fn trust_if_new(dir: &Path, cluster: ClusterId) -> Result<(), TrustError> {
+    let (store, loaded) = ListStore::open(dir, Arc::new(HostDisk))?;
+    if loaded.trust.floor.is_none() && !super::has_list(dir) {
+        let first = Trust {
+            cluster: Some(cluster),
+            ..Trust::default()
+        };
+        store.switch_trust(None, &first)?;
+    }
+    Ok(())
+}
+
 pub(super) fn trust_on(
     dir: &Path,
     disk: Arc<dyn Disk>,

@@ -206,7 +206,7 @@ impl Enroller {
     }
 
     async fn apply(&self, application: Application) -> Result<EnrollResponse, EnrolmentError> {
-        self.serving.check()?;
+        let (cluster, _) = self.serving.check()?;
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
         let trust = self.authority.trust.as_ref().ok_or(EnrolmentError::NoTrust)?;
         let Application {
@@ -261,6 +261,7 @@ impl Enroller {
             certificate,
             ca_controllers: trust.ca_controllers(),
             controllers,
+            cluster_id: cluster.to_bytes().into(),
         })
     }
 

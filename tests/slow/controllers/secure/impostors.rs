@@ -50,6 +50,7 @@ impl Enrolment for Impostor {
         let certificate = self.grants.clone().ok_or_else(|| Status::internal("thank you"))?;
         let ca_controllers = self.issuers.clone();
         Ok(Response::new(EnrollResponse {
+            cluster_id: Vec::new(),
             certificate,
             ca_controllers,
             controllers: Vec::new(),

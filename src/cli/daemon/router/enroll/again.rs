@@ -8,10 +8,9 @@ use crate::daemon::enrolment_arguments::RouterEnroll;
 use crate::shell::authority_dir::in_use::share_an_issuer;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
-use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::principal::{Principal, Role};
-use pilothouse_router::enrolling::{enroll, principal};
+use pilothouse_router::enrolling::{Enrolled, enroll_in_cluster, principal};
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_tls::authority::read_certificates;
 use pilothouse_tls::config::file_names::CA_CONTROLLERS;
@@ -27,19 +26,20 @@ pub(super) const fn router_of(owner: &Principal) -> Option<&RouterId> {
     }
 }
 
-/// Gets a certificate and replaces the files. Returns the router addresses of the cluster.
+/// Gets a certificate and replaces the files.
 pub(super) async fn replace(
     token: &JoinToken,
     tls_dir: &Path,
     with_new_key: bool,
     within: Duration,
     console: Console,
-) -> Result<Vec<Endpoint>, Failure> {
+) -> Result<Enrolled, Failure> {
     let next = Replacement::prepare(tls_dir, &principal(token).map_err(Failure::of)?, with_new_key);
     let next = next.map_err(Failure::of)?;
-    let granted = enroll(token, next.request_der(), within, rand::random)
+    let enrolled = enroll_in_cluster(token, next.request_der(), within, rand::random)
         .await
         .map_err(refused)?;
+    let granted = &enrolled.credentials;
     let trusted = read_certificates(&tls_dir.join(CA_CONTROLLERS)).unwrap_or_default();
     let keeps_an_issuer = share_an_issuer(&trusted, &granted.ca_controllers);
     next.complete(&granted.certificate, &granted.ca_controllers)
@@ -54,7 +54,7 @@ pub(super) async fn replace(
              --issuer controllers`; if the token is of another cluster, repeat this with one of the router's own",
         );
     }
-    Ok(granted.controllers)
+    Ok(enrolled)
 }
 
 /// The same for `--if-needed`. A stdin that never ends must not hold up the router's start either.

@@ -2,7 +2,9 @@
 //! `router::enrolling`.
 
 mod again;
+mod first_cluster;
 pub(super) mod locations;
+mod report;
 pub(super) mod second;
 mod settings;
 
@@ -11,51 +13,33 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use serde::Serialize;
-
+use self::first_cluster::FirstCluster;
 use self::locations::{RouterPaths, places};
+use self::report::report;
 use self::second::Attempt;
 pub(crate) use self::settings::{before_run, foreign_token};
+use crate::daemon::arguments::RouterFlags;
 use crate::daemon::enrolment_arguments::{RouterEnroll, SecretText};
 use crate::daemon::first_start;
 use crate::shell::config_layers::quoted;
-use crate::shell::flags::Output;
 use crate::shell::new_config::{refuse_existing, toml_lines, write_new};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::instant;
-use crate::shell::output::text::json;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::principal::{Principal, RoleKind};
-use pilothouse_domain::text::counted;
 use pilothouse_router::agent::AgentError;
 use pilothouse_router::config::{RouterConfig, RouterFile, SEEDS_MAX};
 use pilothouse_router::enrolling::first_list::{FirstListError, first_list, saved_list};
-use pilothouse_router::enrolling::{EnrollError, enroll as ask, principal};
+use pilothouse_router::enrolling::{EnrollError, enroll_in_cluster, principal};
 use pilothouse_router::list_store::OpenError;
 use pilothouse_router::status::HeldStatus;
 use pilothouse_rpc::join_token::{JOIN_TOKEN_CHARS_MAX, JoinToken};
 use pilothouse_tls::TlsFile;
 use pilothouse_tls::authority::{PrivateKey, describe, make_request_with_key, read_certificates};
 use pilothouse_tls::identity::{self, Enrolment};
-
-/// The result, as `-o json` prints it. Field names are stable.
-#[derive(Debug, Serialize)]
-struct EnrolmentReport {
-    router: String,
-    identity: String,
-    /// When the certificate expires.
-    until: String,
-    tls_dir: PathBuf,
-    data_dir: PathBuf,
-    config: PathBuf,
-    /// `EPOCH.INDEX`.
-    list_version: String,
-    /// Ids of the controllers in that list.
-    controllers: Vec<u64>,
-}
 
 pub(crate) async fn enroll(mut asked: RouterEnroll, console: Console) -> Result<ExitStatus, Failure> {
     locations::locate(&mut asked)?;
@@ -88,15 +72,15 @@ pub(crate) async fn enroll(mut asked: RouterEnroll, console: Console) -> Result<
 
 /// What asks for the enrollment: a command fails at once, and a daemon waits for its cluster.
 #[derive(Clone, Copy)]
-enum Start {
+enum Start<'a> {
     Command,
-    Daemon,
+    Daemon(&'a RouterFlags),
 }
 
 /// Gets the certificate and writes the configuration. Returns the least settings that fetch a list.
 async fn write_files(
     asked: &RouterEnroll,
-    start: Start,
+    start: Start<'_>,
     console: Console,
 ) -> Result<(JoinToken, RouterPaths, RouterConfig), Failure> {
     let places = places(asked)?;
@@ -106,18 +90,20 @@ async fn write_files(
     if owner.is_none() {
         locations::check_first(asked, &places, &principal)?;
     }
-    // An operator who names the directory of the certificate has chosen the other paths too.
-    let uses_a_home = asked.tls_dir.is_none() || asked.home.is_some();
-    if let Some(taken) = owner.iter().flatten().find_map(again::router_of)
-        && *taken != token.router
-        && uses_a_home
-        && !asked.again
-    {
-        return Err(taken_directory(asked, &places.tls_dir, taken, &token.router));
-    }
+    check_not_taken(
+        asked,
+        &places,
+        owner.iter().flatten().find_map(again::router_of),
+        &token,
+    )?;
     // Find configuration errors before the token is used up.
     router_file(&token, &places, &[]).validate().map_err(Failure::of)?;
-    let more = toml_lines(&settings::values(asked, &places.data_dir)?);
+    let values = settings::values(asked, &places.data_dir)?;
+    let more = toml_lines(&values);
+    let first_cluster = match start {
+        Start::Command => FirstCluster::of_command(&places.data_dir, asked.config.clone(), values),
+        Start::Daemon(flags) => FirstCluster::of_daemon(&places.data_dir, flags.values())?,
+    };
     let within = Duration::from_secs(asked.timeout.get().into());
     let _alone = first_start::lock(&places.tls_dir)?;
     let enrolment = identity::prepare(&places.tls_dir, &principal).map_err(Failure::of)?;
@@ -134,18 +120,20 @@ async fn write_files(
                     .then(|| token_for(asked, None).ok())
                     .flatten()
                     .unwrap_or_else(|| token.clone());
-                let seeds = certified(asked, &latest, &places, &made.key, console).await?;
+                let seeds = certified(asked, &latest, &places, &made.key, &first_cluster, console).await?;
                 Ok((latest, seeds))
             };
             let (used, seeds) = match start {
                 Start::Command => attempt().await?,
-                Start::Daemon => first_start::patiently(console, attempt).await?,
+                Start::Daemon(_) => first_start::patiently(console, attempt).await?,
             };
             token = used;
             seeds
         }
         Enrolment::Complete if asked.again || until(&identity::certificate(&places.tls_dir))? <= now() => {
-            again::replace(&token, &places.tls_dir, asked.again, within, console).await?
+            let enrolled = again::replace(&token, &places.tls_dir, asked.again, within, console).await?;
+            first_cluster.save(enrolled.cluster, console);
+            enrolled.credentials.controllers
         }
         Enrolment::Complete => {
             console.note(&format!(
@@ -173,6 +161,24 @@ fn attempt_of(asked: &RouterEnroll) -> Attempt<'_> {
         token_file: asked.token_file.as_deref(),
         id: asked.id.as_ref(),
     }
+}
+
+fn check_not_taken(
+    asked: &RouterEnroll,
+    places: &RouterPaths,
+    owner: Option<&RouterId>,
+    token: &JoinToken,
+) -> Result<(), Failure> {
+    // An operator who names the directory of the certificate has chosen the other paths too.
+    let uses_a_home = asked.tls_dir.is_none() || asked.home.is_some();
+    if let Some(taken) = owner
+        && *taken != token.router
+        && uses_a_home
+        && !asked.again
+    {
+        return Err(taken_directory(asked, &places.tls_dir, taken, &token.router));
+    }
+    Ok(())
 }
 
 fn taken_directory(asked: &RouterEnroll, tls_dir: &Path, taken: &RouterId, wanted: &RouterId) -> Failure {
@@ -248,13 +254,17 @@ async fn certified(
     token: &JoinToken,
     places: &RouterPaths,
     key: &PrivateKey,
+    first_cluster: &FirstCluster,
     console: Console,
 ) -> Result<Vec<Endpoint>, Failure> {
     let within = Duration::from_secs(asked.timeout.get().into());
     let made = make_request_with_key(&principal(token).map_err(Failure::of)?, key).map_err(Failure::of)?;
-    let granted = ask(token, &made.request_der, within, rand::random)
+    let enrolled = enroll_in_cluster(token, &made.request_der, within, rand::random)
         .await
         .map_err(|error| attempt_of(asked).explain(error, token))?;
+    // This comes first, because a router with a certificate does not enroll again.
+    first_cluster.save(enrolled.cluster, console);
+    let granted = enrolled.credentials;
     identity::complete(&places.tls_dir, &granted.certificate, &granted.ca_controllers).map_err(Failure::of)?;
     console.note(&format!(
         "{} issued a certificate to router {}",
@@ -368,39 +378,6 @@ fn until(certificate: &Path) -> Result<time::OffsetDateTime, Failure> {
 
 fn now() -> time::OffsetDateTime {
     SystemTime::now().into()
-}
-
-fn report(
-    token: &JoinToken,
-    principal: &Principal,
-    places: RouterPaths,
-    held: HeldStatus,
-    output: Output,
-    console: Console,
-) -> Result<(), Failure> {
-    let enrolled = EnrolmentReport {
-        router: token.router.to_string(),
-        identity: principal.to_string(),
-        until: instant(until(&identity::certificate(&places.tls_dir))?),
-        list_version: held.version_text,
-        controllers: held.controllers.iter().map(|id| id.get()).collect(),
-        tls_dir: places.tls_dir,
-        data_dir: places.data_dir,
-        config: places.config,
-    };
-    console.data(&match output {
-        Output::Json => json(&enrolled),
-        Output::Table => format!(
-            "{} in {}  valid until {}\nlist {} with {} in {}\n",
-            enrolled.identity,
-            enrolled.tls_dir.display(),
-            enrolled.until,
-            enrolled.list_version,
-            counted(enrolled.controllers.len(), "controller"),
-            enrolled.data_dir.display()
-        ),
-    })?;
-    Ok(())
 }
 
 fn refused(error: EnrollError) -> Failure {

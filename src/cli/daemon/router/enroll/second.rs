@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::{refused, token};
 use crate::daemon::change::socket;
-use crate::shell::homes::ROUTER;
+use crate::shell::homes::{self, ROUTER};
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::shell_word;
 use pilothouse_domain::ids::RouterId;
@@ -79,7 +79,11 @@ impl Attempt<'_> {
                 let failure = failure.doing(format!("router {id} already runs on this host"));
                 failure.hint(self.hint(id, home, 2))
             }
-            (Some(TokenRefusal::Used | TokenRefusal::IdTaken), _) => failure.doing(format!("the id {id} is taken")),
+            (Some(TokenRefusal::Used | TokenRefusal::IdTaken), _) => {
+                let (reason, hint) = failure.into_texts();
+                let failure = Failure::new(reason).doing(format!("the id {id} is taken"));
+                failure.hint(format!("{}; otherwise, {hint}", homes::of_another_user(ROUTER)))
+            }
             (Some(TokenRefusal::WrongSubject), Some(token)) if token.is_prefix => {
                 let prefix = token.router;
                 failure.hint(format!(

@@ -52,7 +52,7 @@ pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<
     };
     if !config.exists() || !enrolled_before(&asked, console).await? {
         check(flags.values())?;
-        write_files(&asked, Start::Daemon, console).await?;
+        write_files(&asked, Start::Daemon(flags), console).await?;
     }
     Ok(ExitStatus::Done)
 }
