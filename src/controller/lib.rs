@@ -36,6 +36,8 @@ pub use self::health::findings;
 pub use self::routers::{enrolment, service as router_service};
 #[doc(hidden)]
 pub use self::services::checks::attempt::Attempts;
+#[doc(hidden)]
+pub use self::transport::dialer::Dialer;
 pub use self::transport::{accept, call_limits, listeners, rate_limits, tasks};
 
 #[cfg(not(test))]

@@ -48,6 +48,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         // JSON has the id as text, not as bytes.
         .field_attribute(".pilothouse.admin.v1.StatusResponse.cluster_id", "#[serde(skip)]")
         .field_attribute(".pilothouse.admin.v1.RouterSummary.drain", "#[serde(skip)]")
+        .field_attribute(
+            ".pilothouse.admin.v1.StatusResponse.founding_obstacle",
+            "#[serde(skip)]",
+        )
         .field_attribute(".pilothouse.admin.v1.StatusResponse.used_ids", "#[serde(skip)]")
         .codec_path("crate::codec::Codec")
         // Deterministic encoding: canonical bytes may not depend on a hash map's order.

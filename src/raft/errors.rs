@@ -119,7 +119,7 @@ pub enum PeerError {
 pub enum EnlistRefusal {
     #[error(transparent)]
     Rejected(#[from] PeerRejected),
-    #[error("this controller already belongs to cluster {cluster} (epoch {epoch}): wipe its data directory first")]
+    #[error("this controller already belongs to cluster {cluster} (epoch {epoch}), so it cannot join another")]
     Taken { cluster: ClusterId, epoch: Epoch },
     #[error("this controller is configured as controller {configured}, not {offered}: correct `id`")]
     OtherId {

@@ -39,6 +39,8 @@ struct Inner {
     failures: BTreeMap<Endpoint, u32>,
     /// Endpoints whose last connection attempt failed, or found no usable list.
     unreachable: BTreeSet<Endpoint>,
+    /// Endpoints that the held list has named during a session there.
+    listed: BTreeSet<Endpoint>,
 }
 
 #[derive(Debug)]
@@ -225,6 +227,19 @@ impl SessionRegistry {
     #[must_use]
     pub fn is_unreachable(&self, endpoint: &Endpoint) -> bool {
         self.inner.lock().unreachable.contains(endpoint)
+    }
+
+    pub(crate) fn mark_listed(&self, endpoint: &Endpoint) {
+        let mut inner = self.inner.lock();
+        if inner.listed.len() >= REMEMBERED_MAX {
+            inner.listed.clear();
+        }
+        inner.listed.insert(endpoint.clone());
+    }
+
+    /// Whether the held list has named this endpoint during a session there, since the router's start.
+    pub(crate) fn was_listed(&self, endpoint: &Endpoint) -> bool {
+        self.inner.lock().listed.contains(endpoint)
     }
 
     fn identified(&self, number: u64, by: ControllerIdentity) {

@@ -94,6 +94,8 @@ pub struct Facts {
     pub source: String,
     /// Controllers that the router can currently reach.
     pub reached: Vec<u64>,
+    /// Whether its latest attempts at all other controllers have failed.
+    pub reaches_no_other: bool,
     /// Controllers whose signatures of the held list the router has verified.
     pub signers: Vec<u64>,
     /// Reason of the last rejected list; empty if the router has accepted one since.
@@ -140,6 +142,7 @@ impl LiveSession {
             heard: Instant::now(),
             source: String::new(),
             reached: Vec::new(),
+            reaches_no_other: false,
             signers: Vec::new(),
             last_refusal: String::new(),
             outputs: None,

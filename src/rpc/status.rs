@@ -318,7 +318,7 @@ impl From<AdminError> for Status {
             AdminError::NotMember => (
                 FailedPrecondition,
                 "not_member",
-                "start all controllers of a new cluster (the logs say which is missing); otherwise ask a member",
+                "start all controllers of a new cluster (`pilothouse check` says which is missing); otherwise ask a member",
             ),
             AdminError::TooManyHops { .. } => (
                 Unavailable,

@@ -74,6 +74,12 @@ pub trait HasView {
         0
     }
 
+    /// Whether the responding controller tries to form the cluster, and so knows best what prevents that.
+    #[doc(hidden)]
+    fn is_founding(&self) -> bool {
+        false
+    }
+
     /// The view as it was stated; `None` from older builds.
     fn view(&self) -> Option<&admin::View>;
 }
@@ -91,6 +97,12 @@ impl HasView for admin::StatusResponse {
     fn applied_index(&self) -> u64 {
         let own = self.members.iter().find(|member| member.id == self.answered_by);
         own.map_or(0, |member| member.applied_index)
+    }
+
+    fn is_founding(&self) -> bool {
+        self.founding_obstacle
+            .as_ref()
+            .is_some_and(|obstacle| obstacle.from_first_founder)
     }
 
     /// Older builds do not state the role, but it follows from the other fields.

@@ -125,14 +125,19 @@ async fn until_leader(reach: &Reach) -> Result<StatusResponse, Failure> {
 async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let answer = ask(reach).await?;
     let view = View::of(&answer);
-    staleness::warn(&view, console);
+    let formed = staleness::check_formed(&answer);
+    if formed.is_ok() {
+        staleness::warn(&view, console);
+    }
     console.data(&match reach.output.output {
         Output::Json => json(&status_json(&answer)),
+        Output::Table if formed.is_err() => String::new(),
         Output::Table if reach.output.wide => {
             status_without(&answer, console.style(), &[]) + "\n" + &members_without(&answer, console.style(), &[])
         }
         Output::Table => status(&answer, console.style()),
     })?;
+    formed?;
     staleness::check(&view)?;
     for member in answer
         .members

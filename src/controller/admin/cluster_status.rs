@@ -109,6 +109,7 @@ impl ClusterStatus {
                 .map_or(0, |_| self.node().read(|state| state.next_id()).get()),
             used_ids: self.node().read(used_ids),
             view: Some(view.wire),
+            founding_obstacle: founding_obstacle(self.node()),
         }
     }
 
@@ -289,6 +290,15 @@ fn conditions(answer: &SessionsResponse) -> Vec<ReportedEvent> {
         .into_iter()
         .filter_map(|record| events::to_admin(record, 0).told)
         .collect()
+}
+
+fn founding_obstacle(node: &Node) -> Option<admin::FoundingObstacle> {
+    let obstacle = node.founding_obstacle()?;
+    Some(admin::FoundingObstacle {
+        message: format!("{} has no cluster yet: {obstacle}", node.settings().name),
+        hint: obstacle.hint().to_owned(),
+        from_first_founder: node.is_first_founder(),
+    })
 }
 
 fn used_ids(state: &ClusterState) -> Vec<u64> {

@@ -196,6 +196,13 @@ impl RunningController {
         self.controller.serving.is_removed()
     }
 
+    /// Like [`Self::is_removed`], for a caller that has passed this value to [`Self::until`].
+    #[doc(hidden)]
+    pub fn removal_probe(&self) -> impl Fn() -> bool + use<> {
+        let serving = self.controller.serving.clone();
+        move || serving.is_removed()
+    }
+
     pub fn events(&self) -> &Events {
         &self.controller.events
     }

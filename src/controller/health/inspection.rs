@@ -172,6 +172,21 @@ fn probe(name: String, outcome: Result<(), String>) -> Probe {
     }
 }
 
+fn check_membership(controller: &Inspector) -> Result<(), String> {
+    let node = controller.serving.node();
+    if controller.serving.is_removed() {
+        return Err("this controller was removed from its cluster".into());
+    }
+    match node.founding_obstacle() {
+        Some(obstacle) => Err(format!(
+            "this controller belongs to no cluster yet: {obstacle} (hint: {})",
+            obstacle.hint()
+        )),
+        None if node.me().is_blank() => Err("this controller belongs to no cluster yet".into()),
+        None => Ok(()),
+    }
+}
+
 /// The checks of `/readyz`.
 pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
     let check = |name, run: fn(&Inspector) -> Result<(), String>| {
@@ -184,13 +199,7 @@ pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
             RaftRole::Stopped => Err("Raft has stopped; see the log".into()),
             _ => Ok(()),
         }),
-        check("member", |controller| {
-            match (controller.serving.is_removed(), controller.serving.node().me().cluster) {
-                (true, _) => Err("this controller was removed from its cluster".into()),
-                (false, None) => Err("this controller belongs to no cluster yet".into()),
-                (false, Some(_)) => Ok(()),
-            }
-        }),
+        check("member", check_membership),
         check("leader", |controller| match controller.serving.leader() {
             LeaderView { leader: Some(_), .. } => Ok(()),
             LeaderView {

@@ -45,7 +45,7 @@ pub(crate) fn line(serving: &Serving, publisher: &ListPublisher) -> String {
 impl std::fmt::Display for Summary {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.removed {
-            return f.write_str("removed from its cluster; its data may be deleted");
+            return f.write_str("removed from its cluster; it can be stopped");
         }
         if !self.member {
             return f.write_str("blank: belongs to no cluster yet");

@@ -10,7 +10,7 @@ use pilothouse_raft::{Dial, DialFuture, Io};
 use pilothouse_tls::Security;
 
 #[derive(Debug, Clone)]
-pub(crate) struct Dialer(pub(crate) Security);
+pub struct Dialer(pub Security);
 
 impl Dial for Dialer {
     fn dial(&self, to: &Endpoint, whom: Option<ControllerId>) -> DialFuture {

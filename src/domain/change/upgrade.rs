@@ -87,7 +87,7 @@ impl Blocker {
             Self::NotAnnounced { .. } => "wait a few seconds for the leader",
             Self::StateDiffers { .. } => {
                 "do not finalize: one of the two states is wrong; compare the other members, remove the one \
-                 that differs from a majority, wipe its data directory, and add it again under a new id"
+                 that differs from a majority, and replace it as `pilothouse help recovery` describes"
             }
             Self::NotCompared { .. } => "wait until it has caught up; it is compared again every few seconds",
         }

@@ -317,7 +317,7 @@ impl CommandRefusal {
             Self::BansFull => {
                 "lift bans that are not needed any more: `pilothouse routers unban`, `pilothouse admins unban`"
             }
-            Self::EarlierStart => "remove that controller, wipe its data directory and add it again",
+            Self::EarlierStart => "replace that controller as `pilothouse help recovery` describes",
             Self::AlreadyFounded | Self::NotAMember | Self::VersionTooLong | Self::NoCommonProtocol => "",
         }
     }

@@ -7,7 +7,7 @@ use super::phrases::{acknowledged, elsewhere, expiry, in_use, led_before, named,
 use super::subject::Subject;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::feature::FeatureLevel;
-use pilothouse_domain::ids::{ControllerId, ControllerName};
+use pilothouse_domain::ids::{ClusterId, ControllerId, ControllerName};
 use pilothouse_domain::text::{counted, routers_that};
 
 /// A condition that a controller found in a periodic check of its disk, clock, links or the other members.
@@ -110,7 +110,8 @@ pub enum Event {
     RouterRegistered { router: String, others: u64 },
     #[error("this controller was removed from the cluster")]
     #[strum(
-        message = "its data stays; stop the process, or wipe its data directory to let it join as a new controller"
+        message = "stop it; its host can join again only as a new controller, with a new invitation from `pilothouse \
+                   cluster invite`"
     )]
     Removed,
     /// A controller became leader.
@@ -244,7 +245,10 @@ pub enum Event {
     CertificateUnusable { message: String },
     /// A certificate expires soon or has expired.
     #[error("a certificate ({certificate}) {}", expiry(.within, *.over))]
-    #[strum(message = "renew it with `pilothouse pki rotate` or `pki renew`; the new file is used without a restart")]
+    #[strum(
+        message = "renew it with `pilothouse pki rotate` or `pki renew`, which needs no restart; a router renews its own \
+                   certificate if its configuration has `renew_certificate = true`"
+    )]
     CertificateExpires {
         /// The name of the file, such as `certificate` or `ca-routers`.
         certificate: &'static str,
@@ -482,7 +486,7 @@ pub enum Event {
     #[error("controller {controller} at {at} runs this cluster {} in epoch {own}", elsewhere(*.theirs))]
     #[strum(
         message = "the cluster was recovered or restored without one of the two: choose one epoch, stop all controllers of \
-                       the other, and add them again with empty data directories; routers follow the later epoch"
+                       the other, and invite their hosts again; routers follow the later epoch"
     )]
     EpochsDiffer {
         controller: ControllerId,
@@ -689,4 +693,62 @@ pub enum Event {
                    port; if this host does not use the service, write a template without it"
     )]
     TemplateIgnoresPrimary { services: String, path: String },
+
+    #[error(
+        "{} been able to use only controller {controller} for {after_s} s or more, although another controller is in \
+         service; without controller {controller}, such a router would learn of no change",
+        routers_that(.routers, .examples, "has", "have")
+    )]
+    #[strum(
+        message = "open the other controllers' router ports to the routers' hosts; `pilothouse routers show ID --live` \
+                   shows what is wrong with each address"
+    )]
+    RoutersDependent {
+        controller: ControllerId,
+        routers: usize,
+        examples: String,
+        after_s: u64,
+    },
+
+    #[error(
+        "{} to another cluster, so the lists of this cluster ({cluster}) are refused there",
+        routers_that(.routers, .examples, "belongs", "belong")
+    )]
+    #[strum(
+        message = "controllers found a new cluster if they start without their data, or as another user; see \"A second \
+                   cluster was founded\" in `pilothouse help recovery`"
+    )]
+    RoutersForeign {
+        cluster: ClusterId,
+        routers: usize,
+        examples: String,
+    },
+
+    #[error("the address of controller {controller} ({name}) answers for another cluster, {cluster}")]
+    #[strum(
+        message = "stop the controller on that host, which was started with other data or as another user; then see \
+                   \"A second cluster was founded\" in `pilothouse help recovery`"
+    )]
+    MemberForeign {
+        controller: ControllerId,
+        name: ControllerName,
+        cluster: ClusterId,
+    },
+
+    #[error("controller {controller} ({name}) was started without its data, so it takes no part in the cluster")]
+    #[strum(
+        message = "start it with its data, as the user that ran it before; if the data is lost, its log says how the \
+                   host joins again"
+    )]
+    MemberBlank {
+        controller: ControllerId,
+        name: ControllerName,
+    },
+
+    #[error("the router reaches no address in its list, and depends on the former address {at}: {message}")]
+    #[strum(
+        message = "let the router's host resolve and reach the addresses in `pilothouse cluster members`, or correct them \
+                   with `pilothouse cluster set-address`"
+    )]
+    AddressOutdated { at: String, message: String },
 }

@@ -273,4 +273,17 @@ kinds! {
     TemplateIgnoresPrimary: Router, Lasting, Warning,
         "A built-in template for nginx, HAProxy or a hosts file lists all servers of a service that has a primary. Ends \
          when the router has a forwarder for that service, or no such template.";
+
+    RoutersDependent: Controller, Measured, Warning,
+        "For 60 s, routers of this controller have failed to use any other controller, although another one was running \
+         and not drained. Ends when each reaches a second controller, or when no other controller is in service.";
+    RoutersForeign: Cluster, Measured, Warning,
+        "Routers refuse the lists because they belong to another cluster. Ends 60 s after the last such refusal.";
+    MemberForeign: Cluster, Lasting, Warning,
+        "A controller of another cluster answers at the address of a member. Ends when it stops, or the member is removed.";
+    MemberBlank: Cluster, Lasting, Warning,
+        "A controller without data answers at the address of a member. Ends when it stops, or the member is removed.";
+    AddressOutdated: Router, Measured, Warning,
+        "The router has sessions only at addresses that have left its list, and cannot connect to any listed address. \
+         Ends when it can.";
 }

@@ -157,6 +157,9 @@ impl Event {
             | Self::LeaderUnsteady { controller, .. }
             | Self::CheckDisagrees { controller, .. }
             | Self::StorageLost { controller, .. }
+            | Self::RoutersDependent { controller, .. }
+            | Self::MemberForeign { controller, .. }
+            | Self::MemberBlank { controller, .. }
             | Self::PromotionWaits { controller, .. } => Subject::Controller(controller.to_string()),
             _ => Subject::Itself,
         }
@@ -315,6 +318,8 @@ impl Event {
             StorageLost { controller, path }, LinkDown { one, other, urgent },
             BackupInUse { service, address }, PrimaryReturning { service, address },
             TemplateIgnoresPrimary { services, path },
+            RoutersDependent { controller, routers, examples, after_s }, RoutersForeign { cluster, routers, examples },
+            MemberForeign { controller, name, cluster }, MemberBlank { controller, name }, AddressOutdated { at },
             BacklogShort { limit };
 
             Self::LeaderChanged { leader: controller, term, before: None } => facts![controller, term],

@@ -77,7 +77,15 @@ impl EventRing {
             .filter(|before| event.repeats(&before.event))
         {
             // It is no new event, but operators must see the current reason.
-            if matches!(name.0, Kind::ServiceDown | Kind::AddressFailing | Kind::CheckDisagrees) {
+            if matches!(
+                name.0,
+                Kind::ServiceDown
+                    | Kind::AddressFailing
+                    | Kind::CheckDisagrees
+                    | Kind::RoutersDependent
+                    | Kind::RoutersForeign
+                    | Kind::AddressOutdated
+            ) {
                 before.event = event;
             }
             return None;

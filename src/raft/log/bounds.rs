@@ -57,7 +57,7 @@ pub(crate) struct TermAndIndexBounds {
 pub(crate) enum OutOfBounds {
     #[error(
         "{what} {value} is beyond {limit}, the highest that this controller accepts now: no cluster reaches it in normal \
-         operation; remove the controller that reports it, wipe its data directory and add it again"
+         operation; replace the controller that reports it, as `pilothouse help recovery` describes"
     )]
     TooHigh { what: &'static str, value: u64, limit: u64 },
     #[error(

@@ -12,6 +12,8 @@ pub(crate) mod client;
 mod commit_delay;
 pub(crate) mod convert;
 pub(crate) mod discovery;
+#[doc(hidden)]
+pub mod founders;
 pub(crate) mod peer_channel;
 pub mod peer_record;
 #[doc(hidden)]

@@ -91,15 +91,15 @@ pub enum PeerRejected {
     WrongCertificate { caller: String, id: ControllerId },
     #[error(
         "the controller there is blank (incarnation {incarnation}), it belongs to no cluster: if it was a member, its \
-         data directory was wiped; remove its old id with `pilothouse cluster remove`, then add it again with \
-         `join = true` and `pilothouse cluster add`"
+         data directory was wiped; remove its old id with `pilothouse cluster remove`, then invite its host again, \
+         or after a manual setup use `join = true` and `pilothouse cluster add`"
     )]
     Blank { incarnation: Incarnation },
     #[error("the message is for cluster {theirs}, this controller belongs to cluster {own}: check the peer addresses")]
     WrongCluster { theirs: ClusterId, own: ClusterId },
     #[error(
         "the message is of epoch {theirs}, this controller is in epoch {own}: the one of the lower epoch missed a \
-         recovery; wipe its data directory and add it again"
+         recovery; replace it as `pilothouse help recovery` describes"
     )]
     WrongEpoch { theirs: Epoch, own: Epoch },
     #[error("the message is for controller {meant}, this is controller {own}: two members have the same peer address")]
@@ -118,8 +118,8 @@ pub enum PeerRejected {
     )]
     DuplicateId { id: ControllerId },
     #[error(
-        "controller {id} was removed from the cluster, and its id is never used again: stop it, or wipe its data \
-         directory and add it as a new controller"
+        "controller {id} was removed from the cluster, and its id is never used again: stop it; its host can join \
+         as a new controller, as `pilothouse help recovery` describes"
     )]
     Removed { id: ControllerId },
     #[error(
@@ -129,12 +129,13 @@ pub enum PeerRejected {
     NotAMember { id: ControllerId, leader: ControllerId },
     #[error(
         "controller {id} runs on an older copy of its data directory, and has forgotten what it acknowledged: remove \
-         controller {id}, wipe that directory and add it again; if it is a second process beside the original, stop it"
+         controller {id}, and replace it as `pilothouse help recovery` describes; if it is a second process beside the \
+         original, stop it"
     )]
     OlderCopy { id: ControllerId },
     #[error(
         "controller {id} acknowledged log entry {index} and does not have it any more: its disk went back in time; \
-         remove controller {id}, wipe its data directory and add it again"
+         remove controller {id}, and replace it as `pilothouse help recovery` describes"
     )]
     LostEntries { id: ControllerId, index: u64 },
     #[error("controller {asked} was asked, and another process answered: two members have the same peer address")]

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::snapshot_transfers::SnapshotTransfers;
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
-use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::timing::{Timing, median, millis, steady};
 use pilothouse_proto::peer;
 
@@ -26,6 +26,15 @@ pub struct Links {
     pub(crate) transfers: SnapshotTransfers,
     observed: Mutex<BTreeMap<ControllerId, Link>>,
     broken: Mutex<Vec<[ControllerId; 2]>>,
+    strangers: Mutex<BTreeMap<ControllerId, Stranger>>,
+}
+
+/// A controller that answers at the address of a member, without belonging to the member's cluster.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stranger {
+    Blank,
+    OfCluster(ClusterId),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +62,24 @@ impl Links {
     #[doc(hidden)]
     pub fn set_broken(&self, pairs: Vec<[ControllerId; 2]>) {
         *self.broken.lock() = pairs;
+    }
+
+    /// The stranger that answered when this member was last asked who it is.
+    #[doc(hidden)]
+    pub fn stranger_at(&self, member: ControllerId) -> Option<Stranger> {
+        self.strangers.lock().get(&member).copied()
+    }
+
+    pub(crate) fn record_stranger(&self, member: ControllerId, stranger: Option<Stranger>) {
+        let mut strangers = self.strangers.lock();
+        match stranger {
+            Some(stranger) => strangers.insert(member, stranger),
+            None => strangers.remove(&member),
+        };
+        // The lowest id is the most likely to be a former member.
+        if strangers.len() > LINKS_MAX {
+            strangers.pop_first();
+        }
     }
 
     /// Records that a member has accepted a message of this leader.

@@ -8,9 +8,11 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::join_all;
 use tokio::time::Duration;
 
-use crate::errors::{EnlistRefusal, PeerError, StartError};
+use crate::errors::{EnlistRefusal, StartError};
+use crate::network::founders::{Obstacle, RunningFounder};
 use crate::network::peer_record::PeerRecord;
 use crate::node::Node;
 use crate::node::inner::NodeInner;
@@ -21,7 +23,7 @@ use pilothouse_domain::access::Caller;
 use pilothouse_domain::controller_list::{ClusterIdentity, Epoch};
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
-use pilothouse_domain::membership_change::{self, Unfoundable};
+use pilothouse_domain::membership_change;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_proto::peer::Header;
 use pilothouse_storage::{Assignment, Directory};
@@ -31,44 +33,6 @@ const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Founders never start at the same instant, so a missing one is no warning for this long.
 const FOUNDERS_START_WITHIN: Duration = Duration::from_secs(10);
-
-/// Why the cluster cannot be formed yet. The controller retries.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-enum Obstacle {
-    #[error("waiting for controller {id}: {reason}")]
-    Unreachable { id: ControllerId, reason: PeerError },
-    #[error("{at} responds as {found}, but initial_members has {expected}: correct initial_members on all members")]
-    WrongName {
-        at: String,
-        found: String,
-        expected: String,
-    },
-    #[error(
-        "initial_members differs, so no cluster is formed: controller {id} has {theirs}; this one has {own}: give all of \
-         them the same list"
-    )]
-    WrongMembers {
-        id: ControllerId,
-        theirs: String,
-        own: String,
-    },
-    #[error("controller {id} is configured with `join = true`: give it the same initial_members as the others")]
-    Joins { id: ControllerId },
-    #[error("two of initial_members are the same process: give each its own address")]
-    SameProcess,
-    #[error(
-        "controller {id} already belongs to cluster {cluster}, so no new one is formed: if this controller was a \
-         member of it, remove its old id there and add it again with `join = true`; if cluster {cluster} was never \
-         completed, wipe the data directory of controller {id}"
-    )]
-    InOtherCluster { id: ControllerId, cluster: ClusterId },
-    #[error("controller {id} was replaced while the cluster was formed: starting over")]
-    Replaced { id: ControllerId },
-    #[error("{0}; no cluster is formed until this is corrected")]
-    Unfoundable(#[from] Unfoundable),
-    #[error("cannot write the new cluster to disk: {reason}")]
-    Disk { reason: String },
-}
 
 impl Node {
     /// Starts a node on an open data directory. Raft starts now if the directory has an identity, else once the node
@@ -86,6 +50,25 @@ impl Node {
         }
         node.spawn("bootstrap", run(node.clone()));
         Ok(node)
+    }
+
+    /// Why the cluster of this founder is not formed yet.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn founding_obstacle(&self) -> Option<Obstacle> {
+        // The latest attempt may be some seconds older than this controller's enlistment.
+        let is_waiting = self.me().is_blank() || self.is_first_founder() && self.status().last_log.is_none();
+        self.inner.obstacle.lock().clone().filter(|_| is_waiting)
+    }
+
+    /// Whether this is the initial member with the lowest id, which forms the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_first_founder(&self) -> bool {
+        match &self.settings().bootstrap {
+            Bootstrap::InitialMembers(members) => members.iter().map(|member| member.id).min() == self.settings().id,
+            Bootstrap::Join => false,
+        }
     }
 
     /// Accepts the id and the cluster that another controller assigns to this one.
@@ -123,26 +106,26 @@ async fn run(node: Node) {
     let Some(founder) = members.iter().map(|member| member.id).min() else {
         return;
     };
-    let founds = node.settings().id == Some(founder);
     let mut last_logged: Option<(tokio::time::Instant, Obstacle)> = None;
     let began = tokio::time::Instant::now();
     for attempt in 0.. {
-        let result = if founds {
-            form_cluster(&node, &members).await
+        let result = if node.is_first_founder() {
+            form_cluster(&node, founder, &members).await
         } else {
-            await_enlistment(&node, &members).await
+            await_enlistment(&node, founder, &members).await
         };
+        *node.inner.obstacle.lock() = result.clone().err();
         let Err(obstacle) = result else { return };
         let repeated = last_logged
             .as_ref()
             .is_some_and(|(at, logged)| *logged == obstacle && at.elapsed() < OBSTACLE_LOG_INTERVAL);
         if !repeated {
-            if let Obstacle::Unreachable { id, .. } = &obstacle
+            if let Some(id) = awaited(&obstacle)
                 && began.elapsed() < FOUNDERS_START_WITHIN
             {
                 tracing::info!("waiting for controller {id}, to form the cluster");
             } else {
-                tracing::warn!(%obstacle, "the cluster is not formed yet");
+                tracing::warn!(%obstacle, hint = obstacle.hint(), "the cluster is not formed yet");
             }
             last_logged = Some((tokio::time::Instant::now(), obstacle));
         }
@@ -150,7 +133,16 @@ async fn run(node: Node) {
     }
 }
 
-async fn form_cluster(node: &Node, members: &[InitialMember]) -> Result<(), Obstacle> {
+/// The controller that only needs to start, or to take its next step.
+fn awaited(obstacle: &Obstacle) -> Option<ControllerId> {
+    match obstacle {
+        Obstacle::Unreachable(missing) => missing.first().map(|(id, _)| *id),
+        Obstacle::NotEnlisted { founder } => Some(*founder),
+        _ => None,
+    }
+}
+
+async fn form_cluster(node: &Node, own: ControllerId, members: &[InitialMember]) -> Result<(), Obstacle> {
     if let Ok(raft) = node.running()
         && raft.is_initialized().await.unwrap_or(false)
     {
@@ -164,8 +156,8 @@ async fn form_cluster(node: &Node, members: &[InitialMember]) -> Result<(), Obst
     // Check all of them before changing any.
     for (id, record) in &others {
         match record.cluster {
-            Some(theirs) if theirs != cluster || record.id != Some(*id) || record.last_log.is_some() => {
-                return Err(Obstacle::InOtherCluster {
+            Some(theirs) if theirs != cluster || record.id != Some(*id) => {
+                return Err(Obstacle::InUnfinishedCluster {
                     id: *id,
                     cluster: theirs.0,
                 });
@@ -173,9 +165,6 @@ async fn form_cluster(node: &Node, members: &[InitialMember]) -> Result<(), Obst
             _ => {}
         }
     }
-    let own = node.settings().id.ok_or_else(|| Obstacle::Disk {
-        reason: "no id is configured".to_owned(),
-    })?;
     check_list(node, cluster, own, &others)?;
     let assignment = Assignment {
         cluster: cluster.0,
@@ -186,7 +175,7 @@ async fn form_cluster(node: &Node, members: &[InitialMember]) -> Result<(), Obst
         .await
         .map_err(|reason| Obstacle::Disk { reason })?;
     for (id, record) in others.iter().filter(|(_, record)| record.is_blank()) {
-        let unreachable = |reason| Obstacle::Unreachable { id: *id, reason };
+        let unreachable = |reason| Obstacle::Unreachable(vec![(*id, reason)]);
         let peer = members
             .iter()
             .filter(|member| member.id == *id)
@@ -203,7 +192,7 @@ async fn form_cluster(node: &Node, members: &[InitialMember]) -> Result<(), Obst
     for ((id, record), (_, before)) in enlisted.iter().zip(&others) {
         let same =
             record.incarnation == before.incarnation && record.cluster == Some(cluster) && record.id == Some(*id);
-        if !same || record.last_log.is_some() {
+        if !same {
             return Err(Obstacle::Replaced { id: *id });
         }
     }
@@ -245,8 +234,9 @@ fn check_list(
 }
 
 async fn initialize(node: &Node, members: Vec<Member>, cluster: ClusterId) -> Result<(), Obstacle> {
-    let disk = |reason: String| Obstacle::Disk { reason };
-    let raft = node.running().map_err(|reason| disk(reason.to_owned()))?;
+    let raft = node.running().map_err(|reason| Obstacle::NotInitialized {
+        reason: reason.to_owned(),
+    })?;
     let count = members.len();
     let nodes = members.into_iter().map(|member| (member.id.get(), member.into()));
     match raft
@@ -258,7 +248,37 @@ async fn initialize(node: &Node, members: Vec<Member>, cluster: ClusterId) -> Re
             Ok(())
         }
         Err(_) if raft.is_initialized().await.unwrap_or(false) => Ok(()),
-        Err(error) => Err(disk(error.to_string())),
+        Err(error) => Err(Obstacle::NotInitialized {
+            reason: error.to_string(),
+        }),
+    }
+}
+
+/// The records of all other initial members. A silent member must not hide another member that already has a cluster.
+async fn ask_others<'a>(
+    node: &Node,
+    members: &'a [InitialMember],
+) -> Result<Vec<(&'a InitialMember, PeerRecord)>, Obstacle> {
+    let others = Vec::from_iter(members.iter().filter(|member| node.settings().id != Some(member.id)));
+    let responses = join_all(others.iter().map(|member| node.identify(&member.peer, Some(member.id)))).await;
+    let mut records = Vec::new();
+    let mut missing = Vec::new();
+    for (member, response) in others.into_iter().zip(responses) {
+        if let Some(running) = RunningFounder::of(member, &response) {
+            return Err(Obstacle::AlreadyFormed(running));
+        }
+        match response {
+            Ok(record) => records.push((member, record)),
+            Err(reason) => missing.push((member.id, reason)),
+        }
+    }
+    for (member, record) in &records {
+        check_initial_members(member.id, members, record)?;
+    }
+    if missing.is_empty() {
+        Ok(records)
+    } else {
+        Err(Obstacle::Unreachable(missing))
     }
 }
 
@@ -266,10 +286,8 @@ async fn initialize(node: &Node, members: Vec<Member>, cluster: ClusterId) -> Re
 async fn identify_all(node: &Node, members: &[InitialMember]) -> Result<Vec<(ControllerId, PeerRecord)>, Obstacle> {
     let mut records = Vec::with_capacity(members.len());
     let mut seen = BTreeSet::from([node.me().incarnation]);
-    for member in members.iter().filter(|member| node.settings().id != Some(member.id)) {
+    for (member, record) in ask_others(node, members).await? {
         let id = member.id;
-        let unreachable = |reason| Obstacle::Unreachable { id, reason };
-        let record = node.identify(&member.peer, Some(id)).await.map_err(unreachable)?;
         if !seen.insert(record.incarnation) {
             return Err(Obstacle::SameProcess);
         }
@@ -284,7 +302,6 @@ async fn identify_all(node: &Node, members: &[InitialMember]) -> Result<Vec<(Con
         if record.joins && record.is_blank() {
             return Err(Obstacle::Joins { id });
         }
-        check_initial_members(id, members, &record)?;
         records.push((id, record));
     }
     Ok(records)
@@ -294,10 +311,6 @@ async fn identify_all(node: &Node, members: &[InitialMember]) -> Result<Vec<(Con
 /// differ.
 fn check_initial_members(id: ControllerId, own: &[InitialMember], record: &PeerRecord) -> Result<(), Obstacle> {
     let theirs = &record.initial_members;
-    if record.last_log.is_some() {
-        // It is a member already, so its list no longer matters.
-        return Ok(());
-    }
     let named = |members: &[InitialMember]| members.iter().map(|m| (m.id, m.name.clone())).collect::<BTreeSet<_>>();
     if theirs.is_empty() || named(theirs) == named(own) {
         return Ok(());
@@ -314,32 +327,17 @@ fn check_initial_members(id: ControllerId, own: &[InitialMember], record: &PeerR
 }
 
 /// Waits to be enlisted. A member whose data directory was wiped waits in vain; the returned obstacle says so.
-async fn await_enlistment(node: &Node, members: &[InitialMember]) -> Result<(), Obstacle> {
+async fn await_enlistment(node: &Node, founder: ControllerId, members: &[InitialMember]) -> Result<(), Obstacle> {
     if !node.me().is_blank() {
         return Ok(());
     }
-    let mut formed = None;
-    for member in members.iter().filter(|member| node.settings().id != Some(member.id)) {
-        let id = member.id;
-        let unreachable = |reason| Obstacle::Unreachable { id, reason };
-        let record = node.identify(&member.peer, Some(id)).await.map_err(unreachable)?;
-        check_initial_members(id, members, &record)?;
-        // While a cluster is being formed, its members have its id but no log entry.
-        formed = formed.or(record
-            .cluster
-            .filter(|_| record.last_log.is_some())
-            .map(|(cluster, _)| (id, cluster)));
+    let asked = ask_others(node, members).await;
+    // The cluster may have formed with this controller while it asked.
+    if !node.me().is_blank() {
+        return Ok(());
     }
-    match formed {
-        Some((id, cluster)) if node.me().is_blank() => Err(Obstacle::InOtherCluster { id, cluster }),
-        _ => Err(Obstacle::Unreachable {
-            id: members.iter().map(|member| member.id).min().unwrap_or(members[0].id),
-            reason: PeerError::Unreachable {
-                at: "the founder".to_owned(),
-                reason: "it has not enlisted this controller yet".to_owned(),
-            },
-        }),
-    }
+    asked?;
+    Err(Obstacle::NotEnlisted { founder })
 }
 
 /// Decides whether this controller accepts an enlistment, and returns its assignment.

@@ -8,8 +8,9 @@ use tokio::time::timeout;
 
 use crate::network::peer_channel::{ChannelPool, Traffic};
 use crate::network::peer_record::PeerRecord;
+use crate::peers::links::{Links, Stranger};
 use crate::state::machine::AppliedState;
-use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::starts::Start;
 use pilothouse_proto::peer::IdentifyRequest;
@@ -25,6 +26,8 @@ const CONNECTED_VOTERS_MAX: usize = 7;
 /// Raft's own messages are not enough for this, because followers contact each other only for elections.
 pub(super) struct MemberChecks {
     pub(super) id: ControllerId,
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) links: Arc<Links>,
     pub(super) applied: Arc<AppliedState>,
     pub(super) pool: Arc<ChannelPool>,
 }
@@ -58,12 +61,23 @@ impl MemberChecks {
 
     /// Returns the start of the member's process, if its build counts them; `None` if the member does not respond.
     async fn identify(&self, member: &Member) -> Option<Option<Start>> {
-        let record = self.ask(member, Traffic::Relay).await?;
+        let record = self.ask(member, Traffic::Relay).await;
+        let stranger = record.as_ref().and_then(|record| self.stranger_in(record));
+        self.links.record_stranger(member.id, stranger);
+        let record = record?;
         if self.pool.check_record(member, &record).is_err() {
             self.pool.reconnect(member.id);
             return None;
         }
         Some(record.start.map(|lineage| lineage.start))
+    }
+
+    fn stranger_in(&self, record: &PeerRecord) -> Option<Stranger> {
+        match record.cluster {
+            None => Some(Stranger::Blank),
+            Some((cluster, _)) if Some(cluster) == self.cluster => None,
+            Some((cluster, _)) => Some(Stranger::OfCluster(cluster)),
+        }
     }
 
     /// Whether this controller and the other one are voters of a cluster of the usual size.

@@ -92,7 +92,14 @@ impl Node {
         self.spawn("election", election::run(self.clone(), raft.clone()));
         self.spawn("lost storage", lost_storage::run(self.clone(), raft.clone()));
         self.spawn("handover", handover::run(self.clone(), raft));
-        self.spawn("peer checks", MemberChecks { id, applied, pool }.run());
+        let checks = MemberChecks {
+            id,
+            cluster: self.me().cluster.map(|(cluster, _)| cluster),
+            links: Arc::clone(&inner.links),
+            applied,
+            pool,
+        };
+        self.spawn("peer checks", checks.run());
     }
 
     /// Saves a small state that has changed as a snapshot, from which a damaged log can be salvaged. The caller sets the

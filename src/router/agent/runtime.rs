@@ -8,7 +8,9 @@ use crate::keeper::{Keeper, LivenessProbe, PublishedState, Verifier};
 use crate::list_store::{ListStore, OpenError, SavedAddresses, SavedPrimaries, SavedState};
 use crate::reporting::telemetry::Telemetry;
 use crate::session_registry::SessionRegistry;
-use crate::sessions::{Connector, Context, EventReporter, Registrar, description, second_opinions, slot};
+use crate::sessions::{
+    Connector, Context, EventReporter, Registrar, description, second_opinions, slot, watch_listed_addresses,
+};
 use crate::side_tasks::{SideTasks, panic_message};
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_net::Resolver;
@@ -94,6 +96,7 @@ impl AgentRuntime {
         for _ in 0..self.config.sessions {
             tasks.spawn(slot(Arc::clone(&context)));
         }
+        tasks.spawn(watch_listed_addresses(Arc::clone(&context)));
         tasks.spawn(second_opinions(context, self.config.sessions == 1));
         tasks
     }

@@ -33,6 +33,8 @@ pub(super) enum Fault {
     SilentBeforeWelcome,
     SilentAfterWelcome,
     ClosesAfterWelcome,
+    /// It sends many messages, but no list.
+    Babbles,
     OtherCluster,
     /// Like a real controller, it offers nothing to a router that is ahead.
     OlderEpoch,
@@ -61,7 +63,7 @@ impl Host {
         let members = draft(&[1, 2, 3]);
         match self.fault {
             Some(Fault::OtherCluster | Fault::ListOfOtherCluster) => update(&members.cluster(OTHER_CLUSTER).list()),
-            Some(Fault::OlderEpoch | Fault::OlderEpochWithoutLeader | Fault::StaleList) => {
+            Some(Fault::OlderEpoch | Fault::OlderEpochWithoutLeader | Fault::StaleList | Fault::Babbles) => {
                 update(&members.version(1, 90).list())
             }
             Some(Fault::UndecodableList) => ListUpdate {
@@ -104,6 +106,7 @@ impl Host {
         match self.fault {
             Some(Fault::SilentBeforeWelcome) => Vec::new(),
             Some(Fault::SilentAfterWelcome | Fault::ClosesAfterWelcome) => vec![welcome],
+            Some(Fault::Babbles) => [vec![welcome], vec![Kind::EventsTaken(Default::default()); 20]].concat(),
             Some(Fault::BlankOrRemoved) => vec![refused("not_member")],
             Some(Fault::Drained) => vec![refused("draining")],
             Some(Fault::NoCommonProtocol) => vec![refused("no_common_protocol")],
@@ -134,6 +137,8 @@ pub(super) struct Site {
     pub(super) hosts: BTreeMap<u64, Host>,
     pub(super) dials: BTreeMap<u64, usize>,
     pub(super) refusals: Vec<String>,
+    /// What the router's latest heartbeat has said.
+    pub(super) reaches_no_other: bool,
     /// Ends the current session of each host.
     sessions: BTreeMap<u64, CancellationToken>,
 }
@@ -177,6 +182,9 @@ impl SharedSite {
                 }
                 event = events.recv() => {
                     let Some(Event::Message { kind, .. }) = event else { return };
+                    if let FromRouter::Heartbeat(heartbeat) = &*kind {
+                        self.0.lock().reaches_no_other = heartbeat.reaches_no_other;
+                    }
                     if let FromRouter::Nack(nack) = *kind {
                         self.0.lock().refusals.push(nack.reason);
                         offer_again = Some(tokio::time::Instant::now() + OFFER_AGAIN_AFTER);

@@ -255,6 +255,7 @@ async fn status_says_why_each_address_is_useless() {
             Fault::ClosesAfterWelcome => "ended right after the welcome",
             Fault::OtherCluster => "belongs to another cluster, 00000000-0000-0000-0000-000000000008",
             Fault::OlderEpoch | Fault::OlderEpochWithoutLeader => "missed a recovery",
+            Fault::Babbles => "offers no list",
             Fault::BlankOrRemoved => "not_member",
             Fault::RemovedUnawares => "no contact with a leader",
             Fault::Drained | Fault::DrainedAfterWelcome => "draining",
@@ -336,4 +337,42 @@ async fn leaves_a_controller_that_falls_behind_during_the_session() {
     scene.set_fault([1, 2], Some(Fault::OlderEpoch));
     scene.recover(7, 50);
     scene.until("it is back", |status| is_back_at(status, 7)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn reports_that_it_reaches_no_other_controller_only_while_that_is_so() {
+    for sessions in [1, 2] {
+        let scene = Scene::start(sessions, &address(7)).await;
+        sleep(Duration::from_secs(1)).await;
+        scene.set_fault([1], None);
+        sleep(Duration::from_secs(20)).await;
+        assert!(scene.site.0.lock().reaches_no_other, "with {sessions}");
+        scene.set_fault([3], None);
+        sleep(Duration::from_secs(30)).await;
+        assert!(!scene.site.0.lock().reaches_no_other, "with {sessions}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn former_address_is_a_thin_way_back_but_a_load_balancer_is_not() {
+    // Controller 1 answers either at an address of the previous list, or behind the seed.
+    for (host, is_thin) in [(5, true), (7, false)] {
+        let scene = Scene::start(2, &address(7)).await;
+        scene.site.0.lock().hosts.get_mut(&host).unwrap().id = 1;
+        scene.set_fault([host], None);
+        sleep(Duration::from_secs(30)).await;
+        assert_eq!(open(&scene.agent.status().borrow()), [address(host)]);
+        assert_eq!(scene.site.0.lock().reaches_no_other, is_thin);
+        assert_eq!(reports_an_outdated_address(&scene), is_thin);
+        scene.set_fault([1], None);
+        sleep(Duration::from_secs(30)).await;
+        assert!(!reports_an_outdated_address(&scene));
+    }
+}
+
+fn reports_an_outdated_address(scene: &Scene) -> bool {
+    let conditions = scene.agent.events().active_conditions();
+    conditions
+        .iter()
+        .any(|condition| condition.event.code() == "address_outdated")
 }

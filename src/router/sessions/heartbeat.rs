@@ -3,6 +3,7 @@
 use super::Context;
 use super::connect::OpenSession;
 use super::event_reporter::ReportedConditions;
+use super::reach::reaches_no_other;
 use pilothouse_proto::router::RouterHeartbeat;
 use pilothouse_rpc::list_codec::held_to_wire;
 
@@ -10,6 +11,7 @@ use pilothouse_rpc::list_codec::held_to_wire;
 pub(super) fn heartbeat(context: &Context, live: &OpenSession, reported: &mut ReportedConditions) -> RouterHeartbeat {
     let mut heartbeat = RouterHeartbeat {
         reached_controllers: context.registry.reached().map(|id| id.get()).collect(),
+        reaches_no_other: reaches_no_other(context),
         ..RouterHeartbeat::default()
     };
     // Each of these statements takes a lock, and releases it before the next one.

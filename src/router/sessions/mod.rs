@@ -13,6 +13,7 @@ mod event_reporter;
 mod flaw;
 mod heartbeat;
 mod migration;
+mod reach;
 mod registrar;
 mod search;
 mod session;
@@ -32,6 +33,7 @@ pub use acks::nack;
 pub use connect::MESSAGE_BYTES_MAX;
 pub use connector::{ConnectError, Connected, Connector, TcpConnector};
 pub use event_reporter::EventReporter;
+pub(crate) use reach::watch_listed_addresses;
 pub use registrar::{Registrar, description};
 pub use timing::{HEARTBEATS_MISSED_MAX, SILENCE_MAX, Timing};
 
@@ -147,7 +149,11 @@ pub async fn second_opinions(context: Arc<Context>, single_session: bool) {
             // The pauses double until they reach the usual interval.
             let is_due = with_outsiders.is_power_of_two()
                 || look == LOOKS_PER_INTERVAL && (single_session || with_outsiders > 0);
-            if is_due && let Ok(live) = find(&context, Requirement::List).await {
+            // The cluster warns of a router that reaches no other controller, so that report must be recent.
+            let must_retry = single_session && reach::reaches_no_other(&context);
+            if (is_due || must_retry)
+                && let Ok(live) = find(&context, Requirement::List).await
+            {
                 // A controller sends its newest list right after the welcome.
                 let _ = tokio::time::timeout(context.timing.welcome, run_session(&context, live, &mut 0)).await;
             }

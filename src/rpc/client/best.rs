@@ -74,8 +74,8 @@ impl AdminClient {
 }
 
 /// Without a leader, the newest state counts: a snapshot of it may be the last copy.
-fn rank(answer: &impl HasView) -> (Respondent, u64) {
-    (answer.respondent(), answer.applied_index())
+fn rank(answer: &impl HasView) -> (Respondent, u64, bool) {
+    (answer.respondent(), answer.applied_index(), answer.is_founding())
 }
 
 /// Selects the most informative error: one that a controller returned, rather than a timeout or the error of a

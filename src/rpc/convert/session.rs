@@ -260,6 +260,7 @@ pub fn record_heartbeat(live: &LiveSession, heartbeat: wire::RouterHeartbeat) {
         }
         facts.source = excerpt(&heartbeat.source, TEXT_CHARS_MAX);
         facts.reached = heartbeat.reached_controllers.into_iter().take(REACHED_MAX).collect();
+        facts.reaches_no_other = heartbeat.reaches_no_other;
         facts.signers = heartbeat.signers.into_iter().take(REACHED_MAX).collect();
         facts.outputs = heartbeat.outputs.map(super::services::bounded);
     });

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::majority::{self, has_lost_its_data};
-use super::{Findings, is_reported, severity_of};
+use super::{Findings, conditions, is_reported, severity_of};
 use crate::convert::status::MemberState;
 use crate::view::{HasView as _, Respondent, warning_of};
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
@@ -31,6 +31,9 @@ pub(super) fn is_out(member: &MemberStatus) -> bool {
 }
 
 fn add_majority(status: &StatusResponse, findings: &mut Findings) {
+    if let Some(obstacle) = &status.founding_obstacle {
+        return findings.fail("quorum", &obstacle.message, &obstacle.hint);
+    }
     let hint = match status.respondent() {
         Respondent::Blank => "start all controllers of a new cluster; this controller's log says what it waits for",
         Respondent::Removed => "ask a controller that is still a member",
@@ -60,7 +63,10 @@ fn add_members(status: &StatusResponse, findings: &mut Findings) {
         .iter()
         .filter(|member| is_out(member) && !has_lost_its_data(member))
     {
-        findings.fail("members", format!("{} does not respond", member.name), hint);
+        match conditions(status).find(|condition| is_about_a_stranger(condition) && is_about(condition, member)) {
+            Some(cause) => findings.fail("members", &cause.message, &cause.hint),
+            None => findings.fail("members", format!("{} does not respond", member.name), hint),
+        }
     }
     findings.otherwise_pass("members", "all members respond");
     for member in status.members.iter().filter(|member| member.drained) {
@@ -127,12 +133,23 @@ pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
     }
 }
 
+/// Whether a condition says that another process answers at the address of a member.
+fn is_about_a_stranger(condition: &ReportedEvent) -> bool {
+    [Kind::MemberBlank, Kind::MemberForeign]
+        .map(Kind::as_str)
+        .contains(&condition.code.as_str())
+}
+
+fn is_about(condition: &ReportedEvent, member: &MemberStatus) -> bool {
+    condition.subject == Subject::Controller(member.id.to_string()).to_string()
+}
+
 /// Whether another finding says what this condition does.
 fn has_own_check(condition: &ReportedEvent, status: &StatusResponse) -> bool {
     let code = condition.code.as_str();
-    if code == Kind::MemberDown.as_str() {
+    if code == Kind::MemberDown.as_str() || is_about_a_stranger(condition) {
         let mut out = status.members.iter().filter(|member| is_out(member));
-        return out.any(|member| condition.subject == Subject::Controller(member.id.to_string()).to_string());
+        return out.any(|member| is_about(condition, member));
     }
     Kind::is_of_a_service(code)
         || status.leader == 0 && [Kind::NoLeader, Kind::QuorumLost].map(Kind::as_str).contains(&code)

@@ -60,6 +60,18 @@ pub fn list(fleet: &Fleet) -> Vec<Finding> {
     findings.0
 }
 
+/// The warnings of `check --routers` that come from the conditions of controllers.
+#[must_use]
+pub fn found_by_controllers(status: &StatusResponse) -> Vec<Finding> {
+    let mut findings = Findings::default();
+    super::controllers::add_conditions(status, &mut findings);
+    let about_routers = [Kind::RoutersDependent, Kind::RoutersForeign].map(Kind::as_str);
+    findings
+        .0
+        .retain(|finding| about_routers.contains(&finding.code.as_str()));
+    findings.0
+}
+
 /// A router must never change the exit code of a plain `check`.
 pub(super) fn add_as_warnings(fleet: Option<&Fleet>, status: &StatusResponse, findings: &mut Findings) {
     let Some(fleet) = fleet else {

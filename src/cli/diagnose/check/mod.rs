@@ -23,6 +23,7 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::report::report;
+use crate::shell::output::staleness::check_formed;
 use crate::shell::reach::{ANSWER_MAX, REPEAT_EVERY, request};
 use pilothouse_ops::events::Kind;
 use pilothouse_ops::join_all;
@@ -132,6 +133,9 @@ pub(crate) async fn of_routers(reach: &Reach) -> Findings {
         for (message, hint) in BTreeSet::from_iter(twins.map(|one| (one.message, one.hint))) {
             findings.push(Grade::Fail, "ids", &message, &hint);
         }
+        for finding in problems::routers::found_by_controllers(&status) {
+            findings.push(Grade::Warn, &finding.code, &finding.message, &finding.hint);
+        }
         for cut_off in conditions(&status).filter(|one| one.code == Kind::RoutersCutOff.as_str()) {
             findings.push(Grade::Warn, &cut_off.code, &cut_off.message, &cut_off.hint);
         }
@@ -150,11 +154,15 @@ pub(crate) async fn of_cluster(reach: &Reach) -> Findings {
         };
         let members = inspect_members(&client, &status, probing);
         let (upgrade, members) = tokio::join!(other.upgrade(UpgradeRequest::default()), members);
-        Ok((client, status, upgrade?, members))
+        Ok((client, status, upgrade, members))
     });
     let deadline = Instant::now() + reach.deadline_or(ANSWER_MAX);
     let (mut client, status, upgrade, members) = match of_controllers.await {
         Ok(responses) => responses,
+        Err(failure) => return or_failed("connection", Err(failure)),
+    };
+    let upgrade = match check_formed(&status).and(upgrade.map_err(Failure::from)) {
+        Ok(upgrade) => upgrade,
         Err(failure) => return or_failed("connection", Err(failure)),
     };
     // A fleet that takes too long to count must not fail the check.

@@ -4,6 +4,7 @@ use super::console::{Console, Tone};
 use super::failure::Failure;
 use super::text::listed;
 use super::view::View;
+use pilothouse_proto::admin::StatusResponse;
 use pilothouse_rpc::view::Respondent;
 
 /// Hint that leads to a current response.
@@ -19,6 +20,14 @@ pub(crate) fn warn(view: &View, console: Console) {
     console.note(&format!("{} {warning}", console.err_paint(Tone::Doubtful, "note:")));
 }
 
+/// Rejects a response of a founder that still waits for its cluster to form, with the reason.
+pub(crate) fn check_formed(status: &StatusResponse) -> Result<(), Failure> {
+    match &status.founding_obstacle {
+        Some(obstacle) => Err(Failure::new(&obstacle.message).hint(&obstacle.hint)),
+        None => Ok(()),
+    }
+}
+
 /// Rejects a response of a controller that is not a member of a cluster.
 pub(crate) fn check(view: &View) -> Result<(), Failure> {
     if !view.is_outside() {
@@ -27,8 +36,8 @@ pub(crate) fn check(view: &View) -> Result<(), Failure> {
     Err(
         Failure::new("no member of a cluster responded").hint(match Respondent::from_name(view.respondent) {
             Respondent::Blank => {
-                "start all controllers of a new cluster (the logs say which is missing); a later controller needs \
-                 an invitation, or `pilothouse cluster add`"
+                "start all controllers of a new cluster (`pilothouse check` says which is missing); a later controller \
+                 needs an invitation, or `pilothouse cluster add`"
             }
             _ => ELSEWHERE,
         }),

@@ -1,7 +1,9 @@
-//! Finds members that run on older copies of their data directories, and a leader that continues from one.
+//! Finds members that run on the wrong data: an older copy of their directory, none, or that of another cluster.
 
+use crate::cluster::maintenance::membership;
 use pilothouse_ops::events::Finding;
 use pilothouse_raft::Node;
+use pilothouse_raft::links::Stranger;
 
 pub(super) fn histories(node: &Node) -> Vec<Finding> {
     let kept_out = node
@@ -21,4 +23,22 @@ pub(super) fn histories(node: &Node) -> Vec<Finding> {
                 .map(|leader| Finding::ClusterWentBack { leader }),
         )
         .collect()
+}
+
+pub(super) fn strangers(node: &Node) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for member in node.read(membership).members() {
+        let controller = member.id;
+        let name = member.name.clone();
+        match node.links().stranger_at(controller) {
+            Some(Stranger::Blank) => found.push(Finding::MemberBlank { controller, name }),
+            Some(Stranger::OfCluster(cluster)) => found.push(Finding::MemberForeign {
+                controller,
+                name,
+                cluster,
+            }),
+            None => {}
+        }
+    }
+    found
 }

@@ -15,6 +15,7 @@ mod links;
 mod members;
 mod publication;
 mod routers;
+mod way_back;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -88,6 +89,7 @@ impl Checks {
         let (mut publication, mut room) = (publication::LastPublication::default(), disk::Room::default());
         let mut limits = limits::NearLimits::default();
         let mut fleet = routers::FleetWatch::resuming(&self.reported);
+        let mut way_back = way_back::WayBack::default();
         let mut commits = commits::Commits::default();
         let mut again = tokio::time::interval(CHECK_EVERY);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -108,6 +110,7 @@ impl Checks {
             found.extend(commits.look(&self.serving, now));
             found.extend(limits.look(&self.sessions));
             found.extend(fleet.look(&self.sessions, now, self.patience.router_lost).await);
+            found.extend(way_back.look(&self.sessions, now).await);
             if let Some(backup) = self
                 .sessions
                 .config
@@ -151,6 +154,7 @@ impl Checks {
         // The members reject a removed controller, too, and it knows why.
         if !self.serving.is_removed() {
             found.extend(self.other_epochs.findings());
+            found.extend(members::strangers(node));
         }
         found
     }

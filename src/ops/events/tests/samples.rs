@@ -4,7 +4,7 @@ use super::{at, not_saved, superseded};
 use crate::events::{Event, Subject};
 use pilothouse_domain::controller_list::{Epoch, ListVersion};
 use pilothouse_domain::feature::FeatureLevel;
-use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::state_change::{Changed, MemberChange, StateChange};
 
 pub(super) fn one_of_each() -> Vec<Event> {
@@ -16,6 +16,7 @@ pub(super) fn one_of_each() -> Vec<Event> {
         service_events(),
         server_events(),
         cluster_events(),
+        way_back_events(),
     ]
     .concat()
 }
@@ -408,6 +409,37 @@ pub(super) fn cluster_events() -> Vec<Event> {
             },
             routers: 12,
             behind: 0,
+        },
+    ]
+}
+
+fn way_back_events() -> Vec<Event> {
+    let controller = ControllerId::new(2).unwrap();
+    let cluster = ClusterId::from_u128(8);
+    vec![
+        Event::RoutersDependent {
+            controller,
+            routers: 1,
+            examples: "edge-1".into(),
+            after_s: 60,
+        },
+        Event::RoutersForeign {
+            cluster,
+            routers: 1,
+            examples: "edge-1".into(),
+        },
+        Event::MemberForeign {
+            controller,
+            name: "controller-2".parse().unwrap(),
+            cluster,
+        },
+        Event::MemberBlank {
+            controller,
+            name: "controller-2".parse().unwrap(),
+        },
+        Event::AddressOutdated {
+            at: "http://10.0.0.2:7002".into(),
+            message: "no such name".into(),
         },
     ]
 }

@@ -1,6 +1,8 @@
 //! An open session until it ends. Passes offers to the keeper and returns its responses, exchanges heartbeats, and
 //! searches for a better controller while this one still serves.
 
+mod staying;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,13 +21,11 @@ use super::flaw::{Flaw, PublishedList, digest_in};
 use super::heartbeat::heartbeat;
 use super::migration::{PeerStatus, Requirement};
 use super::registrar::register;
-use super::search::{CurrentSession, find_better};
 use super::timing::patience;
 use super::{Context, TEXT_CHARS_MAX, acks};
 use crate::candidates::Tier;
 use crate::keeper::Answer;
 use crate::verdicts::SessionView;
-use pilothouse_domain::acceptance::LATE_WITHIN;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry;
 use pilothouse_domain::session_pacing::ACK_AFTER_MS_MAX;
@@ -186,66 +186,6 @@ impl Session {
         End::OVER
     }
 
-    /// Checks after a change of the list whether to stay with this controller.
-    fn reconsider(&mut self) {
-        let known = self.context.known();
-        if let Some(id) = self.live.peer.id.filter(|id| known.is_shunned(*id)) {
-            tracing::info!(controller = %id, "leaving a controller that was removed from the cluster");
-            self.leaving = true;
-        } else if let Some(wanted) = self.unmet_by_its_list() {
-            self.start_search(wanted);
-        } else if matches!(
-            self.searching_for,
-            Some(Requirement::Member | Requirement::Leader { or_member: true } | Requirement::UsableList { .. })
-        ) {
-            self.stop_search();
-        }
-    }
-
-    /// What to search for if this controller has no usable list, or is not in the held list.
-    fn unmet_by_its_list(&self) -> Option<Requirement> {
-        let has_leader = self.live.sees_leader;
-        if self.live.flaw.is_some() {
-            return Some(Requirement::UsableList { has_leader });
-        }
-        self.is_on_outsider()
-            .then(|| Requirement::instead_of_outsider(has_leader))
-    }
-
-    fn set_flaw(&mut self, flaw: Option<Flaw>) {
-        self.differs_since = None;
-        if self.live.flaw != flaw {
-            self.live.flaw = flaw;
-            self.live.report_standing(&self.context);
-            self.reconsider();
-        }
-    }
-
-    /// Another session often brings a new list first, so a controller may lag behind the router for a moment.
-    fn note_published(&mut self, published: PublishedList) {
-        if published == PublishedList::Held {
-            self.set_flaw(None);
-        } else if published == PublishedList::Other && self.live.flaw.is_none() {
-            let since = self.differs_since.get_or_insert_with(Instant::now);
-            if since.elapsed() > LATE_WITHIN {
-                self.set_flaw(Some(Flaw::NoOffer));
-            }
-        }
-    }
-
-    /// Whether the held list does not name this controller. A controller without an id counts as unlisted.
-    fn is_on_outsider(&self) -> bool {
-        let (known, peer) = (self.context.known(), &self.live.peer);
-        known.list.is_some() && !peer.id.is_some_and(|id| known.is_member(peer.cluster, id))
-    }
-
-    /// Whether the router's zone has a controller that it does not use, and this one is in another zone.
-    fn is_far(&self) -> bool {
-        let near = self.context.near();
-        self.live.peer.id.is_some_and(|id| !near.contains(&id))
-            && !near.is_subset(&self.context.registry.reached().collect())
-    }
-
     async fn handle_message(&mut self, message: Option<Kind>) -> Option<End> {
         self.last_message = Instant::now();
         match message {
@@ -389,43 +329,6 @@ impl Session {
         }
     }
 
-    /// Searches for a better session while this one continues.
-    fn start_search(&mut self, wanted: Requirement) {
-        if self
-            .searching_for
-            .is_some_and(|already| already == wanted || already == Requirement::Any)
-        {
-            return;
-        }
-        self.wanted.send_replace(wanted);
-        // A search for the own zone may have run for days, and its long pauses must not delay an urgent one.
-        if self.searching_for == Some(Requirement::Near) && !std::mem::replace(&mut self.hurried, true) {
-            self.searching_for = None;
-        }
-        // A search in progress continues, so that a controller cannot delay it by changing its status in each
-        // heartbeat.
-        if self.searching_for.replace(wanted).is_none() || wanted == Requirement::Any {
-            let wanted = self.wanted.subscribe();
-            self.better = Box::pin(find_better(
-                self.context.clone(),
-                wanted,
-                CurrentSession {
-                    controller: self.live.peer.id,
-                    suggested: self.suggested,
-                },
-                self.searches,
-                self.closed.clone(),
-            ));
-        }
-    }
-
-    fn stop_search(&mut self) {
-        // A closed session has only waited for its search.
-        self.leaving |= self.closed.is_cancelled();
-        self.searching_for = None;
-        self.better = Box::pin(std::future::pending());
-    }
-
     async fn send_heartbeat(&mut self, diagnose: bool) -> Option<End> {
         self.send_events();
         let mut heartbeat = heartbeat(&self.context, &self.live, &mut self.reported_conditions);
@@ -469,20 +372,6 @@ impl Session {
             return None;
         }
         Some(End::OVER)
-    }
-
-    /// A newer session of this router uses the controller. This session's search may be opening it, and gets a moment to
-    /// finish.
-    fn handle_displacement(&mut self) -> Option<End> {
-        if self.searching_for.is_none() {
-            return Some(End::OVER);
-        }
-        self.view = None;
-        self.closed.cancel();
-        let search = std::mem::replace(&mut self.better, Box::pin(std::future::pending()));
-        let bounded = tokio::time::timeout(self.context.timing.dial, search);
-        self.better = Box::pin(async { bounded.await.ok().flatten() });
-        None
     }
 
     /// Handles a stream error. If a message was undecodable, the keeper reports it to the operator.

@@ -1,0 +1,130 @@
+//! Whether a session stays with its controller, and the search for a better controller beside it.
+
+use tokio::time::Instant;
+
+use super::{End, Session};
+use crate::sessions::flaw::{Flaw, PublishedList};
+use crate::sessions::migration::Requirement;
+use crate::sessions::reach::is_listed;
+use crate::sessions::search::{CurrentSession, find_better};
+use pilothouse_domain::acceptance::LATE_WITHIN;
+
+/// Released log lines keep their target, which filters and programs may use.
+const LOG_TARGET: &str = "pilothouse_router::sessions::session";
+
+impl Session {
+    /// Checks after a change of the list whether to stay with this controller.
+    pub(super) fn reconsider(&mut self) {
+        let known = self.context.known();
+        let endpoint = self.live.reservation.endpoint();
+        if known.list.as_ref().is_some_and(|list| is_listed(endpoint, list)) {
+            self.context.registry.mark_listed(endpoint);
+        }
+        if let Some(id) = self.live.peer.id.filter(|id| known.is_shunned(*id)) {
+            tracing::info!(target: LOG_TARGET, controller = %id, "leaving a controller that was removed from the cluster");
+            self.leaving = true;
+        } else if let Some(wanted) = self.unmet_by_its_list() {
+            self.start_search(wanted);
+        } else if matches!(
+            self.searching_for,
+            Some(Requirement::Member | Requirement::Leader { or_member: true } | Requirement::UsableList { .. })
+        ) {
+            self.stop_search();
+        }
+    }
+
+    /// What to search for if this controller has no usable list, or is not in the held list.
+    pub(super) fn unmet_by_its_list(&self) -> Option<Requirement> {
+        let has_leader = self.live.sees_leader;
+        if self.live.flaw.is_some() {
+            return Some(Requirement::UsableList { has_leader });
+        }
+        self.is_on_outsider()
+            .then(|| Requirement::instead_of_outsider(has_leader))
+    }
+
+    pub(super) fn set_flaw(&mut self, flaw: Option<Flaw>) {
+        self.differs_since = None;
+        if self.live.flaw != flaw {
+            self.live.flaw = flaw;
+            self.live.report_standing(&self.context);
+            self.reconsider();
+        }
+    }
+
+    /// Another session often brings a new list first, so a controller may lag behind the router for a moment.
+    pub(super) fn note_published(&mut self, published: PublishedList) {
+        if published == PublishedList::Held {
+            self.set_flaw(None);
+        } else if published == PublishedList::Other && self.live.flaw.is_none() {
+            let since = self.differs_since.get_or_insert_with(Instant::now);
+            if since.elapsed() > LATE_WITHIN {
+                self.set_flaw(Some(Flaw::NoOffer));
+            }
+        }
+    }
+
+    /// Whether the held list does not name this controller. A controller without an id counts as unlisted.
+    pub(super) fn is_on_outsider(&self) -> bool {
+        let (known, peer) = (self.context.known(), &self.live.peer);
+        known.list.is_some() && !peer.id.is_some_and(|id| known.is_member(peer.cluster, id))
+    }
+
+    /// Whether the router's zone has a controller that it does not use, and this one is in another zone.
+    pub(super) fn is_far(&self) -> bool {
+        let near = self.context.near();
+        self.live.peer.id.is_some_and(|id| !near.contains(&id))
+            && !near.is_subset(&self.context.registry.reached().collect())
+    }
+
+    /// Searches for a better session while this one continues.
+    pub(super) fn start_search(&mut self, wanted: Requirement) {
+        if self
+            .searching_for
+            .is_some_and(|already| already == wanted || already == Requirement::Any)
+        {
+            return;
+        }
+        self.wanted.send_replace(wanted);
+        // A search for the own zone may have run for days, and its long pauses must not delay an urgent one.
+        if self.searching_for == Some(Requirement::Near) && !std::mem::replace(&mut self.hurried, true) {
+            self.searching_for = None;
+        }
+        // A search in progress continues, so that a controller cannot delay it by changing its status in each
+        // heartbeat.
+        if self.searching_for.replace(wanted).is_none() || wanted == Requirement::Any {
+            let wanted = self.wanted.subscribe();
+            self.better = Box::pin(find_better(
+                self.context.clone(),
+                wanted,
+                CurrentSession {
+                    controller: self.live.peer.id,
+                    suggested: self.suggested,
+                },
+                self.searches,
+                self.closed.clone(),
+            ));
+        }
+    }
+
+    pub(super) fn stop_search(&mut self) {
+        // A closed session has only waited for its search.
+        self.leaving |= self.closed.is_cancelled();
+        self.searching_for = None;
+        self.better = Box::pin(std::future::pending());
+    }
+
+    /// A newer session of this router uses the controller. This session's search may be opening it, and gets a moment to
+    /// finish.
+    pub(super) fn handle_displacement(&mut self) -> Option<End> {
+        if self.searching_for.is_none() {
+            return Some(End::OVER);
+        }
+        self.view = None;
+        self.closed.cancel();
+        let search = std::mem::replace(&mut self.better, Box::pin(std::future::pending()));
+        let bounded = tokio::time::timeout(self.context.timing.dial, search);
+        self.better = Box::pin(async { bounded.await.ok().flatten() });
+        None
+    }
+}
