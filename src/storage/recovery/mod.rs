@@ -54,6 +54,18 @@ pub fn has_data(path: &Path) -> bool {
     names.iter().any(|name| current(path, name).exists())
 }
 
+/// Whether a controller would start from this directory without a cluster. A damaged directory does not start at all.
+#[doc(hidden)]
+#[must_use]
+pub fn starts_blank(path: &Path) -> bool {
+    let marker = current(path, MARKER_FILE);
+    match directory::read_marker(marker.parent().unwrap_or(path)) {
+        Ok(Some(marker)) => marker.assignment.is_none(),
+        Ok(None) => !has_data(path),
+        Err(_) => false,
+    }
+}
+
 impl Stopped {
     /// Locks the directory, which may be missing. Writes nothing.
     pub fn at(path: &Path) -> Result<Self, OpenError> {

@@ -1,8 +1,4 @@
 //! Asks the cluster whether an invitation may be used on this host.
-//!
-//! A reused invitation of `cluster init` must not form a second cluster, so the controller first asks the other initial
-//! members. A sole initial member has none to ask, and listens for `CALLED_WITHIN` instead. If its former cluster has
-//! grown, a member connects in that time, and this controller refuses to start.
 
 use std::time::Duration;
 
@@ -11,8 +7,10 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::daemon::first_start::patiently;
+use crate::shell::homes;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
+use pilothouse_domain::access::Caller;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_domain::text::excerpt;
@@ -87,8 +85,10 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
         match reason_of(&refusal).and_then(TokenRefusal::from_public_code) {
             Some(TokenRefusal::Used) => {
                 return Err(
-                    Failure::new("another host has used it, or this one before its files were deleted")
-                        .hint(format!("remove that controller if it is lost, and {INVITE_AGAIN}")),
+                    Failure::new("another host has used it, or this one before its files were deleted").hint(format!(
+                        "{}; if its files are lost, remove that controller, and {INVITE_AGAIN}",
+                        homes::of_another_user(homes::CONTROLLER)
+                    )),
                 );
             }
             Some(TokenRefusal::Expired) => return Err(ended(file)),
@@ -100,20 +100,29 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
     if is_unknown && !is_known || file.expires_s <= unix_now().cast_unsigned() {
         return Err(ended(file));
     }
-    Err(Failure::new(format!("no controller has accepted the invitation{attempts}")).passing().hint(
-        "it is still unused: check that this is the invited host, and that it and the controllers of its cluster reach \
-         each other, with no proxy that changes TLS; if all of those were replaced since, invite it again",
-    ))
+    let hint = format!(
+        "this attempt has not used it up: check that this is the invited host, and that it and the controllers of its \
+         cluster reach each other, with no proxy that changes TLS; if all of those were replaced since, invite it again; {}",
+        homes::of_another_user(homes::CONTROLLER)
+    );
+    Err(
+        Failure::new(format!("no controller has accepted the invitation{attempts}"))
+            .passing()
+            .hint(hint),
+    )
 }
 
 fn ended(file: &InvitationFile) -> Failure {
     let is_over = file.expires_s <= unix_now().cast_unsigned();
-    Failure::new(if is_over {
+    let reason = if is_over {
         "it has expired"
     } else {
-        "it was revoked, or the cluster was restored"
-    })
-    .hint(INVITE_AGAIN)
+        "it was revoked, or the cluster was restored or founded again"
+    };
+    Failure::new(reason).hint(format!(
+        "{}; otherwise {INVITE_AGAIN}",
+        homes::of_another_user(homes::CONTROLLER)
+    ))
 }
 
 async fn ask_when_ready(security: &Security, at: &Endpoint, request: &AcceptRequest) -> Result<Vec<u8>, tonic::Status> {
@@ -141,8 +150,8 @@ async fn ask(security: Security, at: &Endpoint, request: AcceptRequest) -> Resul
         .opener)
 }
 
-/// Fails if a controller of the same authority dials this host. Its cluster lives, and a sole founder would not notice.
-pub(crate) async fn check_no_member_calls(security: &Security, peer_port: TcpListener) -> Result<(), Failure> {
+/// A controller of the same authority that dials this host within [`CALLED_WITHIN`]. Its cluster lives.
+pub(super) async fn calling_member(security: &Security, peer_port: TcpListener) -> Option<Caller> {
     let deadline = Instant::now() + CALLED_WITHIN;
     let called = async {
         // On a slow host, a handshake that began in time ends after the deadline.
@@ -154,14 +163,5 @@ pub(crate) async fn check_no_member_calls(security: &Security, peer_port: TcpLis
         }
         None
     };
-    timeout(ANSWER_WITHIN, called)
-        .await
-        .ok()
-        .flatten()
-        .map_or(Ok(()), |caller| {
-            Err(
-                Failure::new(format!("its cluster already exists: {caller} dials this host"))
-                    .hint("remove this controller there, and invite the host again with `pilothouse cluster invite`"),
-            )
-        })
+    timeout(ANSWER_WITHIN, called).await.ok().flatten()
 }

@@ -1,6 +1,7 @@
 //! `controller …`: runs and checks a controller.
 
 pub(crate) mod accept;
+mod history;
 pub(crate) mod join;
 mod loopback;
 pub(crate) mod recovering;
@@ -9,9 +10,11 @@ pub(crate) mod unpack;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use nix::sys::stat::{Mode, umask};
 use tokio_util::sync::CancellationToken;
 
+use self::history::Home;
 use self::join::join;
 use super::arguments::{ControllerCommand, ControllerFlags};
 use super::change::listening::{Reloadable, Sources};
@@ -31,7 +34,7 @@ use pilothouse_controller::config::{
     Bootstrap, ControllerConfig, ControllerFile, DEFAULT_LISTEN, Listen, ListenFile, RaftFile, RaftTimes,
 };
 use pilothouse_controller::listeners::Listeners;
-use pilothouse_controller::{Attempts, ControllerParts, RunningController};
+use pilothouse_controller::{Attempts, ControllerError, ControllerParts, RunningController};
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
 use pilothouse_domain::services::checks::CheckOutcome;
 use pilothouse_domain::timing::Profile;
@@ -75,6 +78,7 @@ fn restrict_file_modes() {
 
 fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure> {
     restrict_file_modes();
+    let is_first_start = !flags.file().is_some_and(|file| file.exists());
     if let Some(path) = &flags.invitation {
         crate::shell::process::runtime::wait_for(async {
             unpack::unpack(path, flags, console).await.map(|()| ExitStatus::Done)
@@ -91,23 +95,36 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
     let moved = moved_home::<ControllerFile>(flags.file(), flags.values());
     let condition = moved.map(MovedHome::at_start).transpose()?;
     let log = config.log.clone();
-    let daemon = |ready: ReadySignal, stop, changes| async move {
+    let daemon = |ready: ReadySignal, stop: CancellationToken, changes| async move {
         if let Some(warning) = homes::misplacement(homes::CONTROLLER, flags.file()) {
             tracing::warn!("{warning}");
         }
         loopback::log(&config);
         let run = async {
-            let listeners = Listeners::bind(&config).await?;
-            let running = RunningController::start(&config, listeners, ControllerParts::default()).await?;
+            let home = Home::around(flags.file().as_deref(), flags.invitation.is_some(), &config).await?;
+            if let Some(home) = home.as_ref().filter(|_| !is_first_start) {
+                home.check_later_start().await?;
+            }
+            // The operator may have noticed a mistake during that check.
+            if stop.is_cancelled() {
+                return Ok(());
+            }
+            let running = start(&config).await.map_err(Failure::of)?;
             if let Some(condition) = condition {
                 running.events().raise(condition);
             }
             running.follow(changes);
             ready.notify(running.service_status());
-            running.until(stop).await
+            let recording = home
+                .as_ref()
+                .map(|home| home.keep_record(running.node().clone(), running.removal_probe()));
+            tokio::select! {
+                outcome = running.until(stop) => outcome.map_err(Failure::of),
+                Some(refusal) = OptionFuture::from(recording) => Err(refusal),
+            }
         };
         tokio::select! {
-            outcome = run => outcome.map_err(Failure::of),
+            outcome = run => outcome,
             // Stop also after panics that the controller does not detect, such as one in a request handler.
             () = still_running_after_panic(panics::watch()) => {
                 Err(Failure::new("a task of this controller panicked: check the log, and restart it"))
@@ -115,6 +132,11 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
         }
     };
     process::run::<ControllerFile, _>(&log, (sources, written), false, console, daemon)
+}
+
+async fn start(config: &ControllerConfig) -> Result<RunningController, ControllerError> {
+    let listeners = Listeners::bind(config).await?;
+    RunningController::start(config, listeners, ControllerParts::default()).await
 }
 
 async fn still_running_after_panic(panicked: CancellationToken) {
@@ -132,6 +154,7 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
         "configuration",
         Ok::<_, String>(format!("{} is configured consistently", config.name)),
     );
+    check_history(file.as_deref(), &config, &mut findings).await;
     if let Some(moved) = moved_home::<ControllerFile>(file, flags) {
         moved.add_to(&mut findings);
     }
@@ -187,6 +210,16 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
             .await;
     }
     Ok(findings)
+}
+
+/// Unusable certificates have a finding of their own.
+async fn check_history(file: Option<&Path>, config: &ControllerConfig, findings: &mut Findings) {
+    if let Ok(Some(home)) = Home::around(file, false, config).await
+        && let Err(refusal) = home.check_record()
+    {
+        let (finding, hint) = refusal.into_texts();
+        findings.push(Grade::Fail, "history", &finding, &hint);
+    }
 }
 
 /// Runs each check with an address of this host. Its application may start later, so a failure is only a warning.

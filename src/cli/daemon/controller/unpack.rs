@@ -10,6 +10,7 @@ use strum::VariantArray as _;
 use tokio::net::TcpListener;
 
 use super::accept::{self, INVITE_AGAIN};
+use super::history::{FROM_AN_INVITATION, Home};
 use crate::cluster::setup::host;
 use crate::cluster::setup::host::Port;
 use crate::daemon::arguments::ControllerFlags;
@@ -21,7 +22,7 @@ use crate::shell::homes;
 use crate::shell::new_config::{absolute, refuse_existing, toml_lines, write_new};
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::instant;
+use crate::shell::output::text::{instant, shell_word};
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::Principal;
@@ -85,7 +86,11 @@ fn check_same(file: &InvitationFile, home: &Path) -> Result<(), Failure> {
         "it is for another {what}: {invited}, while {} belongs to {held}",
         home.display()
     ))
-    .hint("if that controller was removed from its cluster, delete the directory; else choose another with --home"))
+    .hint(format!(
+        "to start the controller that lives there, run `pilothouse controller run --home {}`; if it was removed from its \
+         cluster, delete the directory; for a further controller, choose another with --home",
+        shell_word(home)
+    )))
 }
 
 async fn unpack_into(
@@ -101,42 +106,55 @@ async fn unpack_into(
     refuse_existing(&homes::config_in(home, homes::CONTROLLER))
         .map_err(|failure| failure.hint(first_start::OWN_HOME))?;
     first_start::patiently(console, async || check_clock(file)).await?;
-    let listen = config.listen;
-    let peer_port = bind(listen.peer).await?;
-    for other in [listen.router, listen.admin, listen.http] {
-        bind(other).await?;
-    }
     let (tls, host) = (home.join("tls"), home.join("host"));
     if file.founders.is_empty() {
+        let peer_port = bind_all(&config).await?;
         let opener = accept::opener(file, &host_number(&host)?, peer_port, console).await?;
         install(file, file.keys(Some(&opener)), &tls)?;
     } else {
-        found(file, &config, &tls, peer_port).await?;
+        found(file, &config, home, console).await?;
     }
-    let header = "# Written from an invitation. `pilothouse controller example-config` explains every key.\n";
+    let header = format!("{FROM_AN_INVITATION} `pilothouse controller example-config` explains every key.\n");
     write_new(
         &homes::config_in(home, homes::CONTROLLER),
-        &(header.to_owned() + &toml_lines(&settings)),
+        &(header + &toml_lines(&settings)),
     )?;
     _ = fs::remove_file(host);
     Ok(())
 }
 
-async fn found(file: &InvitationFile, config: &ControllerConfig, tls: &Path, port: TcpListener) -> Result<(), Failure> {
+async fn found(file: &InvitationFile, config: &ControllerConfig, home: &Path, console: Console) -> Result<(), Failure> {
     if file.expires_s <= unix_now().cast_unsigned() {
-        return Err(Failure::new("it has expired").hint(format!("if its cluster runs, {INVITE_AGAIN}")));
+        let other_user = homes::of_another_user(homes::CONTROLLER);
+        return Err(Failure::new("it has expired")
+            .hint(format!("{other_user}; otherwise, if its cluster runs, {INVITE_AGAIN}")));
     }
+    let tls = home.join("tls");
     let is_new = !tls.exists();
-    install(file, file.keys(None), tls)?;
-    // Several founders find a cluster by asking each other.
-    if file.founders.len() > 1 {
-        return Ok(());
-    }
-    let checked = accept::check_no_member_calls(&config.tls.open().map_err(Failure::of)?, port).await;
+    // The other founders respond only to a controller with a certificate.
+    install(file, file.keys(None), &tls)?;
+    let checked = check_founder(config, home, console).await;
     if checked.is_err() && is_new {
         _ = fs::remove_dir_all(tls);
     }
     checked
+}
+
+async fn check_founder(config: &ControllerConfig, home: &Path, console: Console) -> Result<(), Failure> {
+    if let Some(home) = Home::at(home.to_owned(), config).await? {
+        home.check_first_start(console).await?;
+    }
+    bind_all(config).await.map(drop)
+}
+
+/// Tests that all ports are free, and keeps the peer port.
+async fn bind_all(config: &ControllerConfig) -> Result<TcpListener, Failure> {
+    let listen = config.listen;
+    let peer_port = bind(listen.peer).await?;
+    for other in [listen.router, listen.admin, listen.http] {
+        bind(other).await?;
+    }
+    Ok(peer_port)
 }
 
 /// The other members would reject a certificate from the future. A host that has just booted may not know the time yet.

@@ -1,0 +1,299 @@
+//! Keeps a controller from founding a cluster beside its own.
+//!
+//! A founder's configuration orders it to form a cluster whenever it has no data. So a home that was made from an
+//! invitation records when that order has become dangerous. Only `controller run` and `controller check` read the record,
+//! so it never blocks a recovery or a restore.
+
+mod hints;
+mod record;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+
+use self::hints::{MOVED_DATA, STARTING_OVER};
+use self::record::{History, Stage};
+use super::accept::calling_member;
+use crate::shell::homes::{self, CONTROLLER, HISTORY};
+use crate::shell::new_config::absolute;
+use crate::shell::output::console::Console;
+use crate::shell::output::failure::Failure;
+use pilothouse_controller::Dialer;
+use pilothouse_controller::config::{Bootstrap, ControllerConfig};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::principal::Role;
+use pilothouse_ops::files::open_regular;
+use pilothouse_raft::network::founders::{Obstacle, RunningFounder};
+use pilothouse_raft::{InitialMember, Node};
+use pilothouse_storage::recovery::starts_blank;
+use pilothouse_tls::Security;
+
+/// The configuration begins with these words. Homes of version 0.11 have no other sign of their origin.
+pub(super) const FROM_AN_INVITATION: &str = "# Written from an invitation.";
+/// How often a running controller compares its record with what it knows. A new list causes a comparison at once.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The home of a controller that was made from an invitation.
+pub(super) struct Home {
+    path: PathBuf,
+    config: ControllerConfig,
+    security: Security,
+    trust_domain: String,
+    id: ControllerId,
+    peer: Endpoint,
+}
+
+impl Home {
+    /// The home around a configuration file; `None` after a manual setup.
+    pub(super) async fn around(
+        file: Option<&Path>,
+        has_invitation: bool,
+        config: &ControllerConfig,
+    ) -> Result<Option<Self>, Failure> {
+        let Some(file) = file.filter(|file| file.ends_with(homes::config_in(Path::new(""), CONTROLLER))) else {
+            return Ok(None);
+        };
+        let text = open_regular(file).and_then(std::io::read_to_string).unwrap_or_default();
+        if !has_invitation && !text.contains(FROM_AN_INVITATION) && !file.with_file_name(HISTORY).exists() {
+            return Ok(None);
+        }
+        let mut path = absolute(file)?;
+        path.pop();
+        Self::at(path, config).await
+    }
+
+    /// Returns `None` if the operator has turned TLS off.
+    pub(super) async fn at(path: PathBuf, config: &ControllerConfig) -> Result<Option<Self>, Failure> {
+        let security = config.tls.open_with_retry().await.map_err(Failure::of)?;
+        let Some(store) = security.store() else { return Ok(None) };
+        let owner = store.current().leaf().principal.clone();
+        let Role::Controller(id) = owner.role else {
+            return Ok(None);
+        };
+        let listening = format!("https://{}", config.listen.peer).parse().ok();
+        let Some(peer) = config.advertise.peer.first().cloned().or(listening) else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            path,
+            config: config.clone(),
+            security,
+            trust_domain: owner.domain.to_string(),
+            id,
+            peer,
+        }))
+    }
+
+    /// Fails if the controller would found a cluster although the record forbids that. It changes nothing.
+    pub(super) fn check_record(&self) -> Result<(), Failure> {
+        if !self.would_found() {
+            return Ok(());
+        }
+        let stage = self
+            .read()
+            .map_err(|error| {
+                let file = self.path.join(HISTORY);
+                self.refusal(&format!("{} cannot be read ({error})", file.display()), MOVED_DATA)
+            })?
+            .map(|history| history.stage);
+        match stage.and_then(Stage::bar) {
+            None => Ok(()),
+            Some(bar) if stage == Some(Stage::Preceded) => Err(self.refusal(bar, &homes::of_another_user(CONTROLLER))),
+            Some(bar) => Err(self.refusal(bar, MOVED_DATA)),
+        }
+    }
+
+    /// Fails if the cluster of a founder's invitation already exists. This controller's own address is asked too, because
+    /// the same controller may still run under another user.
+    pub(super) async fn check_first_start(&self, console: Console) -> Result<(), Failure> {
+        self.check_record()?;
+        if !self.would_found() {
+            return Ok(());
+        }
+        let dialer = Arc::new(Dialer(self.security.clone()));
+        let evidence = match RunningFounder::find(dialer, self.founders()).await {
+            Some(running) => Some(running.to_string()),
+            None => self.call_to_a_sole_founder().await,
+        };
+        // A service manager repeats a refused start, also after the last real member has stopped.
+        let stage = if evidence.is_some() {
+            Stage::Preceded
+        } else {
+            Stage::Unpacked
+        };
+        if let Err(warning) = self.save(stage).await {
+            console.note(&format!("warning: {warning}"));
+        }
+        evidence.map_or(Ok(()), |evidence| Err(self.already_exists(&evidence)))
+    }
+
+    /// Fails if a controller that has lost its data must not start, and warns if it may.
+    pub(super) async fn check_later_start(&self) -> Result<(), Failure> {
+        self.check_record()?;
+        if !starts_blank(&self.config.data_dir) {
+            return Ok(());
+        }
+        let history = self.read().ok().flatten();
+        if self.founders().is_empty() {
+            if history.is_some_and(|history| history.controller == self.id.get()) {
+                self.warn_of_lost_data();
+            }
+            return Ok(());
+        }
+        // The record may lag behind: the cluster grew under an older build, or the file could not be written.
+        if let Some(call) = self.call_to_a_sole_founder().await {
+            self.save_or_warn(Stage::Grown).await;
+            return Err(self.refusal(&format!("its cluster already exists: {call}"), MOVED_DATA));
+        }
+        if history.is_none_or(|history| history.stage != Stage::Unpacked) {
+            tracing::warn!(
+                hint = STARTING_OVER,
+                "this controller was started before, but has no data"
+            );
+        }
+        Ok(())
+    }
+
+    /// Keeps the record up to date. Returns only if a new home finds that its cluster already runs without it.
+    pub(super) async fn keep_record(&self, node: Node, is_removed: impl Fn() -> bool) -> Failure {
+        if let Some(running) = until_member_or_preceded(&node).await {
+            if self
+                .read()
+                .ok()
+                .flatten()
+                .is_some_and(|history| history.stage == Stage::Unpacked)
+            {
+                self.save_or_warn(Stage::Preceded).await;
+                return self.already_exists(&running.to_string());
+            }
+            if matches!(running, RunningFounder::HasRemovedCaller { .. }) {
+                self.save_or_warn(Stage::Removed).await;
+            }
+            self.warn_of_lost_data();
+        }
+        let mut lists = node.lists();
+        let mut previous = None;
+        let mut is_saved = true;
+        loop {
+            if let Some(stage) = self.stage_of(&node, is_removed()) {
+                if previous.replace(stage) != Some(stage) {
+                    is_saved = self.save_or_warn(stage).await;
+                    if stage == Stage::Removed {
+                        tracing::warn!(hint = self.how_to_join(), "a removed controller serves no routers");
+                    }
+                } else if !is_saved {
+                    is_saved = self.save(stage).await.is_ok();
+                }
+            }
+            _ = tokio::time::timeout(COMPARISON_INTERVAL, lists.changed()).await;
+        }
+    }
+
+    fn stage_of(&self, node: &Node, is_removed: bool) -> Option<Stage> {
+        let mut used_ids = node.read(|state| state.used_ids.clone());
+        if is_removed {
+            return Some(Stage::Removed);
+        } else if used_ids.is_empty() {
+            return None;
+        }
+        for founder in self.founders() {
+            used_ids.remove(&founder.id);
+        }
+        Some(if used_ids.is_empty() {
+            Stage::Founded
+        } else {
+            Stage::Grown
+        })
+    }
+
+    fn founders(&self) -> &[InitialMember] {
+        match &self.config.bootstrap {
+            Bootstrap::Found { members, .. } => members,
+            Bootstrap::Join => &[],
+        }
+    }
+
+    fn would_found(&self) -> bool {
+        !self.founders().is_empty() && starts_blank(&self.config.data_dir)
+    }
+
+    /// A sole founder has no other founder to ask, so it listens for later members. If its port is taken, the start fails
+    /// anyway.
+    async fn call_to_a_sole_founder(&self) -> Option<String> {
+        if self.founders().len() != 1 {
+            return None;
+        }
+        let port = TcpListener::bind(self.config.listen.peer).await.ok()?;
+        let caller = calling_member(&self.security, port).await?;
+        Some(format!("{caller} dials this host"))
+    }
+
+    fn already_exists(&self, evidence: &str) -> Failure {
+        self.refusal(
+            &format!("its cluster already exists: {evidence}"),
+            &homes::of_another_user(CONTROLLER),
+        )
+    }
+
+    fn refusal(&self, reason: &str, likeliest_remedy: &str) -> Failure {
+        let data_dir = self.config.data_dir.display();
+        let message = format!(
+            "controller {} has no data in {data_dir}, and must not found a second cluster",
+            self.id
+        );
+        Failure::new(reason)
+            .doing(message)
+            .hint(self.remedies(likeliest_remedy))
+    }
+
+    fn warn_of_lost_data(&self) {
+        let hint = format!(
+            "{MOVED_DATA}; if the cluster has no leader, follow `pilothouse help recovery`; otherwise, {}",
+            self.how_to_join()
+        );
+        tracing::warn!(hint, "this controller was a member, and cannot return without its data");
+    }
+
+    /// The record of another `cluster init` does not count.
+    fn read(&self) -> std::io::Result<Option<History>> {
+        Ok(History::read(&self.path)?.filter(|history| history.trust_domain == self.trust_domain))
+    }
+
+    /// The error is the text of a warning.
+    async fn save(&self, stage: Stage) -> Result<(), String> {
+        let history = History {
+            trust_domain: self.trust_domain.clone(),
+            controller: self.id.get(),
+            stage,
+        };
+        let home = self.path.clone();
+        let saved = pilothouse_ops::blocking(move || history.save(&home)).await;
+        saved.map_err(|error| {
+            let file = self.path.join(HISTORY);
+            format!(
+                "cannot write {} ({error}), so a start without data could found a second cluster",
+                file.display()
+            )
+        })
+    }
+
+    async fn save_or_warn(&self, stage: Stage) -> bool {
+        let saved = self.save(stage).await;
+        saved.inspect_err(|warning| tracing::warn!("{warning}")).is_ok()
+    }
+}
+
+/// Waits until the controller has a cluster. Returns early with a founder that has formed the cluster without it.
+async fn until_member_or_preceded(node: &Node) -> Option<RunningFounder> {
+    let mut lists = node.lists();
+    while node.me().is_blank() {
+        if let Some(Obstacle::AlreadyFormed(running)) = node.founding_obstacle() {
+            return Some(running);
+        }
+        _ = tokio::time::timeout(COMPARISON_INTERVAL, lists.changed()).await;
+    }
+    None
+}

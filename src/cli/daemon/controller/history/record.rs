@@ -1,0 +1,142 @@
+//! The file `history.toml` in a controller's home. It is separate from the configuration, which older builds must still
+//! read, and outside `data`, which an operator may wipe.
+
+use std::io::{self, Read as _, Write as _};
+use std::path::Path;
+
+use serde::Deserialize;
+
+use crate::shell::config_layers::quoted;
+use crate::shell::homes::HISTORY;
+use pilothouse_ops::files::{NewFile, inherit_owner, open_regular};
+
+/// The file has about 200 bytes.
+const HISTORY_BYTES_MAX: u64 = 4 * 1024;
+
+/// What a home has seen of its cluster. The names are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, strum::IntoStaticStr)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub(super) enum Stage {
+    /// The home was made from a founder's invitation, and has not been in a cluster yet.
+    Unpacked,
+    /// Its cluster has had no other members than its founders.
+    Founded,
+    /// Its cluster has had other members, or was recovered.
+    Grown,
+    Removed,
+    /// The cluster of its invitation was already running without this home.
+    Preceded,
+}
+
+impl Stage {
+    /// Why the cluster may live on without this home's data; `None` if the founders may start over.
+    pub(super) const fn bar(self) -> Option<&'static str> {
+        match self {
+            Self::Unpacked | Self::Founded => None,
+            Self::Grown => Some("its cluster has had other members than its founders, or was recovered"),
+            Self::Removed => Some("it was removed from its cluster"),
+            Self::Preceded => Some("an earlier start has found that its cluster already exists"),
+        }
+    }
+}
+
+/// Later builds may add keys.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(super) struct History {
+    /// That of the controller's certificate. The invitations of another `cluster init` have another.
+    pub(super) trust_domain: String,
+    pub(super) controller: u64,
+    pub(super) stage: Stage,
+}
+
+impl History {
+    pub(super) fn read(home: &Path) -> io::Result<Option<Self>> {
+        let file = match open_regular(&home.join(HISTORY)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        let text = io::read_to_string(file.take(HISTORY_BYTES_MAX))?;
+        let history = toml_edit::de::from_str(&text).map_err(|error| io::Error::other(error.message().trim()))?;
+        Ok(Some(history))
+    }
+
+    /// Writes the file, unless it already says as much.
+    pub(super) fn save(&self, home: &Path) -> io::Result<()> {
+        if let Ok(Some(saved)) = Self::read(home)
+            && !self.replaces(&saved)
+        {
+            return Ok(());
+        }
+        let new = NewFile::begin(&home.join(HISTORY), 0o600)?;
+        inherit_owner(new.file(), new.temporary());
+        new.file().write_all(self.text().as_bytes())?;
+        new.file().sync_all()?;
+        new.commit().map_err(|error| error.why)
+    }
+
+    /// A controller that replays its log passes through earlier stages, which must not lift a bar.
+    fn replaces(&self, saved: &Self) -> bool {
+        if self.trust_domain != saved.trust_domain {
+            return true;
+        }
+        self != saved && (self.stage.bar().is_some() || saved.stage.bar().is_none())
+    }
+
+    fn text(&self) -> String {
+        format!(
+            "# Keeps this controller from founding a second cluster if it loses its data. See `pilothouse help recovery`.\n\
+             trust_domain = {}\ncontroller = {}\nstage = {}\n",
+            quoted(&self.trust_domain),
+            self.controller,
+            quoted(<&str>::from(self.stage))
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn history(trust_domain: &str, stage: Stage) -> History {
+        History {
+            trust_domain: trust_domain.into(),
+            controller: 1,
+            stage,
+        }
+    }
+
+    #[test]
+    fn stored_text_stays_readable_and_may_gain_keys() {
+        let home = tempfile::tempdir().unwrap();
+        for (stage, name) in [
+            (Stage::Unpacked, "unpacked"),
+            (Stage::Founded, "founded"),
+            (Stage::Grown, "grown"),
+            (Stage::Removed, "removed"),
+            (Stage::Preceded, "preceded"),
+        ] {
+            let golden = format!("trust_domain = \"example.org\"\ncontroller = 1\nstage = \"{name}\"\n");
+            assert!(history("example.org", stage).text().ends_with(&golden));
+            std::fs::write(home.path().join("history.toml"), golden + "later = 1\n").unwrap();
+            assert_eq!(History::read(home.path()).unwrap(), Some(history("example.org", stage)));
+        }
+    }
+
+    #[test]
+    fn only_another_trust_domain_lifts_a_bar() {
+        let home = tempfile::tempdir().unwrap();
+        for (trust_domain, stage, kept) in [
+            ("a", Stage::Unpacked, Stage::Unpacked),
+            ("a", Stage::Founded, Stage::Founded),
+            ("a", Stage::Grown, Stage::Grown),
+            ("a", Stage::Founded, Stage::Grown),
+            ("a", Stage::Removed, Stage::Removed),
+            ("a", Stage::Unpacked, Stage::Removed),
+            ("b", Stage::Unpacked, Stage::Unpacked),
+        ] {
+            history(trust_domain, stage).save(home.path()).unwrap();
+            assert_eq!(History::read(home.path()).unwrap().unwrap().stage, kept);
+        }
+    }
+}
