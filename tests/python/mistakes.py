@@ -1,0 +1,301 @@
+#!/usr/bin/env python3
+"""Crosses the shapes of a cluster with an operator's mistakes, and then follows the hints until the routers are back.
+
+Usage: mistakes.py BINARY [--long] [--older=ABSOLUTE_PATH] [WORD...]. Without --long, it runs only a few rows.
+"""
+
+import functools
+import itertools
+import pathlib
+import re
+import shutil
+import sys
+import time
+
+import hosts
+from cluster import OLDER
+from fleet_on_hosts import ROUTERS, Fleet, commands_in, said
+from fronts import done, report
+from hosts import Switch, pilothouse, sh, until
+from servers import host
+
+RECOVERY = (pathlib.Path(__file__).resolve().parents[2] / "src/guide/recovery.md").read_text()
+
+
+# The shapes.
+def one(network):
+    return Fleet(network, [1])
+
+
+def three(network):
+    return Fleet(network, [1, 2, 3])
+
+
+def grown(network, **options):
+    fleet = Fleet(network, [1], **options)
+    fleet.invite(2, 3)
+    fleet.await_voters(3)
+    return fleet
+
+
+def replaced(network):
+    fleet = three(network)
+    fleet.replace(3, 4)
+    return fleet
+
+
+# The mistakes. Each gets a host whose controller is stopped.
+def wipe_data(fleet, number):
+    shutil.rmtree(fleet.home(number) / "data")
+    fleet.start(number)
+
+
+def wipe_home(fleet, number):
+    shutil.rmtree(fleet.home(number))
+    fleet.start(number)
+
+
+def other_user(fleet, number):
+    fleet.start(number, user="root")
+
+
+def start_removed(fleet, number):
+    fleet.start(number)
+
+
+def wipe_removed(fleet, number):
+    wipe_data(fleet, number)
+
+
+def init_again(fleet, number):
+    addresses = [host(member) for member in fleet.members]
+    assert "choose another directory with --home" in said("cluster", "init", *addresses)
+    if not pathlib.Path("again").exists():
+        done("cluster", "init", *addresses, "--home", "again", "--out", "again")
+    fleet.start(number, f"pilothouse controller run --invitation again/{host(number)}.invitation")
+
+
+# The remedies. Each first finds the hint that leads to it.
+def join_again(fleet, victims):
+    for number in victims:
+        hint = fleet.await_log(number, r"join as a new controller.*?controller run --invitation[^`]*`")
+        fleet.stop(number)
+        *steps, start = commands_in(hint)
+        for step in steps:
+            sh(step)
+        fleet.start(number, start)
+        fleet.await_member(number)
+
+
+def start_as_before(fleet, victims):
+    assert "another default home" in fleet.log(victims[0]) + said("check")
+    fleet.stop(*victims)
+    for number in victims:
+        fleet.start(number)
+
+
+def start_the_former(fleet, victims):
+    for number in victims:
+        fleet.start(number, *commands_in(fleet.log(number)))
+
+
+def from_the_manual(name):
+    return re.search(rf"<!-- \w+: {name} -->\n```sh\n(.*?)```", RECOVERY, re.DOTALL)[1]
+
+
+def restore(fleet, victims):
+    """Whatever runs at the old addresses keeps running, and must not hold the routers back."""
+    assert "`pilothouse help recovery`" in fleet.log(victims[0]) + said("check")
+    sh(from_the_manual("issue").replace("10.0.0.9", host(9)))
+    config = re.search(r"```toml\n(.*?)```", RECOVERY, re.DOTALL)[1]
+    pathlib.Path("controller.toml").write_text(config.replace("10.0.0.9", host(9)))
+    fleet.network.on(9).far(sh, from_the_manual("restore").replace("/backup/", "").strip() + " --yes")
+    fleet.start(9, "pilothouse controller run --config controller.toml")
+    client = pathlib.Path(".config/pilothouse/client.toml")
+    client.write_text(re.sub(r"\[[^]]*]", f'["https://{host(9)}:7003"]', client.read_text()))
+    fleet.await_voters(1)
+    fleet.invite(7, 8)
+    for router in ROUTERS:
+        config = pathlib.Path(router, "router.toml")
+        config.write_text(config.read_text().replace("seeds = [", f'seeds = ["https://{host(9)}:7002",'))
+        fleet.beside_the_routers(f"pilothouse router reload --home {router}")
+    fleet.await_voters(3)
+
+
+SHAPES = [one, three, grown, replaced]
+# The mistake, its hosts, the shapes in which nothing can prevent a second cluster, and the remedy. With `all`, every
+# controller stops before the first one starts again. With `in_turn`, they restart one after the other.
+TABLE = [
+    (wipe_data, "first", [], join_again),
+    (wipe_data, "last", [], join_again),
+    (wipe_data, "all", [one, three], restore),
+    (wipe_home, "first", [], join_again),
+    (wipe_home, "in_turn", [], restore),
+    (wipe_home, "all", [one, three, grown], restore),
+    (other_user, "first", [], start_as_before),
+    (other_user, "last", [], start_as_before),
+    (other_user, "in_turn", [], start_as_before),
+    (other_user, "all", [one, three, grown], start_as_before),
+    (start_removed, "first", [], join_again),
+    (start_removed, "all", [], join_again),
+    (wipe_removed, "first", [], join_again),
+    (wipe_removed, "all", [], join_again),
+    (init_again, "first", [], start_the_former),
+    (init_again, "all", [], start_the_former),
+]
+IN_THE_GATE = ["grown-wipe_data-first", "three-other_user-in_turn", "three-wipe_data-all", "one_founder_is_missing"]
+
+
+def row(shape, mistake, scope, founds_again, remedy, network):
+    fleet = shape(network)
+    fleet.start_routers()
+    victims = {"first": fleet.members[:1], "last": fleet.members[-1:]}.get(scope, fleet.members[:])
+    if mistake in (start_removed, wipe_removed):
+        for number in victims:
+            fleet.replace(number, number + 4)
+    done("snapshot", "save", "newest.snapshot")
+    if scope == "all":
+        fleet.stop(*victims)
+    for number in victims:
+        fleet.stop(number)
+        mistake(fleet, number)
+        fleet.await_log(number, "^error: |controller started|waiting for the cluster")
+    if founds_again:
+        assert_the_second_cluster_is_named(fleet, victims[0])
+    else:
+        assert_no_second_cluster(fleet, victims)
+    remedy(fleet, victims)
+    fleet.await_routers()
+
+
+def assert_the_second_cluster_is_named(fleet, number):
+    (second,) = until("a second cluster forms", fleet.other_clusters)
+    assert second in said("check")
+    until("its own check warns", lambda: "routers_foreign" in fleet.ask(number, "check").stdout)
+    for router in ROUTERS:
+        until("the router names it", lambda router=router: second in said("status", "--home", router))
+
+
+def assert_no_second_cluster(fleet, victims):
+    for number in victims:
+        fleet.restart_if_it_failed(number)
+    # Founders repeat their attempt at least every five seconds, after a sole founder has listened for four.
+    time.sleep(10)
+    assert not fleet.other_clusters()
+
+
+def one_founder_is_missing(network):
+    fleet = Fleet(network, [1, 2, 3], started=[1, 2])
+    missing = f"waiting for controller 3: https://{host(3)}:7001"
+    for number in 1, 2:
+        until("status", lambda number=number: missing in " ".join(fleet.ask(number, "status").stdout.split()))
+    assert missing in said("cluster", "status") and missing in said("check")
+
+    # The third host now reaches the first, but not the other way round.
+    network.on(1).far(sh, f"ip rule add to {host(3)} ipproto tcp dport 7001 prohibit")
+    fleet.start(3)
+    assert "controller 1 answers, but has not enlisted" in fleet.await_log(3, r"not formed yet[^\n]*")
+    assert missing in said("check")
+    network.on(1).far(sh, "ip rule delete prohibit")
+    fleet.await_voters(3)
+
+
+def firewall_leaves_one_controller(network):
+    fleet = three(network)
+    fleet.start_routers()
+    for number in 1, 3:
+        fleet.beside_the_routers(f"ip route add prohibit {host(number)}")
+    warning = "been able to use only controller 2 for 60 s"
+    until("the warning", lambda: warning in said("check"), 150)
+    for command in ["check"], ["check", "--routers"], ["events"]:
+        assert warning in said(*command) and pilothouse(*command).returncode == 0
+    assert "cannot connect" in said("routers", "show", "edge-2", "--live")
+    fleet.beside_the_routers(f"ip route delete prohibit {host(1)}")
+    until("its end", lambda: warning not in said("check"))
+
+
+def slow_rolling_restart_raises_no_warning(network):
+    fleet = three(network)
+    fleet.start_routers()
+    # The routers have only one controller for longer than the warning waits.
+    done("cluster", "drain", "1", "--yes", "--accept-risk", "strand-routers")
+    until("controller 3 leads", lambda: said("cluster", "transfer", "--to", "3") and report("cluster", "status")["leader"] == 3)
+    fleet.stop(2)
+    time.sleep(70)
+    fleet.start(2)
+    done("cluster", "undrain", "1")
+    for number in fleet.members:
+        done("check", "--wait")
+        fleet.stop(number)
+        assert "routers_dependent" not in fleet.log(number)
+        fleet.start(number)
+    time.sleep(70)
+    assert "routers_dependent" not in done("events", "-o", "json")
+
+
+def routers_cannot_reach_a_new_address(network):
+    fleet = one(network)
+    fleet.start_routers()
+    done("cluster", "set-address", "1", "--router", "https://localhost:7002", "--wait")
+    until("the warning", lambda: "depends on the former address" in said("check", "--routers"))
+    done("cluster", "set-address", "1", "--router", f"https://{host(1)}:7002", "--wait")
+    until("its end", lambda: "address_outdated" not in said("check", "--routers"))
+
+
+def operator_gives_the_cluster_up(network):
+    fleet = grown(network)
+    fleet.start_routers()
+    fleet.stop(1, 2, 3)
+    wipe_data(fleet, 1)
+    sh(*commands_in(fleet.await_log(1, "give the cluster up.*`rm [^`]*`")))
+    fleet.start(1)
+    fleet.await_log(1, "pilothouse controller restore")
+    (fleet.cluster,) = until("the new cluster", fleet.other_clusters)
+    assert "delete `cluster-id`" in said("check")
+    sh("rm .config/pilothouse/cluster-id")
+    for router in ROUTERS:
+        fleet.stop(router)
+        sh(from_the_manual("move").replace("$CLUSTER", fleet.cluster).strip() + f" --home {router}")
+        fleet.start_router(router)
+    fleet.await_routers()
+    until("the warning ends", lambda: "routers_foreign" not in said("check"), 30)
+
+
+def home_of_the_last_release_gains_the_record(network):
+    fleet = grown(network, binary=OLDER)
+    # These routers enroll with a token and with controllers of that release.
+    fleet.start_routers()
+    for binary in "pilothouse", OLDER:
+        fleet.stop(1)
+        fleet.start(1, f"{binary} controller run")
+        until("it serves", lambda: fleet.ask(1, "health").returncode == 0)
+        until("the record", (fleet.home(1) / "history.toml").exists)
+    assert report("cluster", "status")["cluster_id"] == fleet.cluster
+    fleet.stop(1, 2, 3)
+    shutil.rmtree(fleet.home(1) / "data")
+    fleet.start(1, "pilothouse controller run")
+    fleet.await_log(1, "other members than its founders")
+
+
+def cases():
+    others = [
+        one_founder_is_missing,
+        firewall_leaves_one_controller,
+        slow_rolling_restart_raises_no_warning,
+        routers_cannot_reach_a_new_address,
+        operator_gives_the_cluster_up,
+    ]
+    if OLDER:
+        others.append(home_of_the_last_release_gains_the_record)
+    found = {case.__name__: case for case in others}
+    for shape, (mistake, scope, unprotected, remedy) in itertools.product(SHAPES, TABLE):
+        if shape is not one or scope == "all":
+            name = f"{shape.__name__}-{mistake.__name__}-{scope}"
+            found[name] = functools.partial(row, shape, mistake, scope, shape in unprotected, remedy)
+    return found if "--long" in sys.argv else {name: found[name] for name in IN_THE_GATE}
+
+
+if __name__ == "__main__":
+    hosts.CASES_AT_ONCE = 4
+    hosts.enter_case(cases(), Switch)
+    hosts.main(cases())
