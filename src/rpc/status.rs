@@ -318,7 +318,7 @@ impl From<AdminError> for Status {
             AdminError::NotMember => (
                 FailedPrecondition,
                 "not_member",
-                "start all controllers of a new cluster (`pilothouse check` says which is missing); otherwise ask a member",
+                "`pilothouse status` on its host says why; start all controllers of a new cluster, or else ask a member",
             ),
             AdminError::TooManyHops { .. } => (
                 Unavailable,

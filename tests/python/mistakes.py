@@ -100,7 +100,7 @@ def start_the_former(fleet, victims):
 
 
 def from_the_manual(name):
-    return re.search(rf"<!-- \w+: {name} -->\n```sh\n(.*?)```", RECOVERY, re.DOTALL)[1]
+    return re.search(rf"<!-- run: {name} -->\n```sh\n(.*?)```", RECOVERY, re.DOTALL)[1]
 
 
 def restore(fleet, victims):
@@ -255,7 +255,8 @@ def operator_gives_the_cluster_up(network):
     sh("rm .config/pilothouse/cluster-id")
     for router in ROUTERS:
         fleet.stop(router)
-        sh(from_the_manual("move").replace("$CLUSTER", fleet.cluster).strip() + f" --home {router}")
+        trust = re.search("`(pilothouse router trust --cluster) ID`", RECOVERY)[1]
+        sh(f"{trust} {fleet.cluster} --home {router}")
         fleet.start_router(router)
     fleet.await_routers()
     until("the warning ends", lambda: "routers_foreign" not in said("check"), 30)
@@ -274,7 +275,7 @@ def home_of_the_last_release_gains_the_record(network):
     fleet.stop(1, 2, 3)
     shutil.rmtree(fleet.home(1) / "data")
     fleet.start(1, "pilothouse controller run")
-    fleet.await_log(1, "other members than its founders")
+    fleet.await_log(1, "gained members since its founding")
 
 
 def cases():

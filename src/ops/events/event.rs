@@ -715,7 +715,7 @@ pub enum Event {
         routers_that(.routers, .examples, "belongs", "belong")
     )]
     #[strum(
-        message = "controllers found a new cluster if they start without their data, or as another user; see \"A second \
+        message = "controllers form a new cluster if they start without their data, or as another user; see \"A second \
                    cluster was founded\" in `pilothouse help recovery`"
     )]
     RoutersForeign {

@@ -40,7 +40,7 @@ async fn home_of_a_grown_cluster_never_founds_again_but_can_be_recovered() {
     founder.kill().await;
     second.kill().await;
     fs::rename(site.at("home-1/data"), site.at("unmounted")).unwrap();
-    site.run(RESTART).await.is(1, "other members than its founders");
+    site.run(RESTART).await.is(1, "gained members since its founding");
     site.run("controller check --home home-1").await.is(1, "must not found");
     fs::write(site.at("home-1/history.toml"), "").unwrap();
     site.run(RESTART).await.is(1, "history.toml cannot be read");

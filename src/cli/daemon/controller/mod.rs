@@ -217,8 +217,13 @@ async fn check_history(file: Option<&Path>, config: &ControllerConfig, findings:
     if let Ok(Some(home)) = Home::around(file, false, config).await
         && let Err(refusal) = home.check_record()
     {
-        let (finding, hint) = refusal.into_texts();
-        findings.push(Grade::Fail, "history", &finding, &hint);
+        let (finding, _) = refusal.into_texts();
+        findings.push(
+            Grade::Fail,
+            "history",
+            &finding,
+            "`pilothouse controller run` refuses to start too, and prints what you can do",
+        );
     }
 }
 

@@ -36,8 +36,8 @@ pub(crate) fn check(view: &View) -> Result<(), Failure> {
     Err(
         Failure::new("no member of a cluster responded").hint(match Respondent::from_name(view.respondent) {
             Respondent::Blank => {
-                "start all controllers of a new cluster (`pilothouse check` says which is missing); a later controller \
-                 needs an invitation, or `pilothouse cluster add`"
+                "start all controllers of a new cluster; a later controller needs an invitation, or \
+                 `pilothouse cluster add`"
             }
             _ => ELSEWHERE,
         }),

@@ -69,7 +69,7 @@ fn other_cluster(own: ClusterId) -> Status {
         Code::FailedPrecondition,
         OTHER_CLUSTER,
         format!("the controller that responds belongs to cluster {own}, which is not the one of your earlier commands"),
-        "controllers found a new cluster if they start without their data, or as another user, who has another default \
+        "controllers form a new cluster if they start without their data, or as another user, who has another default \
          home: stop them, and start them as before, or see \"A second cluster was founded\" in `pilothouse help recovery`; \
          if you have founded it again on purpose, delete `cluster-id` beside client.toml",
     )

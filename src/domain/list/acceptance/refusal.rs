@@ -152,7 +152,7 @@ impl Refusal {
             }
             Self::ForeignCluster { offered, .. } => format!(
                 "if the router is meant to move there, run `pilothouse router trust --cluster {offered}`; \
-                 if not, remove that controller from its seeds"
+                 if not, correct its seeds, or see \"A second cluster was founded\" in `pilothouse help recovery`"
             ),
             Self::Stale { .. } => "the sender is behind: look at its lag with `pilothouse cluster status`; after a restore from copies of \
                  disks, see `pilothouse help recovery`; if the list that the router \

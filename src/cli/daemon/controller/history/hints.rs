@@ -41,9 +41,11 @@ impl Home {
         // The operator may still have the first invitation, under the name of the host.
         let invitation = format!("{}-after-{id}.invitation", host::name(&self.peer));
         let mut steps = vec![
-            format!("on your machine, run `pilothouse cluster remove {id} --if-needed`"),
+            format!(
+                "on your machine, run `pilothouse cluster remove {id} --if-needed`, but keep this host's disk and address"
+            ),
             format!("then `pilothouse cluster invite {address} --out {invitation}`"),
-            "copy that file to this host".to_owned(),
+            "copy that file to this host, and delete the old invitation here".to_owned(),
         ];
         let config = homes::config_in(&self.path, CONTROLLER);
         if config.exists() {

@@ -34,7 +34,7 @@ impl Stage {
     pub(super) const fn bar(self) -> Option<&'static str> {
         match self {
             Self::Unpacked | Self::Founded => None,
-            Self::Grown => Some("its cluster has had other members than its founders, or was recovered"),
+            Self::Grown => Some("its cluster has gained members since its founding, or was recovered"),
             Self::Removed => Some("it was removed from its cluster"),
             Self::Preceded => Some("an earlier start has found that its cluster already exists"),
         }

@@ -68,7 +68,7 @@ impl Attempt<'_> {
     /// Adds the ids to the refusal of an enrollment. Controllers send a fixed text for each reason.
     pub(super) fn explain(&self, error: EnrollError, used: &JoinToken) -> Failure {
         let refusal = match &error {
-            EnrollError::Refused { reason, .. } => TokenRefusal::from_code(reason),
+            EnrollError::Refused { reason, .. } => TokenRefusal::from_public_code(reason),
             _ => None,
         };
         let id = used.router.as_str();
@@ -82,7 +82,14 @@ impl Attempt<'_> {
             (Some(TokenRefusal::Used | TokenRefusal::IdTaken), _) => {
                 let (reason, hint) = failure.into_texts();
                 let failure = Failure::new(reason).doing(format!("the id {id} is taken"));
-                failure.hint(format!("{}; otherwise, {hint}", homes::of_another_user(ROUTER)))
+                failure.hint(format!("{hint}\nbut {}", homes::of_another_user(ROUTER)))
+            }
+            (Some(TokenRefusal::Unknown), _) => {
+                let (reason, hint) = failure.into_texts();
+                Failure::new(reason).hint(format!(
+                    "{hint}\nif the token is new and complete, another cluster may answer at its addresses: run \
+                     `pilothouse check` where the token was created"
+                ))
             }
             (Some(TokenRefusal::WrongSubject), Some(token)) if token.is_prefix => {
                 let prefix = token.router;
