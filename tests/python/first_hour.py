@@ -72,7 +72,7 @@ def three_controllers_on_one_machine(_):
     subprocess.run(f"{first}\n{second}", shell=True, check=True, stdout=subprocess.DEVNULL)
     logs("my cluster/127.0.0.1", "waiting for controller 3")
     for line in "token create --id edge", "cluster services set api 127.0.0.1:80", "cluster status":
-        refused(line, "start all controllers")
+        refused(line, "waiting for controller 3" if line == "cluster status" else "start all controllers")
     subprocess.run(third, shell=True, check=True, stdout=subprocess.DEVNULL)
     until_voters(3)
     assert os.stat("token").st_mode & 0o077 == 0
