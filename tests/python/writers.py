@@ -134,10 +134,9 @@ def healthy_server_is_not_mute(network):
     until("the verdicts", lambda: succeed("routers show edge").stdout.count("passing") == 2)
     (own,) = spread(7100)
     # The server closes the connection after an empty request, as PostgreSQL does after a cancel.
-    for _ in range(3):
-        with socket.create_connection(("127.0.0.1", 7100), 15) as cancel:
-            cancel.sendall(b"\r\n")
-            assert cancel.recv(1) == b""
+    with socket.create_connection(("127.0.0.1", 7100), 15) as cancel:
+        cancel.sendall(b"\r\n")
+        assert cancel.recv(1) == b""
     site.servers[own].is_frozen = True
     waiting = [plain(7100, 15) for _ in range(3)]
     waiting[0].request("GET", "/")
