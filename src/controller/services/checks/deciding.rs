@@ -86,6 +86,17 @@ pub(crate) async fn follow(checker: Arc<Checker>, publisher: Arc<ListPublisher>,
     }
 }
 
+/// Whether this controller would know of a change that the cluster has just committed.
+fn follows_the_log(node: &Node) -> bool {
+    let election_timeout = Duration::from_millis(node.settings().election_max_ms);
+    let has_leader = node
+        .status()
+        .leader_contact_age()
+        .is_some_and(|age| age <= election_timeout);
+    let disk = node.sync_times();
+    has_leader && node.lost_file().is_none() && !disk.is_hung() && !disk.disk_full
+}
+
 /// Stored addresses are checked also while the list lacks them: before they enter it, and while they are drained.
 fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
     let mut scope = Scope::default();
@@ -158,6 +169,7 @@ impl Deciding {
         let Some(own_id) = self.node.me().id.filter(|_| !self.scope.voters.is_empty()) else {
             return;
         };
+        self.scope.may_be_outdated = !follows_the_log(&self.node);
         let mut own = self.own_results();
         let names = UnresolvedNames::of(&self.scope);
         names.fail_denied(&mut own, &self.scope);

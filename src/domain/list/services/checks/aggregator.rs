@@ -26,6 +26,8 @@ pub struct Scope {
     /// The services whose check is stored in the cluster, so that every voter gets it.
     pub with_stored_check: BTreeSet<ServiceName>,
     pub backups: BTreeMap<ServiceName, BTreeSet<Address>>,
+    /// This controller may have missed a drain or a change of the backups, because it does not follow a leader's log.
+    pub may_be_outdated: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -197,6 +199,7 @@ impl CheckAggregator {
         let is_backup = scope.backups.get(name).is_some_and(|backups| backups.contains(address));
         Votes {
             rank: Rank::of(is_backup, scope.drained.contains(address)),
+            rank_may_be_outdated: scope.may_be_outdated,
             is_backup,
             electorate: if voters == 0 { heard.len() } else { voters },
             heard: heard.len(),

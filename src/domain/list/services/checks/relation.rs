@@ -1,0 +1,55 @@
+//! Learns whether a server is a standby of the primary, or its equal. Both go from a bad status to passing, but that
+//! means a promotion for a standby, and only the end of a fault for an equal.
+
+use super::votes::Votes;
+use super::{CheckOutcome, Policy};
+
+/// Intervals for which a relation must show. The checks of two servers see one event at slightly different times.
+const EVIDENCE_INTERVALS: u64 = 3;
+
+/// What a server did while the primary passed its check.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Relation {
+    /// It had a bad status.
+    Standby,
+    /// It passed too.
+    Equal,
+    #[default]
+    Unknown,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct RelationEvidence {
+    /// The last relation that has shown for long enough.
+    pub(super) established: Relation,
+    current: Relation,
+    current_since_ms: u64,
+}
+
+impl Relation {
+    fn between(server: &Votes<'_>, primary: &Votes<'_>) -> Self {
+        if !primary.most(CheckOutcome::is_pass) {
+            Self::Unknown
+        } else if server.most(CheckOutcome::is_pass) {
+            Self::Equal
+        } else if server.most(CheckOutcome::is_bad_status) {
+            Self::Standby
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
+impl RelationEvidence {
+    pub(super) fn observe(&mut self, server: &Votes<'_>, primary: &Votes<'_>, policy: Policy, now_ms: u64) {
+        let relation = Relation::between(server, primary);
+        if relation != self.current {
+            self.current = relation;
+            self.current_since_ms = now_ms;
+        }
+        let needed_ms = EVIDENCE_INTERVALS * u64::from(policy.interval_ms);
+        if relation != Relation::Unknown && now_ms >= self.current_since_ms + needed_ms {
+            self.established = relation;
+        }
+    }
+}
