@@ -27,7 +27,19 @@ async fn a_key_can_be_appended_to_each_generated_file() {
         site.run(&format!("config show --config {file}")).await.is(0, "north");
     }
     site.append("config/pilothouse/client.toml", "tls.insecure = false");
+    site.append("config/pilothouse/client.toml", "insecure_off_loopback = false");
     site.run("cluster status").await.is(0, "leader");
+
+    for file in ["home-1/controller.toml", "four/controller.toml", "edge/router.toml"] {
+        site.append(file, "ca_controllers = '/bare.pem'");
+        site.append(file, "tls.key = '/dotted.pem'");
+        let show = format!("config show --origin --config {file}");
+        let shown = site.run(&show).await.is(0, "/dotted.pem");
+        let line = shown.out.lines().find(|line| line.contains("/bare.pem")).unwrap();
+        assert!(line.contains("tls.ca_controllers") && line.contains(file), "{line}");
+        site.append(file, "key = '/twice.pem'");
+        site.run(&show).await.is(1, "unknown key");
+    }
 }
 
 #[tokio::test]

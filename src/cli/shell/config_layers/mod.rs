@@ -117,7 +117,7 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
                 path: included.clone(),
                 source,
             })?;
-            overlay(&mut merged, values_of(included, read(included)?, &mut origins)?);
+            overlay(&mut merged, values_of::<T>(included, read(included)?, &mut origins)?);
             if merged.get(INCLUDE).is_some() {
                 return Err(LoadError::UnknownKey {
                     key: INCLUDE.to_owned(),
@@ -127,7 +127,7 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
                 });
             }
         }
-        let mut values = values_of(path, document, &mut origins)?;
+        let mut values = values_of::<T>(path, document, &mut origins)?;
         if let Some(table) = values.as_object_mut().filter(|_| included.is_some()) {
             table.remove(INCLUDE);
         }
@@ -169,7 +169,7 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
     }
 }
 
-fn values_of(path: &Path, document: Document<String>, origins: &mut Origins) -> Result<Value, LoadError> {
+fn values_of<T: RawConfig>(path: &Path, document: Document<String>, origins: &mut Origins) -> Result<Value, LoadError> {
     origins
         .add_file(path, &document)
         .ok_or_else(|| LoadError::TooManyKeys { path: path.into() })?;
@@ -178,6 +178,9 @@ fn values_of(path: &Path, document: Document<String>, origins: &mut Origins) -> 
         path: path.into(),
         why: why.to_string(),
     })?;
+    for key in short_forms::move_into_tls(&mut values, &json!(T::defaults())) {
+        origins.rename(&key, dotted("tls", &key));
+    }
     short_forms::expand(&mut values);
     tidy::paths(&mut values, path);
     Ok(values)

@@ -65,6 +65,14 @@ impl Origins {
             .extend(flatten("", values).into_iter().map(|(key, _)| (key, origin.clone())));
     }
 
+    /// Renames a key of the last file.
+    pub(super) fn rename(&mut self, old: &str, new: String) {
+        if let Some(place) = self.keys.iter().rposition(|(key, _)| key == old) {
+            let (_, origin) = self.keys.remove(place);
+            self.keys.push((new, origin));
+        }
+    }
+
     /// Finds the source of exactly this key.
     pub(super) fn exact(&self, key: &str) -> Origin {
         let found = self.keys.iter().rfind(|(set, _)| set == key);

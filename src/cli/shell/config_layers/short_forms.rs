@@ -34,6 +34,23 @@ pub(super) fn expand(layer: &mut Value) {
     }
 }
 
+/// Moves the keys of `[tls]` from a file's top level into that table, and returns their names. Scripts for 0.10 append
+/// them without `tls.`, because its generated files ended in that table. A key that is in both places stays an error.
+pub(super) fn move_into_tls(file: &mut Value, defaults: &Value) -> Vec<String> {
+    let mut moved = Vec::new();
+    for (key, _) in defaults["tls"].as_object().into_iter().flatten() {
+        let is_unset = file["tls"].is_null() || file["tls"].as_object().is_some_and(|tls| !tls.contains_key(key));
+        if is_unset
+            && defaults.get(key).is_none()
+            && let Some(value) = file.as_object_mut().and_then(|top| top.remove(key))
+        {
+            file["tls"][key] = value;
+            moved.push(key.clone());
+        }
+    }
+    moved
+}
+
 fn table<'a>(layer: &'a mut Value, name: &str) -> impl Iterator<Item = &'a mut Value> {
     layer
         .get_mut(name)
