@@ -10,6 +10,7 @@ use super::output::checks::{Findings, Grade};
 use super::output::failure::Failure;
 use pilothouse_domain::principal::Role;
 use pilothouse_ops::events::Event;
+use pilothouse_router::list_store;
 use pilothouse_tls::identity;
 
 /// The paths on which a daemon's home and its configuration disagree.
@@ -25,6 +26,8 @@ struct Conflict {
     named_has_files: bool,
     /// False for a socket, which the operator need not copy.
     is_directory: bool,
+    /// It is a router's `data_dir` that exists but has no list, as on a new disk.
+    awaits_copy: bool,
     /// The changes after which the configuration names the home's directory.
     edits: Vec<Edit>,
 }
@@ -64,6 +67,14 @@ impl MovedHome {
             .collect()
     }
 
+    /// Copies a router's saved state into a new `data_dir`, which ends that conflict.
+    pub(crate) fn fill_new_data_dir(&self) -> std::io::Result<()> {
+        match self.conflicts.iter().find(|conflict| conflict.awaits_copy) {
+            Some(conflict) => list_store::copy_state(&conflict.own, &conflict.named),
+            None => Ok(()),
+        }
+    }
+
     /// A controller must not start blank beside its data. Nor may it choose that data, which could be an old copy.
     fn prevents_start(&self) -> bool {
         self.role == CONTROLLER && self.conflicts.iter().any(|conflict| !conflict.named_has_files)
@@ -96,6 +107,11 @@ impl MovedHome {
 
     /// It repeats no path, because the cluster shortens the hints that it passes on.
     fn hint(&self) -> String {
+        if self.conflicts.iter().all(|conflict| conflict.awaits_copy) {
+            return "the router copies its state when it starts: make sure that its user can write to data_dir, and \
+                    start it again"
+                .to_owned();
+        }
         let edits = self.conflicts.iter().flat_map(|conflict| &conflict.edits);
         let lines = Vec::from_iter(edits.map(Edit::place)).join(" and ");
         // The copy in the home is out of date as soon as the daemon has run on the original.
@@ -123,6 +139,7 @@ impl Conflict {
             edits: vec![Edit::of(setting, own.to_str()?.to_owned())],
             named_has_files: has_files(&named),
             is_directory: true,
+            awaits_copy: false,
             own,
             named,
         })
@@ -133,6 +150,8 @@ impl Conflict {
         let named = self.named.display();
         if self.named_has_files {
             format!("the {role} is configured to use {named}, so {own} in its home is unused")
+        } else if self.awaits_copy {
+            format!("the router uses {own} in its home, until its saved state is copied to the configured {named}")
         } else if role == ROUTER {
             format!("the router uses {own} in its home, because the configured {named} is missing or unused")
         } else {
@@ -165,9 +184,13 @@ impl Edit {
 fn data_conflict(role: &str, home: &Path, settings: &[Setting]) -> Option<Conflict> {
     let has_files = match role {
         CONTROLLER => pilothouse_storage::recovery::has_data,
-        _ => pilothouse_router::list_store::has_list,
+        _ => list_store::has_list,
     };
     let mut conflict = Conflict::between(home.join("data"), setting(settings, "data_dir")?, has_files)?;
+    if conflict.named_has_files && list_store::is_copy_of(&conflict.named, &conflict.own) {
+        return None;
+    }
+    conflict.awaits_copy = role == ROUTER && !conflict.named_has_files && conflict.named.is_dir();
     // An enrollment puts the router's socket into its data directory.
     if let Some(http) = setting(settings, "http")
         && http.value == socket_in(&conflict.named)
@@ -191,6 +214,7 @@ fn socket_conflict(home: &Path, settings: &[Setting]) -> Option<Conflict> {
         named: named.to_owned(),
         named_has_files: named.parent()?.exists(),
         is_directory: false,
+        awaits_copy: false,
         edits: vec![Edit::of(http, socket_in(&data))],
     })
 }

@@ -10,11 +10,13 @@
 //! | `registration` | boot id and sequence number of the last registration |
 //! | `addresses` | the last good addresses of host names, for a start without nameservers |
 //! | `primaries` | the services that have a primary, with its address, for a start without controllers |
+//! | `copied-from` | the path of the directory that this one has replaced, if any |
 //!
 //! Each file is replaced atomically: write a temporary file, fsync it, rename it, fsync the directory. An unusable file
 //! never stops the router. It is renamed to `*.rejected-<milliseconds since 1970>`.
 
 mod addresses;
+mod copy;
 mod disk;
 mod frame;
 mod inspect;
@@ -33,6 +35,8 @@ use std::sync::Arc;
 use nix::fcntl::OFlag;
 
 pub use addresses::SavedAddresses;
+#[doc(hidden)]
+pub use copy::{copy_state, is_copy_of};
 pub use disk::{Disk, HostDisk};
 pub use frame::FileDefect;
 pub use inspect::{FileState, FileView, Inspection, ListView, inspect};

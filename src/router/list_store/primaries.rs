@@ -15,7 +15,7 @@ use super::{Disk, TEMPORARY, read_record};
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::services::steering::Mode;
 
-const FILE: &str = "primaries";
+pub(super) const FILE: &str = "primaries";
 /// Shortest time between two writes, also after a failure.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -96,6 +96,44 @@ async fn a_copied_router_warns_and_a_moved_one_uses_its_home() {
 }
 
 #[tokio::test]
+async fn a_router_takes_its_list_and_floor_to_a_new_data_dir() {
+    let (site, mut founder) = Site::running().await;
+    site.share_token().await;
+    site.run("router enroll --token-file token --id edge-1 --home edge")
+        .await
+        .is(0, "");
+    founder.kill().await;
+    let config = site.at("edge/router.toml");
+    fs::write(
+        &config,
+        fs::read_to_string(&config).unwrap().replace("/edge/data", "/disk"),
+    )
+    .unwrap();
+
+    // Not even root can write the floor while this is in the way.
+    fs::create_dir_all(site.at("disk/floor.tmp")).unwrap();
+    let mut hindered = site.router("edge");
+    let before = site
+        .shows("status --home edge -o json", "until its saved state is copied")
+        .await
+        .json();
+    assert_eq!(before["held"]["controllers"], serde_json::json!([1]));
+    site.logs("edge.log", "cannot copy the saved state").await;
+    hindered.kill().await;
+
+    fs::remove_dir(site.at("disk/floor.tmp")).unwrap();
+    let _router = site.router("edge");
+    let after = site.shows("status --home edge -o json", "edge-1").await;
+    assert!(!after.out.contains("home_differs"), "{after:?}");
+    assert_eq!(after.json()["held"], before["held"]);
+    assert!(site.at("disk/http.sock").exists());
+    assert_eq!(
+        fs::read(site.at("disk/floor")).unwrap(),
+        fs::read(site.at("edge/data/floor")).unwrap()
+    );
+}
+
+#[tokio::test]
 async fn a_link_a_flag_and_another_routers_files_are_no_move() {
     let (site, _founder) = Site::running().await;
     site.share_token().await;

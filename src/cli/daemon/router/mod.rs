@@ -126,6 +126,11 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
     if flags.token_file.is_some() && predecessor.is_none() {
         wait_for(before_run(flags, console))?;
     }
+    // A successor must use the directory of the running router.
+    let copied = match moved_home::<RouterFile>(flags.file(), flags.values()) {
+        Some(moved) if predecessor.is_none() => moved.fill_new_data_dir(),
+        _ => Ok(()),
+    };
     let mut sources = Sources {
         file: flags.file(),
         flags: flags.values(),
@@ -139,6 +144,9 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
     let daemon = |ready, stop, changes| async move {
         if let Some(warning) = homes::misplacement(homes::ROUTER, flags.file()) {
             tracing::warn!("{warning}");
+        }
+        if let Err(error) = copied {
+            tracing::warn!(%error, "cannot copy the saved state to the configured data_dir");
         }
         match predecessor {
             Some(_) => RouterFile::try_out(&config).await?,

@@ -1,0 +1,117 @@
+//! Carries a router's saved state to a new data directory, so that it keeps its list and its floor.
+
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::SystemTime;
+
+use super::frame::FILE_BYTES_MAX;
+use super::{
+    ADDRESSES, CURRENT, Disk, FLOOR, HostDisk, OpenError, PREVIOUS, REGISTRATION, RESERVE, TEMPORARY, has_list, lock,
+    primaries,
+};
+
+const COPIED_FROM: &str = "copied-from";
+/// The lists come last, because a directory with a list counts as complete.
+const COPIED_FILES: [&str; 7] = [
+    FLOOR,
+    RESERVE,
+    REGISTRATION,
+    ADDRESSES,
+    primaries::FILE,
+    CURRENT,
+    PREVIOUS,
+];
+
+/// Copies the state into a directory that has no list. A call after a failure or a crash completes the copy.
+///
+/// # Errors
+/// A router uses one of the directories, or a file cannot be copied.
+pub fn copy_state(from: &Path, to: &Path) -> io::Result<()> {
+    let _source_lock = match lock(from) {
+        Err(error @ OpenError::Locked { .. }) => return Err(io::Error::other(error)),
+        // The old disk may have become read-only.
+        other => other.ok(),
+    };
+    let _destination_lock = lock(to).map_err(io::Error::other)?;
+    if has_list(to) {
+        return Ok(());
+    }
+    let was_used = is_copy_of(to, from);
+    for name in COPIED_FILES {
+        // A directory that has only lost its lists must keep its newer floor.
+        if was_used && modified(&to.join(name)) > modified(&from.join(name)) {
+            continue;
+        }
+        match HostDisk.read(&from.join(name), FILE_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            read => write(to, name, &read?)?,
+        }
+    }
+    write(to, COPIED_FROM, from.canonicalize()?.as_os_str().as_bytes())
+}
+
+/// Whether [`copy_state`] has filled `dir` from `original`.
+#[must_use]
+pub fn is_copy_of(dir: &Path, original: &Path) -> bool {
+    let Ok(recorded) = HostDisk.read(&dir.join(COPIED_FROM), FILE_BYTES_MAX) else {
+        return false;
+    };
+    original
+        .canonicalize()
+        .is_ok_and(|path| path.as_os_str().as_bytes() == recorded)
+}
+
+fn modified(path: &Path) -> Option<SystemTime> {
+    path.metadata().ok()?.modified().ok()
+}
+
+fn write(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let disk: &dyn Disk = &HostDisk;
+    disk.replace(&dir.join(name), &dir.join(format!("{name}{TEMPORARY}")), bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn used_directory() -> tempfile::TempDir {
+        let folder = tempfile::tempdir().unwrap();
+        for name in [FLOOR, CURRENT] {
+            let path = folder.path().join(name);
+            fs::write(&path, "old").unwrap();
+            fs::File::open(path)
+                .unwrap()
+                .set_modified(SystemTime::UNIX_EPOCH)
+                .unwrap();
+        }
+        folder
+    }
+
+    #[test]
+    fn nothing_is_copied_from_a_running_router() {
+        let from = used_directory();
+        let to = tempfile::tempdir().unwrap();
+        let _running = lock(from.path()).unwrap();
+        assert!(copy_state(from.path(), to.path()).is_err());
+        assert!(!has_list(to.path()));
+    }
+
+    #[test]
+    fn a_second_copy_never_lowers_the_floor() {
+        let from = used_directory();
+        let to = tempfile::tempdir().unwrap();
+        let floor = to.path().join(FLOOR);
+        fs::write(&floor, "of another router").unwrap();
+        copy_state(from.path(), to.path()).unwrap();
+        assert_eq!(fs::read(&floor).unwrap(), b"old");
+
+        fs::write(&floor, "new").unwrap();
+        fs::remove_file(to.path().join(CURRENT)).unwrap();
+        copy_state(from.path(), to.path()).unwrap();
+        assert_eq!(fs::read(&floor).unwrap(), b"new");
+        assert!(has_list(to.path()));
+    }
+}
