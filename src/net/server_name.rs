@@ -76,6 +76,26 @@ impl ServerName {
         }
     }
 
+    /// Says where the name leads, for the message of a failed connection; `None` if it has never resolved.
+    #[must_use]
+    pub fn resolution(&self) -> Option<String> {
+        let mut addresses = self.known();
+        // Controllers compare their messages, and a nameserver may rotate its answers.
+        addresses.sort();
+        let first = addresses.first()?;
+        let mut text = format!("its name resolves to {first}");
+        match addresses[1..] {
+            [] => {}
+            [second] => text += &format!(" and {second}"),
+            ref others => text += &format!(" and {} more", others.len()),
+        }
+        // Debian maps a host's own name to 127.0.1.1, where a server often does not listen.
+        if first.is_loopback() && !is_localhost(&self.name) {
+            text += ", which is loopback: see /etc/hosts";
+        }
+        Some(text)
+    }
+
     /// Puts an address first, because it has accepted a connection.
     pub fn prefer(&self, address: IpAddr) {
         self.resolver.answered(&self.key, address, &self.known());

@@ -20,6 +20,7 @@
 //! | [`session_registry`], `side_tasks` | which controllers are in use; tasks that restart after a panic |
 //! | `reporting` | status, events and metrics |
 //! | [`candidates`], `verdicts` | which controllers to try next; the results of their health checks |
+//! | `client_dials` | lets clients wait for the first verdict after a start |
 //! | [`list_store`], [`config`] | the data directory and the settings |
 //!
 //! `http`, `alerts` and `templates` are cargo features, on by default. `pilothouse router run` calls [`run`], which needs `http`.
@@ -28,6 +29,7 @@
 pub mod agent;
 pub mod candidates;
 mod certificates;
+mod client_dials;
 pub mod config;
 #[cfg(test)]
 mod effort;

@@ -10,8 +10,10 @@ use slab::Slab;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::client_dials::ClientDials;
 use crate::list_store::Modes;
 use pilothouse_domain::controller_list::Digest;
+use pilothouse_domain::services::first_verdict::is_conclusive;
 use pilothouse_domain::services::steering::Mode;
 use pilothouse_domain::services::verdicts::{ServiceView, View, merged};
 use pilothouse_domain::services::{Address, ServiceName};
@@ -35,6 +37,7 @@ pub(crate) struct Verdicts {
     /// Changes with `merged`, whose type is not public.
     pub(crate) changes: watch::Sender<()>,
     pub(crate) modes: watch::Sender<Modes>,
+    pub(crate) dials: ClientDials,
     /// `None` without outputs. Receivers are notified only if the number of copies changes; the rest can wait for a
     /// heartbeat.
     report: watch::Sender<Option<Forwarding>>,
@@ -66,6 +69,7 @@ impl Verdicts {
             merged: watch::Sender::default(),
             changes: watch::Sender::default(),
             modes: watch::Sender::default(),
+            dials: ClientDials::new(),
             report: watch::Sender::default(),
         })
     }
@@ -142,6 +146,14 @@ impl Verdicts {
             mode != before
         });
         (view.unwrap_or_default(), mode)
+    }
+
+    /// Whether the verdicts say where the clients of a service belong.
+    pub(crate) fn are_conclusive(&self, service: &ServiceName, listed: &[&Address]) -> bool {
+        match self.merged.borrow().as_ref() {
+            Some(all) => all.get(service).is_none_or(|view| is_conclusive(view, listed)),
+            None => false,
+        }
     }
 
     fn has_view_for(&self, list: Digest) -> bool {

@@ -21,6 +21,9 @@ pub const STAYS_AFTER_GOODBYE: Duration = Duration::from_secs(1);
 pub const MISSED_HEARTBEATS_MAX: u32 = 20;
 /// Most candidates in the diagnosis of a router.
 pub const DIAGNOSED_CANDIDATES_MAX: usize = 32;
+/// Most failing servers whose names a diagnosis explains. It must fit into a heartbeat.
+#[doc(hidden)]
+pub const DIAGNOSED_SERVERS_MAX: usize = 16;
 /// Longest text of a router that is stored, in characters.
 pub const TEXT_CHARS_MAX: usize = 200;
 

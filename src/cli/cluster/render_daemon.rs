@@ -151,7 +151,11 @@ fn output(own: &Value, primaries: &[&Value]) -> Vec<(&'static str, String)> {
             text(&server["address"]),
             server["controller"]
         );
-        lines.push(("", format!("  {place}: {word}{role}, {connections}")));
+        let mut line = format!("  {place}: {word}{role}, {connections}");
+        if !server["resolution"].is_null() {
+            line += &format!("; {}", text(&server["resolution"]));
+        }
+        lines.push(("", line));
     }
     lines
 }

@@ -97,7 +97,12 @@ pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
             cells,
         );
     }
-    table.render(style)
+    let mut text = table.render(style);
+    for (server, resolution) in &diagnosis.resolutions {
+        let line = format!("the router cannot use the server {server}; {resolution}");
+        text += &format!("\n{}\n", line.replace(is_unprintable, " "));
+    }
+    text
 }
 
 #[must_use]

@@ -119,6 +119,9 @@ pub struct AddressStatus {
     pub verdict: Option<Verdict>,
     /// Whether it is the only address that gets connections.
     pub primary: bool,
+    /// Where its host name leads, in words. It is present only while the forwarder finds a fault.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resolution: Option<String>,
 }
 
 /// Identity of the list in use, without the controllers' addresses.

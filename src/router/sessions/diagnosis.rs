@@ -5,7 +5,7 @@ use crate::candidates::Circumstances;
 use crate::reporting::status::SessionState;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::router::{Candidate, Diagnosis};
-use pilothouse_rpc::session::DIAGNOSED_CANDIDATES_MAX;
+use pilothouse_rpc::session::{DIAGNOSED_CANDIDATES_MAX, DIAGNOSED_SERVERS_MAX};
 
 pub(super) fn diagnosis(context: &Context) -> Diagnosis {
     let status = context.telemetry.status().borrow().clone();
@@ -36,7 +36,10 @@ pub(super) fn diagnosis(context: &Context) -> Diagnosis {
                 .cloned()
                 .unwrap_or_default(),
         });
+    let servers = status.outputs.iter().flat_map(|output| &output.addresses);
+    let resolutions = servers.filter_map(|server| Some((server.address.to_string(), server.resolution.clone()?)));
     Diagnosis {
         candidates: candidates.collect(),
+        resolutions: resolutions.take(DIAGNOSED_SERVERS_MAX).collect(),
     }
 }

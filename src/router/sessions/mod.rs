@@ -174,14 +174,19 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
     let (mut attempt, mut superseded, mut searches) = (0_u32, 0_u32, 0_u32);
     let mut moved = None;
     let mut replaced = context.telemetry.certificate_replaced.subscribe();
+    let client_dials = &context.telemetry.verdicts.dials;
     loop {
         replaced.mark_unchanged();
+        let searched_at = Instant::now();
+        let session_attempt = client_dials.begin_attempt();
         let live = match moved.take() {
             Some(live) => Ok(live),
             None => find(&context, Requirement::Any).await,
         };
         let mut least = context.timing.retry.base / 4;
         let has_failed = live.is_err();
+        // Not even a waiting client shortens a pause that a controller has asked for.
+        let earliest = Instant::now() + live.as_ref().err().copied().unwrap_or_default();
         let pause = match live {
             Err(requested) => {
                 log_no_controller(&context, attempt);
@@ -217,6 +222,7 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
                 }
             }
         };
+        drop(session_attempt);
         attempt = attempt.saturating_add(1);
         known.mark_unchanged();
         tokio::select! {
@@ -225,6 +231,8 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
             // busy loop.
             () = candidates_changed(&mut known, least) => {}
             Ok(()) = replaced.changed(), if has_failed => {}
+            // An extra dial does not lengthen the next pause.
+            () = client_dials.until_due(searched_at, earliest), if has_failed => attempt -= 1,
         }
     }
 }

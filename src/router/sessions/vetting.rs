@@ -73,7 +73,7 @@ impl<'a> Vetting<'a> {
                 Ok(Some(message)) => self.examine(message).await?,
                 // This build can ignore a message type of a newer controller.
                 Ok(None) => Progress::Undecided,
-                Err(DialError::Mute) if self.live.flaw == Some(Flaw::NoOffer) => Progress::Decided,
+                Err(DialError::Mute) if self.live.flaw.is_some() => Progress::Decided,
                 Err(error) => return Err(error),
             };
             if progress == Progress::Decided {

@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::{InvalidRequest, registration};
 use crate::errors::{BadHello, NotServing};
 use crate::list_codec::{digest_to_wire, held_from_wire, list_version_to_wire};
-use crate::session::{DIAGNOSED_CANDIDATES_MAX, Facts, Farewell, LiveSession, REACHED_MAX, TEXT_CHARS_MAX};
+use crate::session::{
+    DIAGNOSED_CANDIDATES_MAX, DIAGNOSED_SERVERS_MAX, Facts, Farewell, LiveSession, REACHED_MAX, TEXT_CHARS_MAX,
+};
 use crate::session::{LeaderView, ServingInfo};
 use crate::status::{not_serving_hint, not_serving_reason};
 use pilothouse_domain::acceptance::HeldVersion;
@@ -234,21 +236,8 @@ pub fn heartbeat(
 }
 
 pub fn record_heartbeat(live: &LiveSession, heartbeat: wire::RouterHeartbeat) {
-    if let Some(mut diagnosis) = heartbeat.diagnosis {
-        diagnosis.candidates.truncate(DIAGNOSED_CANDIDATES_MAX);
-        diagnosis.candidates.shrink_to_fit();
-        for wire::Candidate {
-            endpoint,
-            known_from,
-            failure,
-            ..
-        } in &mut diagnosis.candidates
-        {
-            for text in [endpoint, known_from, failure] {
-                *text = excerpt(text, TEXT_CHARS_MAX);
-            }
-        }
-        live.diagnosed(diagnosis);
+    if let Some(diagnosis) = heartbeat.diagnosis {
+        live.diagnosed(bounded(diagnosis));
     }
     let held = heartbeat.held.as_ref().and_then(held_from_wire);
     let versioned = live.protocol.has_versioned_lists();
@@ -268,4 +257,40 @@ pub fn record_heartbeat(live: &LiveSession, heartbeat: wire::RouterHeartbeat) {
 
 fn wire_ms(duration: Duration) -> u32 {
     u32::try_from(timing::millis(duration)).unwrap_or(u32::MAX)
+}
+
+/// A session keeps its last diagnosis, so a router must not decide its size.
+fn bounded(mut diagnosis: wire::Diagnosis) -> wire::Diagnosis {
+    diagnosis.candidates.truncate(DIAGNOSED_CANDIDATES_MAX);
+    diagnosis.candidates.shrink_to_fit();
+    for candidate in &mut diagnosis.candidates {
+        for text in [
+            &mut candidate.endpoint,
+            &mut candidate.known_from,
+            &mut candidate.failure,
+        ] {
+            *text = excerpt(text, TEXT_CHARS_MAX);
+        }
+    }
+    let resolutions = diagnosis.resolutions.iter().take(DIAGNOSED_SERVERS_MAX);
+    diagnosis.resolutions = resolutions
+        .map(|(server, text)| (excerpt(server, TEXT_CHARS_MAX), excerpt(text, TEXT_CHARS_MAX)))
+        .collect();
+    diagnosis
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_diagnosis_keeps_few_and_short_resolutions() {
+        let sent = wire::Diagnosis {
+            resolutions: (0..99).map(|port| (format!("db:{port}"), "x".repeat(9_000))).collect(),
+            ..wire::Diagnosis::default()
+        };
+        let kept = bounded(sent).resolutions;
+        assert_eq!(kept.len(), DIAGNOSED_SERVERS_MAX);
+        assert!(kept.values().all(|text| text.matches('x').count() <= TEXT_CHARS_MAX));
+    }
 }

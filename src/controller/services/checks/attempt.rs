@@ -9,10 +9,10 @@ use tokio::time::{Instant, timeout};
 use super::response::Response;
 use super::{command, dial};
 use crate::config::checks::{Check, Method, request_of, tcp_target};
-use pilothouse_domain::endpoint::Scheme;
+use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::services::checks::{CheckOutcome, CheckResult, TIMEOUTS_UNTIL_DEAD};
 use pilothouse_domain::services::{Address, ServiceName};
-use pilothouse_net::{connect_to, probe};
+use pilothouse_net::{ServerName, connect_to, probe};
 use pilothouse_ops::blocking;
 use pilothouse_ops::descriptors;
 use pilothouse_ops::http::client;
@@ -102,7 +102,8 @@ impl Attempts {
                 outcome: CheckOutcome::Rejected,
                 reason,
             }) if dial::probe(address).await.is_err() => {
-                Response::of(if_closed, format!("it accepts no connections; {reason}"))
+                let resolution = resolution_of(address.endpoint());
+                Response::of(if_closed, format!("it accepts no connections{resolution}; {reason}"))
             }
             _ => response,
         }
@@ -120,8 +121,8 @@ impl Attempts {
             Ok(Err(error)) => error,
             Err(elapsed) => elapsed.into(),
         };
-        let asked = request_of(url, address).map(|(server, ..)| server.port());
-        failure(&error, asked, address)
+        let asked = request_of(url, address).map(|(server, ..)| server);
+        failure(&error, asked.as_ref(), address)
     }
 
     async fn status(&self, connector: CheckConnector, url: &str, address: &Address) -> io::Result<http::StatusCode> {
@@ -150,21 +151,35 @@ async fn connect(url: &str, address: &Address, within: Duration) -> Response {
         Ok(Err(error)) => error,
         Err(elapsed) => elapsed.into(),
     };
-    failure(&error, Some(target.endpoint().port()), address)
+    failure(&error, Some(target.endpoint()), address)
 }
 
 /// The reason names the port that was `asked` if clients use another, because that one may still work.
-fn failure(error: &io::Error, asked: Option<u16>, address: &Address) -> Response {
-    let other_port = asked.filter(|port| *port != address.endpoint().port());
+fn failure(error: &io::Error, asked: Option<&Endpoint>, address: &Address) -> Response {
+    let other_port = asked
+        .map(Endpoint::port)
+        .filter(|port| *port != address.endpoint().port());
     let place = other_port
         .map(|port| format!("its check at port {port}: "))
         .unwrap_or_default();
+    let resolution = asked.map(resolution_of).unwrap_or_default();
     match error.kind() {
         // A host that is off gives these and a timeout in turn.
-        ErrorKind::HostUnreachable | ErrorKind::TimedOut => Response::Silence(format!("{place}{NO_RESPONSE}")),
-        ErrorKind::NetworkUnreachable => Response::Silence(error.kind().to_string()),
-        ErrorKind::ConnectionRefused => Response::of(CheckOutcome::Unreachable, format!("{place}{}", error.kind())),
+        ErrorKind::HostUnreachable | ErrorKind::TimedOut => {
+            Response::Silence(format!("{place}{NO_RESPONSE}{resolution}"))
+        }
+        ErrorKind::NetworkUnreachable => Response::Silence(format!("{}{resolution}", error.kind())),
+        ErrorKind::ConnectionRefused => Response::of(
+            CheckOutcome::Unreachable,
+            format!("{place}{}{resolution}", error.kind()),
+        ),
         _ if descriptors::is_exhausted(error) => Response::of(CheckOutcome::CannotRun, error.to_string()),
-        _ => Response::of(CheckOutcome::Unreachable, format!("{place}{error}")),
+        _ => Response::of(CheckOutcome::Unreachable, format!("{place}{error}{resolution}")),
     }
+}
+
+/// A remark on where a host name leads; empty for an IP address.
+fn resolution_of(server: &Endpoint) -> String {
+    let resolution = ServerName::of(server).and_then(|name| name.resolution());
+    resolution.map(|text| format!(" ({text})")).unwrap_or_default()
 }

@@ -1,6 +1,7 @@
 //! What a forwarder has observed of an address, and when the list ends the connections to it.
 //!
 //! A "check" here is the forwarder's own look at its connections, about once a second. It is not a health check.
+//! `connection_tests` lists what follows from each thing that a server can do with a connection.
 
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ const ANSWER_CHECKS_MAX: u32 = 3;
 const MUTE_CHECKS_MAX: u32 = 30;
 /// Unanswered connections that confirm a mute server. One or two may be slow requests, or workers that wait for a job.
 const UNANSWERED_CONNECTIONS_MIN: u32 = 3;
+/// A server that ends an unused connection within this time has turned its client away. A later end is an idle timeout.
+const TURNED_AWAY_WITHIN: Duration = Duration::from_secs(1);
 
 /// What a forwarder knows about an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, strum::IntoStaticStr, strum::EnumString)]
@@ -52,14 +55,35 @@ pub enum Attempt {
     Unanswered,
 }
 
+/// The first thing that happens on a connection. An end is a close or a reset.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub enum Opening {
+    ClientSent,
+    ClientEnded,
+    ServerSent,
+    ServerEnded { after: Duration },
+}
+
+impl Opening {
+    /// Whether the connection counts against its server, until that server sends bytes to any client.
+    #[must_use]
+    pub fn awaits_answer(self) -> bool {
+        match self {
+            Self::ClientSent => true,
+            Self::ServerEnded { after } => after < TURNED_AWAY_WITHIN,
+            Self::ClientEnded | Self::ServerSent => false,
+        }
+    }
+}
+
 /// What the connections to a server have done since the last check.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Traffic {
     pub has_received: bool,
-    /// The server has closed a connection in order, which a frozen process cannot do.
-    pub has_closed: bool,
-    /// The new connections that have sent their first bytes since the last such answer.
+    /// The new connections that have begun to await an answer since the server's last bytes. Only bytes are an answer,
+    /// because a relay in front of a stopped application still closes connections in order.
     pub awaiting: u32,
 }
 
@@ -97,7 +121,6 @@ impl Observations {
     pub fn checked(&mut self, has_received: bool, is_awaited: bool) {
         self.observed(Traffic {
             has_received,
-            has_closed: false,
             awaiting: is_awaited.into(),
         });
     }
@@ -109,8 +132,6 @@ impl Observations {
         if traffic.has_received {
             self.has_answered = true;
             self.unanswered_attempts = 0;
-        }
-        if traffic.has_received || traffic.has_closed {
             self.stop_waiting();
         }
         self.retrial_checks = self.retrial_checks.saturating_sub(1);
@@ -268,11 +289,10 @@ mod tests {
         seen
     }
 
-    /// A digit counts new connections. The server sends bytes at `b`, and closes a connection at `c`.
+    /// A digit counts new connections. The server sends bytes at `b`.
     fn traffic(letter: char) -> Traffic {
         Traffic {
             has_received: letter == 'b',
-            has_closed: letter == 'c',
             awaiting: letter.to_digit(10).unwrap_or(0),
         }
     }
@@ -288,8 +308,8 @@ mod tests {
             ("300", Mute, Mute),
             ("10020", Mute, Up),
             ("100200", Mute, Mute),
-            ("3c00", Up, Up),
-            ("300c", Up, Up),
+            ("3b00", Up, Up),
+            ("300b", Up, Up),
             ("200b200", Mute, Up),
             ("2b200", Mute, Up),
             (&format!("1{half_minute}"), Up, Up),
@@ -301,14 +321,6 @@ mod tests {
             assert_eq!(seen.steering_health(true), confirmed, "{checks}");
             assert_eq!(seen.reported_health(), confirmed, "{checks}");
         }
-    }
-
-    #[test]
-    fn a_server_that_only_closes_is_not_expected_to_send_bytes() {
-        let mut seen = Observations::default();
-        seen.attempted(Attempt::Connected);
-        "1c9000".chars().for_each(|letter| seen.observed(traffic(letter)));
-        assert_eq!(seen.health(), Health::Up);
     }
 
     #[test]

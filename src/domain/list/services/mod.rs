@@ -80,10 +80,14 @@
 mod address;
 #[doc(hidden)]
 pub mod checks;
+#[cfg(test)]
+mod connection_tests;
 #[doc(hidden)]
 pub mod definitions;
 #[doc(hidden)]
 pub mod drain_wait;
+#[doc(hidden)]
+pub mod first_verdict;
 pub mod forwarding;
 #[doc(hidden)]
 pub mod guard;

@@ -8,6 +8,7 @@
 //! | `preflight`, `parked` | whether a successor can work, and what it gets |
 //! | `port` | when the forwarder listens |
 //! | `targets`, `target`, `affinity` | the addresses, their order, and attempts to connect |
+//! | `dialing` | the search for one client's server |
 //! | `relay` | the bytes of one connection |
 //! | `connections` | all that ends a connection early |
 //! | `strays` | connections that the primary's name has led to another server |
@@ -18,6 +19,7 @@
 mod affinity;
 mod connections;
 mod dead_host;
+mod dialing;
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
 mod forwarders;
 pub(crate) mod metrics;
@@ -41,18 +43,19 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use self::connections::{Connections, Permit};
+use self::dialing::Dialed;
 pub(crate) use self::forwarders::Forwarders;
 pub(super) use self::metrics::ForwardMetrics;
 use self::port::Port;
 use self::refusals::{Refusal, Refusals};
 use self::relay::Relay;
-use self::target::{ATTEMPTS, Link, Target};
+use self::target::Target;
 use self::targets::Targets;
 use super::Lists;
 use super::progress::Reporter;
@@ -65,7 +68,6 @@ use pilothouse_domain::ids::{RouterId, Zone};
 use pilothouse_domain::retry;
 use pilothouse_domain::services::silence::{Keepalive, Path};
 use pilothouse_domain::services::steering::{Mode, ResetReason, SUCCESSOR_TIMEOUT};
-use pilothouse_net::stagger;
 use pilothouse_ops::descriptors;
 
 /// Shortest time between two checks of the addresses. Up to a quarter is added, so that routers do not probe together.
@@ -105,16 +107,8 @@ struct Forwarder {
     vacancy: watch::Sender<Option<Instant>>,
     /// Clients that are still dialing start again when the mode changes.
     mode: watch::Sender<Mode>,
+    has_had_verdict: watch::Sender<bool>,
     tasks: SideTasks,
-}
-
-/// How the search for a client's server has ended.
-enum Dialed {
-    Connected(TcpStream, Link),
-    Refused(Refusal),
-    ClientLeft,
-    /// The forwarder is stopping. A successor may try again.
-    Interrupted,
 }
 
 impl Forwarder {
@@ -141,6 +135,7 @@ impl Forwarder {
             refusals: Refusals::new(config.listen, metrics, tasks.events.clone()),
             verdicts: shared.verdicts.clone(),
             mode: watch::Sender::default(),
+            has_had_verdict: watch::Sender::default(),
             vacancy: watch::Sender::default(),
             tasks: SideTasks {
                 stop: tasks.stop.child_token(),
@@ -221,6 +216,8 @@ impl Forwarder {
         let mode = self.targets.lock().mode.clone();
         self.mode
             .send_if_modified(|before| std::mem::replace(before, mode) != *before);
+        let has_had_verdict = self.targets.lock().has_had_verdict;
+        self.has_had_verdict.send_replace(has_had_verdict);
         self.targets.lock().settle();
         let ending = self.targets.lock().ending();
         for (target, reason) in ending {
@@ -378,76 +375,5 @@ impl Forwarder {
         drop(target);
         drop(connecting);
         relaying.await;
-    }
-
-    /// Gives up a slow attempt if the client has left without a byte: its server would count an aborted connection.
-    async fn connect_for(&self, client: &TcpStream) -> Dialed {
-        let has_left = async {
-            sleep(ATTEMPTS.interval).await;
-            !matches!(client.peek(&mut [0]).await, Ok(1..))
-        };
-        tokio::select! {
-            biased;
-            connected = self.connect() => match connected {
-                Ok((server, link)) => Dialed::Connected(server, link),
-                Err(refusal) => Dialed::Refused(refusal),
-            },
-            () = self.gives_up.cancelled() => Dialed::Interrupted,
-            true = has_left => Dialed::ClientLeft,
-        }
-    }
-
-    /// A primary refuses connections seconds before its check fails, so a client waits for a successor from then on.
-    async fn connect(&self) -> Result<(TcpStream, Link), Refusal> {
-        if *self.mode.borrow() == Mode::Balanced {
-            return self.connect_to_first().await;
-        }
-        let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
-        let mut mode = self.mode.subscribe();
-        loop {
-            let outcome = tokio::select! {
-                biased;
-                _ = mode.changed(), if Instant::now() < deadline => continue,
-                outcome = Box::pin(self.connect_to_first()) => outcome,
-            };
-            let is_vacant = self.vacancy.borrow().is_some_and(|until| Instant::now() < until);
-            let awaits_primary = Instant::now() < deadline && (is_vacant || self.targets.lock().has_passing_primary());
-            if !awaits_primary || !matches!(outcome, Err(Refusal::Unreachable)) {
-                return outcome;
-            }
-            sleep(ATTEMPTS.interval + retry::spread(ATTEMPTS.interval, (self.tasks.random)())).await;
-        }
-    }
-
-    /// Connects to the first address that answers.
-    async fn connect_to_first(&self) -> Result<(TcpStream, Link), Refusal> {
-        let vacant_until = *self.vacancy.borrow();
-        if let Some(until) = vacant_until {
-            let _ = timeout_at(until, self.vacancy.subscribe().wait_for(Option::is_none)).await;
-        }
-        let order = self.targets.lock().order();
-        let mut refusal = Refusal::Unreachable;
-        for group in order.chunk_by(|(_, round), (_, next)| round == next) {
-            let attempts = (0..group.len()).map(|index| Target::connect(group[index].0.clone()));
-            match stagger::first(futures::stream::iter(attempts), ATTEMPTS).await {
-                Ok(((server, link), others)) => {
-                    // Later connections need not wait for an address that hangs. A probe brings it back.
-                    let before = group
-                        .iter()
-                        .take_while(|(target, _)| !Arc::ptr_eq(target, &link.target));
-                    before
-                        .filter(|_| !others.is_empty())
-                        .for_each(|(target, _)| target.failed(&"another address answered first"));
-                    return Ok((server, link));
-                }
-                Err(all) => {
-                    refusal = all
-                        .into_iter()
-                        .find(|failure| *failure != Refusal::Unreachable)
-                        .unwrap_or(refusal)
-                }
-            }
-        }
-        Err(refusal)
     }
 }

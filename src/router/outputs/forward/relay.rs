@@ -16,6 +16,7 @@ use super::sockets;
 use super::target::Link;
 use crate::outputs::forward::parked::{Connection, Direction};
 use pilothouse_domain::controller_list::Backend;
+use pilothouse_domain::services::forwarding::Opening;
 
 const BUFFER_BYTES: usize = 64 * 1024;
 /// Most reads in one direction before the other gets its turn.
@@ -95,13 +96,13 @@ impl Relay {
     /// Ready when both directions have ended, or one side has failed.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let before = self.moved();
-        let was_open = !self.down.is_done;
+        let was_unused = before == [0, 0] && !self.up.is_done && !self.down.is_done;
         let up = self.up.poll(cx, &mut self.client, &mut self.server, &self.down);
         let down = self.down.poll(cx, &mut self.server, &mut self.client, &self.up);
-        self.count(before);
-        if was_open && self.down.is_done {
-            self.link.closed();
+        if was_unused && let Some(opening) = self.opening(up.is_ready(), down.is_ready()) {
+            self.link.opened(opening);
         }
+        self.count(before);
         let has_ended = up?.is_ready() & down?.is_ready();
         // A side that only writes would never learn that the other is gone.
         let is_stuck = |broken: &Pipe, other: &Pipe| broken.broken.is_some() && (has_ended || other.is_blocked());
@@ -115,6 +116,23 @@ impl Relay {
         Poll::Ready(Ok(()))
     }
 
+    /// What has just happened on a connection that was unused before, if anything.
+    fn opening(&self, has_client_ended: bool, has_server_ended: bool) -> Option<Opening> {
+        if self.down.read_bytes > 0 {
+            Some(Opening::ServerSent)
+        } else if self.up.read_bytes > 0 {
+            Some(Opening::ClientSent)
+        } else if has_client_ended {
+            Some(Opening::ClientEnded)
+        } else if has_server_ended {
+            Some(Opening::ServerEnded {
+                after: self.moved_at.elapsed(),
+            })
+        } else {
+            None
+        }
+    }
+
     const fn moved(&self) -> [u64; 2] {
         [self.up.read_bytes, self.down.read_bytes]
     }
@@ -125,8 +143,7 @@ impl Relay {
             self.moved_at = Instant::now();
         }
         if self.up.read_bytes > sent {
-            let awaits_answer = [sent, received] == [0, 0] && !self.down.is_done;
-            self.link.sent(self.up.read_bytes - sent, awaits_answer);
+            self.link.sent(self.up.read_bytes - sent);
         }
         if self.down.read_bytes > received {
             self.link.received(self.down.read_bytes - received, self.moved_at);

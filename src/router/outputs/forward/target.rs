@@ -16,7 +16,7 @@ use super::metrics::AddressMetrics;
 use super::refusals::Refusal;
 use super::{port, sockets};
 use pilothouse_domain::services::Address;
-use pilothouse_domain::services::forwarding::{Attempt, Health, Observations, Traffic};
+use pilothouse_domain::services::forwarding::{Attempt, Health, Observations, Opening, Traffic};
 use pilothouse_domain::timing::millis;
 use pilothouse_net::ServerName;
 use pilothouse_net::stagger::{self, Schedule};
@@ -27,10 +27,9 @@ pub(super) const ATTEMPTS: Schedule = Schedule {
     interval: Duration::from_millis(250),
     concurrent_max: 4,
 };
-/// `Target::signs` packs a [`Traffic`] into two bits and a count above them, so that an answer costs one store.
+/// `Target::signs` packs a [`Traffic`] into one bit and a count above it, so that an answer costs one store.
 const RECEIVED: u32 = 1;
-const CLOSED: u32 = 2;
-const ONE_AWAITING: u32 = 4;
+const ONE_AWAITING: u32 = 2;
 
 /// An address, shared with its connections.
 pub(super) struct Target {
@@ -170,8 +169,13 @@ impl Target {
     pub(super) fn failed(&self, reason: &dyn Display) {
         self.doubt_name();
         if self.record(Attempt::Failed) != Health::Down {
-            tracing::warn!(address = %self.address, %reason, "cannot connect to an address; preferring the others");
+            let resolution = self.resolution();
+            tracing::warn!(address = %self.address, %reason, resolution, "cannot connect to an address; preferring the others");
         }
+    }
+
+    pub(super) fn resolution(&self) -> Option<String> {
+        self.name.as_ref()?.resolution()
     }
 
     /// Looks the name up again soon, because the server may have moved.
@@ -193,7 +197,6 @@ impl Target {
         let mut observations = self.observations.lock();
         observations.observed(Traffic {
             has_received: signs & RECEIVED != 0,
-            has_closed: signs & CLOSED != 0,
             awaiting: signs / ONE_AWAITING,
         });
         observations.needs_probe(false)
@@ -221,16 +224,13 @@ impl Link {
         self.target.signs.store(RECEIVED, Relaxed);
     }
 
-    /// Notes that the server has closed its side in order.
-    pub(super) fn closed(&self) {
-        self.target.signs.fetch_and(RECEIVED, Relaxed);
-        self.target.signs.fetch_or(CLOSED, Relaxed);
+    /// Notes bytes from the client.
+    pub(super) fn sent(&self, bytes: u64) {
+        self.target.metrics.bytes.inc_by(bytes);
     }
 
-    /// Notes bytes from the client. A connection `awaits_answer` after its first bytes, unless the server was quicker.
-    pub(super) fn sent(&self, bytes: u64, awaits_answer: bool) {
-        self.target.metrics.bytes.inc_by(bytes);
-        if awaits_answer {
+    pub(super) fn opened(&self, opening: Opening) {
+        if opening.awaits_answer() {
             self.target.signs.fetch_add(ONE_AWAITING, Relaxed);
         }
     }

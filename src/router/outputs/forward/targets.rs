@@ -37,6 +37,8 @@ pub(super) struct Targets {
     /// The id by which a sticky forwarder chooses its server.
     sticky_as: Option<RouterId>,
     pub(super) mode: Mode,
+    /// Until the first verdict, the mode is the saved one, which may be outdated.
+    pub(super) has_had_verdict: bool,
     /// The list that has the service; `None` while the router only keeps it.
     listed_in: Option<Digest>,
     began: Instant,
@@ -77,6 +79,7 @@ impl Targets {
             turn,
             sticky_as: config.is_sticky.then(|| router.clone()),
             mode: Mode::Balanced,
+            has_had_verdict: false,
             listed_in: None,
             began: Instant::now(),
             former: VecDeque::new(),
@@ -172,7 +175,10 @@ impl Targets {
         if listed.is_empty() {
             return false;
         }
+        // This comes first, so that the mode is never older than the verdict that releases the clients.
+        let is_conclusive = verdicts.are_conclusive(service, &listed);
         let (view, mode) = verdicts.of(service, &listed, self.listed_in);
+        self.has_had_verdict |= is_conclusive;
         if mode != self.mode
             && let Mode::Primary(Some(address)) = &mode
         {
@@ -320,6 +326,7 @@ impl Targets {
                 connections: entry.target.connections(),
                 verdict: entry.verdict(),
                 primary: self.is_primary(entry),
+                resolution: entry.target.resolution().filter(|_| health.is_faulty()),
             }
         };
         self.entries.iter().map(status).collect()

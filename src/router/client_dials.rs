@@ -1,0 +1,119 @@
+//! Lets the clients of a forwarder end the pause of the sessions, and wait for the outcome of that dial.
+//! `domain::services::first_verdict` has the rules.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use pilothouse_domain::services::first_verdict::DialSchedule;
+
+#[derive(Debug)]
+pub(crate) struct ClientDials {
+    started: Instant,
+    /// Receivers are notified when the pending dial changes.
+    state: watch::Sender<DialState>,
+}
+
+#[derive(Debug, Default)]
+struct DialState {
+    schedule: DialSchedule,
+    running_attempts: usize,
+    newest_attempt: Duration,
+}
+
+/// A search for a controller, and the session that follows. A dial has failed only when the last attempt is dropped,
+/// because a search skips the controllers that another search is trying.
+pub(crate) struct SessionAttempt<'a>(&'a ClientDials);
+
+impl ClientDials {
+    pub(crate) fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            state: watch::Sender::default(),
+        }
+    }
+
+    /// Asks for a dial, and returns when the client should go on without a verdict.
+    pub(crate) async fn dial_for_client(&self) {
+        let mut awaited = None;
+        self.change(|state| awaited = state.schedule.client_arrived(self.started.elapsed()));
+        let Some(dial) = awaited else { return };
+        let mut states = self.state.subscribe();
+        let failure = states.wait_for(|state| state.schedule.pending() != Some(dial));
+        let _ = timeout_at(self.started + dial.deadline, failure).await;
+    }
+
+    pub(crate) fn saved_primary_served(&self) {
+        self.change(|state| state.schedule.saved_primary_served());
+    }
+
+    pub(crate) fn begin_attempt(&self) -> SessionAttempt<'_> {
+        self.change(|state| {
+            state.running_attempts += 1;
+            state.newest_attempt = self.started.elapsed();
+        });
+        SessionAttempt(self)
+    }
+
+    /// Returns when clients need a newer attempt than the one that `began` at this time, but not before `earliest`.
+    pub(crate) async fn until_due(&self, began: Instant, earliest: Instant) {
+        let mut states = self.state.subscribe();
+        loop {
+            let pending = states.borrow_and_update().schedule.pending();
+            let starts = pending.map(|dial| self.started + dial.starts);
+            if let Some(starts) = starts.filter(|starts| *starts > began) {
+                return sleep_until(starts.max(earliest)).await;
+            }
+            // It cannot fail, because `self` has the sender.
+            let _ = states.changed().await;
+        }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut DialState)) {
+        self.state.send_if_modified(|state| {
+            let before = state.schedule.pending();
+            change(state);
+            state.schedule.pending() != before
+        });
+    }
+}
+
+impl Drop for SessionAttempt<'_> {
+    fn drop(&mut self) {
+        let now = self.0.started.elapsed();
+        self.0.change(|state| {
+            state.running_attempts -= 1;
+            if state.running_attempts == 0 {
+                state.schedule.dial_failed(state.newest_attempt, now);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::FutureExt as _;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_waits_until_the_last_attempt_has_failed() {
+        let dials = ClientDials::new();
+        let minute = Duration::from_secs(60);
+        let began = Instant::now();
+        assert!(timeout(minute, dials.until_due(began, began)).await.is_err());
+
+        let mut client = pin!(dials.dial_for_client());
+        assert!(client.as_mut().now_or_never().is_none());
+        assert!(timeout(minute, dials.until_due(began, began)).await.is_ok());
+        let slow = dials.begin_attempt();
+        drop(dials.begin_attempt());
+        assert!(client.as_mut().now_or_never().is_none());
+        drop(slow);
+        assert!(client.now_or_never().is_some());
+    }
+}

@@ -1,0 +1,116 @@
+//! Finds a server for one client, which may have to wait for a primary.
+
+use std::sync::Arc;
+
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Forwarder;
+use super::refusals::Refusal;
+use super::target::{ATTEMPTS, Link, Target};
+use pilothouse_domain::retry;
+use pilothouse_domain::services::steering::{Mode, SUCCESSOR_TIMEOUT};
+use pilothouse_net::stagger;
+
+/// How the search for a client's server has ended.
+pub(super) enum Dialed {
+    Connected(TcpStream, Link),
+    Refused(Refusal),
+    ClientLeft,
+    /// The forwarder is stopping. A successor may try again.
+    Interrupted,
+}
+
+impl Forwarder {
+    /// Gives up a slow attempt if the client has left without a byte: its server would count an aborted connection.
+    pub(super) async fn connect_for(&self, client: &TcpStream) -> Dialed {
+        let has_left = async {
+            sleep(ATTEMPTS.interval).await;
+            !matches!(client.peek(&mut [0]).await, Ok(1..))
+        };
+        tokio::select! {
+            biased;
+            connected = self.connect() => match connected {
+                Ok((server, link)) => Dialed::Connected(server, link),
+                Err(refusal) => Dialed::Refused(refusal),
+            },
+            () = self.gives_up.cancelled() => Dialed::Interrupted,
+            true = has_left => Dialed::ClientLeft,
+        }
+    }
+
+    async fn connect(&self) -> Result<(TcpStream, Link), Refusal> {
+        if *self.mode.borrow() == Mode::Balanced {
+            return self.connect_to_first().await;
+        }
+        let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
+        self.await_first_verdict().await;
+        let connected = self.connect_to_primary(deadline).await?;
+        if !*self.has_had_verdict.borrow() {
+            self.verdicts.dials.saved_primary_served();
+        }
+        Ok(connected)
+    }
+
+    /// The saved primary may have been demoted while the router was off.
+    async fn await_first_verdict(&self) {
+        if *self.has_had_verdict.borrow() {
+            return;
+        }
+        let mut has_had_verdict = self.has_had_verdict.subscribe();
+        tokio::select! {
+            _ = has_had_verdict.wait_for(|has_had| *has_had) => {}
+            () = self.verdicts.dials.dial_for_client() => {}
+        }
+    }
+
+    /// A primary refuses connections seconds before its check fails, so a client waits for a successor from then on.
+    async fn connect_to_primary(&self, deadline: Instant) -> Result<(TcpStream, Link), Refusal> {
+        let mut mode = self.mode.subscribe();
+        loop {
+            let outcome = tokio::select! {
+                biased;
+                _ = mode.changed(), if Instant::now() < deadline => continue,
+                outcome = Box::pin(self.connect_to_first()) => outcome,
+            };
+            let is_vacant = self.vacancy.borrow().is_some_and(|until| Instant::now() < until);
+            let awaits_primary = Instant::now() < deadline && (is_vacant || self.targets.lock().has_passing_primary());
+            if !awaits_primary || !matches!(outcome, Err(Refusal::Unreachable)) {
+                return outcome;
+            }
+            sleep(ATTEMPTS.interval + retry::spread(ATTEMPTS.interval, (self.tasks.random)())).await;
+        }
+    }
+
+    /// Connects to the first address that answers.
+    async fn connect_to_first(&self) -> Result<(TcpStream, Link), Refusal> {
+        let vacant_until = *self.vacancy.borrow();
+        if let Some(until) = vacant_until {
+            let _ = timeout_at(until, self.vacancy.subscribe().wait_for(Option::is_none)).await;
+        }
+        let order = self.targets.lock().order();
+        let mut refusal = Refusal::Unreachable;
+        for group in order.chunk_by(|(_, round), (_, next)| round == next) {
+            let attempts = (0..group.len()).map(|index| Target::connect(group[index].0.clone()));
+            match stagger::first(futures::stream::iter(attempts), ATTEMPTS).await {
+                Ok(((server, link), others)) => {
+                    // Later connections need not wait for an address that hangs. A probe brings it back.
+                    let before = group
+                        .iter()
+                        .take_while(|(target, _)| !Arc::ptr_eq(target, &link.target));
+                    before
+                        .filter(|_| !others.is_empty())
+                        .for_each(|(target, _)| target.failed(&"another address answered first"));
+                    return Ok((server, link));
+                }
+                Err(all) => {
+                    refusal = all
+                        .into_iter()
+                        .find(|failure| *failure != Refusal::Unreachable)
+                        .unwrap_or(refusal)
+                }
+            }
+        }
+        Err(refusal)
+    }
+}
