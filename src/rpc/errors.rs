@@ -262,6 +262,9 @@ pub enum AdminError {
     /// Like [`Self::NoLeader`], from a controller whose log was deleted or replaced.
     #[error("controller {controller} has lost its data, and knows no leader")]
     StorageLost { controller: ControllerId },
+    /// The leader cannot leave, because the other voters have a broken link.
+    #[error("controllers {one} and {other} cannot connect to each other, so the cluster needs its current leader")]
+    LinkNeeded { one: ControllerId, other: ControllerId },
 }
 
 fn listed(blockers: &[Blocker]) -> String {

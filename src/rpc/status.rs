@@ -292,11 +292,14 @@ impl From<InvalidRequest> for Status {
 
 pub(crate) const SAVE_FIRST: &str = "do not restart a controller that has lost its data: first run \
                                      `pilothouse snapshot save --stale FILE`, then follow `pilothouse help recovery`";
+const REPAIR_LINK: &str = "first open the peer port between their hosts, and wait until `pilothouse check` no longer \
+                           reports link_down";
 const STRANDS: &str = "repair that first: `pilothouse routers show ID --live` shows the cause; to continue anyway, add --accept-risk \
      strand-routers";
 const AT_RISK: &str = "see `pilothouse cluster services`; to do it anyway, add `--accept-risk strand-routers`";
 const NOT_WORKING: &str = "see `pilothouse cluster services`: make another server work, or switch the primary \
                            over, and repeat the command; to continue anyway, add --accept-risk strand-routers";
+const LEADER_CHANGING: &str = "the leader is changing: try again in a moment";
 const REPEAT_OR_ACCEPT: &str = "repeat the command; to continue anyway, add --accept-risk strand-routers";
 
 impl From<AdminError> for Status {
@@ -320,11 +323,7 @@ impl From<AdminError> for Status {
                 "not_member",
                 "`pilothouse status` on its host says why; start all controllers of a new cluster, or else ask a member",
             ),
-            AdminError::TooManyHops { .. } => (
-                Unavailable,
-                "too_many_hops",
-                "the leader is changing: try again in a moment",
-            ),
+            AdminError::TooManyHops { .. } => (Unavailable, "too_many_hops", LEADER_CHANGING),
             AdminError::LeaderUnreachable { .. } => (
                 Unavailable,
                 LEADER_UNREACHABLE,
@@ -351,6 +350,7 @@ impl From<AdminError> for Status {
             AdminError::ReachUnknown { .. } => (FailedPrecondition, REACH_UNKNOWN, REPEAT_OR_ACCEPT),
             AdminError::NotAsked { .. } => (Unavailable, "not_asked", "`pilothouse check` shows why"),
             AdminError::StorageLost { .. } => (Unavailable, NO_LEADER, SAVE_FIRST),
+            AdminError::LinkNeeded { .. } => (FailedPrecondition, LOSES_QUORUM, REPAIR_LINK),
             AdminError::CopyGone => (NotFound, "copy_gone", "save it again from the beginning"),
             AdminError::TooManyCopies { .. } => (ResourceExhausted, "too_many_copies", COPIES),
             AdminError::UpgradeBlocked { blockers, .. } => {

@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
 """problems.py BINARY [--older=FILE] [CASE…]: faults of the cluster itself, and what `check` says about them."""
 
+import glob
 import json
 import pathlib
 import re
 import shutil
+import signal
 import socket
 import time
 
@@ -99,6 +101,11 @@ def followers_cannot_reach_each_other(network):
     assert tolerance() == 0
     assert re.search("controller [23] cannot connect to controller [23]", succeed("events").stdout)
     assert "link_down" in succeed("check --wait --timeout 60").stdout
+    for change in "drain 1", "remove 1", "demote 1":
+        for flag in "--dry-run", "--yes":
+            refused(f"cluster {change} {flag}", "controllers 2 and 3 cannot connect")
+    assert report("cluster", "status")["leader"] == 1
+    succeed("cluster remove 3 --dry-run")
 
     network.on(2).far(sh, f"ip route delete unreachable {host(3)}")
     until("the repaired link", lambda: tolerance() == 1 and not findings("fail"))
@@ -108,6 +115,54 @@ def followers_cannot_reach_each_other(network):
     until("the lost majority", lambda: "only 1 of 3 voters is up" in run("cluster status").stderr)
     advice = refused("cluster status", "first start the missing controllers").stderr
     assert "help recovery" in advice and "--endpoint" not in advice, advice
+
+
+def data_that_is_back_needs_only_a_restart(network):
+    site = Site(network)
+    sh("mv c3/data moved")
+    until("the loss", lambda: list(findings("fail")) == ["storage_lost"])
+    sh("mv moved c3/data")
+    until("the return", lambda: list(findings("fail")) == ["storage_returned"])
+    assert "restart that controller" in findings("fail")["storage_returned"]
+    assert "--stale" not in network.on(3).far(run, "status --home c3").stdout
+    site.kill_controller(3)
+    site.start_controller(3)
+    until("the repair", lambda: tolerance() == 1 and not findings("fail"))
+    sh("rm c2/data/FORMAT && rm -r c3/data/snapshots")
+    until("both losses", lambda: "FORMAT was deleted" in log("controller-2") and "snapshots was deleted" in log("controller-3"))
+
+
+def a_controller_with_a_reset_clock_is_not_silent(network):
+    site = Site(network)
+    (library,) = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+    site.prefix = lambda _: ["env", f"LD_PRELOAD={library}", "FAKETIME=-270d", "DONT_FAKE_MONOTONIC=1"]
+    site.kill_controller(3)
+    site.start_controller(3)
+    until("the cause", lambda: re.search("controller 3 .* TLS .*clocks", findings("fail")["members"]))
+    assert "does not respond" not in run("check").stdout
+    site.controllers[3].send_signal(signal.SIGSTOP)
+    until("the frozen controller", lambda: "does not respond" in findings("fail")["members"])
+
+
+def a_failure_names_the_resolved_address(network):
+    Site(network, numbers=[1])
+    with open("/etc/hosts", "a") as file:
+        file.write("127.0.1.1 db-1\n")
+    succeed("cluster services set api db-1:5432 --check tcp")
+    edge = Edge(0, "api")
+    until("the forwarder", lambda: edge.status()["outputs"][0]["addresses"])
+    assert edge.reached() is None
+    cause = "resolves to 127.0.1.1, which is loopback: see /etc/hosts"
+    for line in "check", "cluster services", "routers show edge-0 --live":
+        until(line, lambda line=line: cause in run(line).stdout)
+    assert cause in log("edge-0")
+
+
+def two_primaries_are_not_said_to_work(network):
+    Site(network, numbers=[1]).start_server(2)
+    succeed(f"cluster services set db {addresses([1, 2])} --primary --check tcp --accept-risk strand-routers")
+    until("two primaries", lambda: "several_primaries" in findings("fail"))
+    assert "these work" not in run("check").stdout
 
 
 def a_router_cannot_open_its_port(network):
@@ -127,7 +182,7 @@ def a_forgotten_router_registers_again(network):
     until("its record", lambda: report("routers", "show", "edge-0")["certificate"])
     assert "forgotten" not in succeed("routers forget --prefix edge- --silent-for 0s --yes").stdout
     for selection in "edge-0", "--prefix edge- --yes":
-        assert "routers ban" in succeed(f"routers forget {selection}").stderr
+        assert re.search("stop a router before.*routers ban", succeed(f"routers forget {selection}").stderr)
         until("its new record", lambda: report("routers", "show", "edge-0")["certificate"])
     # A further end of its session would follow within this time.
     time.sleep(3)
@@ -139,6 +194,10 @@ if __name__ == "__main__":
         followers_cannot_reach_each_other,
         the_last_copy_is_saved_from_memory,
         a_leader_whose_data_is_replaced_withdraws,
+        data_that_is_back_needs_only_a_restart,
+        a_controller_with_a_reset_clock_is_not_silent,
+        a_failure_names_the_resolved_address,
+        two_primaries_are_not_said_to_work,
         a_router_cannot_open_its_port,
         a_forgotten_router_registers_again,
     ]

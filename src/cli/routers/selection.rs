@@ -304,7 +304,7 @@ pub(super) fn refuse_ambiguous(selectors: &[Selector], selected: &[RouterStatus]
     }
 }
 
-/// An operator who forgets a running router usually wants to keep it out.
+/// An operator who forgets a running router wants to free its id, or to keep it out.
 pub(super) fn warn_of_connected(selected: &[RouterStatus], console: Console) {
     let connected = Vec::from_iter(selected.iter().filter(|router| !router.controllers.is_empty()));
     if connected.is_empty() {
@@ -312,7 +312,8 @@ pub(super) fn warn_of_connected(selected: &[RouterStatus], console: Console) {
     }
     let examples = Vec::from_iter(connected.iter().take(EXAMPLES).map(|router| &router.id));
     console.note(&format!(
-        "warning: {} still connected, and will register again; to keep a router out, use `pilothouse routers ban`",
+        "warning: {} still connected, and will register again; to free its id, stop a router before you forget \
+         it; to keep a router out, use `pilothouse routers ban`",
         routers_that(connected.len(), &listed(&examples), "is", "are")
     ));
 }

@@ -231,7 +231,9 @@ impl Leader {
     /// The usual advice to start controllers could destroy the last copy of the state.
     fn no_leader(&self) -> AdminError {
         match self.node.me().id {
-            Some(controller) if self.node.lost_file().is_some() => AdminError::StorageLost { controller },
+            Some(controller) if self.node.lost_file().is_some() && !self.node.have_files_returned() => {
+                AdminError::StorageLost { controller }
+            }
             _ => AdminError::NoLeader,
         }
     }

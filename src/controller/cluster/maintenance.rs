@@ -50,6 +50,20 @@ pub(crate) fn tolerance(node: &Node, membership: &Membership, present: &BTreeSet
     u32::try_from(membership.failure_tolerance_without(present, &node.links().broken())).unwrap_or(u32::MAX)
 }
 
+/// Checks that the other voters of `after` can elect a leader over their links, if `leaving` is this leader.
+pub(crate) fn check_links(leader: &Leader, after: &Membership, leaving: ControllerId) -> Result<(), AdminError> {
+    let node = leader.node();
+    if node.me().id != Some(leaving) {
+        return Ok(());
+    }
+    let mut remaining = leader.present();
+    remaining.remove(&leaving);
+    match after.link_needed_by(&remaining, &node.links().broken()) {
+        Some([one, other]) => Err(AdminError::LinkNeeded { one, other }),
+        None => Ok(()),
+    }
+}
+
 /// Checks, on the leader, that every service, and every recently seen router with its outputs, can do without `leaving`.
 pub(crate) async fn check_reach(
     sessions: &Sessions,
@@ -203,6 +217,9 @@ pub(crate) async fn drain(
             },
         )
     };
+    if !lift && successor == 0 {
+        check_links(leader, &members, id)?;
+    }
     if !lift && !accept_stranded_routers {
         if successor != 0 {
             host_guard::keeps_checks(sessions, id).await?;

@@ -41,6 +41,7 @@ use crate::health::findings::{Arrivals, Checks, Patience};
 use crate::health::follower_links;
 use crate::health::gauges;
 use crate::health::inspection::Inspector;
+use crate::health::tls_failures::report_tls_failures;
 use crate::list_publisher::ListPublisher;
 use crate::metrics::Metrics;
 use crate::routers::enrolment::Enroller;
@@ -175,6 +176,13 @@ impl Controller {
         controller
     }
 
+    fn watch_links(&self) {
+        let broken_links = follower_links::follow(self.leader.clone(), self.events.clone());
+        self.tasks.follow("links", broken_links);
+        let tls_failures = report_tls_failures(self.serving.clone(), self.security.clone(), self.events.clone());
+        self.tasks.follow("TLS failures", tls_failures);
+    }
+
     fn start_tasks(&self, arrivals: Arrivals, reported: Vec<EventRecord>, patience: Patience) {
         let Self {
             node,
@@ -233,7 +241,7 @@ impl Controller {
             "placement",
             placement::follow(self.membership_changes(), patience.steady, events.clone()),
         );
-        tasks.follow("links", follower_links::follow(leader.clone(), events.clone()));
+        self.watch_links();
         tasks.follow("crowding", crowding::follow(self.sessions.clone()));
         tasks.follow(
             "invitations",

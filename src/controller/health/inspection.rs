@@ -27,6 +27,7 @@ use pilothouse_tls::{Security, expect_controller};
 
 /// Longest wait for an address of another member, or for a router.
 const RESPONDS_WITHIN: Duration = Duration::from_secs(3);
+const STORAGE_RETURNED: &str = "its data was moved away, and is back; restart it";
 const STORAGE_LOST: &str =
     "its data was deleted or replaced; before any restart, run `pilothouse snapshot save --stale FILE`";
 
@@ -195,6 +196,7 @@ pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
     };
     vec![
         check("storage", |controller| match controller.serving.node().status().role {
+            _ if controller.serving.node().have_files_returned() => Err(STORAGE_RETURNED.into()),
             _ if controller.serving.node().lost_file().is_some() => Err(STORAGE_LOST.into()),
             RaftRole::Stopped => Err("Raft has stopped; see the log".into()),
             _ => Ok(()),

@@ -7,3 +7,4 @@ pub(crate) mod follower_links;
 pub(crate) mod gauges;
 pub(crate) mod inspection;
 pub(crate) mod status_line;
+pub(crate) mod tls_failures;

@@ -21,6 +21,9 @@ struct Summary {
 
 pub(crate) fn line(serving: &Serving, publisher: &ListPublisher) -> String {
     let node = serving.node();
+    if node.have_files_returned() && !serving.is_removed() {
+        return "running from memory only, until it is restarted".to_owned();
+    }
     if node.lost_file().is_some() && !serving.is_removed() {
         return "running from memory only, because its data is lost".to_owned();
     }

@@ -355,7 +355,10 @@ pub enum Event {
     MemberTwice { controller: ControllerId },
     /// The round trip to a member is too long for the configured profile.
     #[error("controller {controller} answers in {round_trip_ms} ms, and elections may fail above {allowed_ms} ms")]
-    #[strum(message = "set raft.profile = \"far\" on every controller, and restart one after the other")]
+    #[strum(
+        message = "look for a busy CPU on both hosts; if the network is that slow, every controller needs raft.profile = \
+                   \"far\": restart them one after the other if you change it"
+    )]
     LinkSlow {
         controller: ControllerId,
         round_trip_ms: u64,
@@ -430,12 +433,12 @@ pub enum Event {
     QuorumLost { silent: Vec<ControllerId> },
     /// A member does not answer.
     #[error(
-        "controller {controller} does not answer{}",
+        "controller {controller} takes no part in the cluster{}",
         if *.urgent { "; if one more voter fails, nothing can be changed" } else { "" }
     )]
     #[strum(
-        message = "start it, or repair the network to it; if it is lost for good, replace it as `pilothouse help \
-                   recovery` describes"
+        message = "run `pilothouse check` before you restart it, because that shows the cause and the remedy; if it is \
+                   lost for good, replace it as `pilothouse help recovery` describes"
     )]
     MemberDown {
         controller: ControllerId,
@@ -617,10 +620,10 @@ pub enum Event {
                    itself"
     )]
     WritesStalled,
-    #[error("{routers} cannot use the service {service}, although it has a healthy server")]
+    #[error("{routers} cannot use the service {service}, whose servers cannot be reached from there, or do not answer")]
     #[strum(
         message = "look for a firewall between the router and the servers, or for a frozen server; `pilothouse \
-                   routers show ID` shows what the router sees"
+                   routers show ID --live` shows what the router sees"
     )]
     RoutersCutOff { service: String, routers: String },
     #[error("server {address} of the service {service} keeps failing its health check and recovering")]
@@ -751,4 +754,21 @@ pub enum Event {
                    with `pilothouse cluster set-address`"
     )]
     AddressOutdated { at: String, message: String },
+
+    #[error(
+        "controller {controller} does not vote, because its data was moved away while it ran; the data is back now"
+    )]
+    #[strum(message = "restart that controller")]
+    StorageReturned { controller: ControllerId },
+
+    #[error("controller {controller} ({name}) accepts connections, but TLS with it fails: {reason}")]
+    #[strum(
+        message = "compare the clocks of the controllers' hosts, because a wrong clock makes certificates invalid; then \
+                   look for the certificate's fault in the log on that host"
+    )]
+    MemberTlsFailed {
+        controller: ControllerId,
+        name: ControllerName,
+        reason: String,
+    },
 }

@@ -184,7 +184,8 @@ kinds! {
     UpgradeBlocked: Leader, Lasting, Warning,
         "An upgrade could not be finalized for half an hour. Ends when it can be.";
     LinkSlow: Leader, Measured, Warning,
-        "A member answers too slowly for the configured profile. Ends when it is faster.";
+        "For 30 s, a member has answered too slowly for the configured profile, because of a busy CPU or a slow \
+         network. Ends when it has been faster for 60 s.";
     ClockOff: Leader, Measured, Warning, "The clock of a member differs from the others. Ends when it is correct.";
     TimeAhead: Leader, Measured, Error,
         "The replicated time is ahead of the controllers' clocks. Ends when it is reset, or when the clocks reach \
@@ -286,4 +287,9 @@ kinds! {
     AddressOutdated: Router, Measured, Warning,
         "The router has sessions only at addresses that have left its list, and cannot connect to any listed address. \
          Ends when it can.";
+    StorageReturned: Controller, Lasting, Error,
+        "It replaces `storage_lost` once the same files are back in their place. Lasts until the controller restarts.";
+    MemberTlsFailed: Cluster, Lasting, Warning,
+        "A member accepts connections, but one side refuses the other's certificate, as with a wrong clock. Ends when TLS \
+         works, or the member stops.";
 }

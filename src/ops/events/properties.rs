@@ -160,6 +160,8 @@ impl Event {
             | Self::RoutersDependent { controller, .. }
             | Self::MemberForeign { controller, .. }
             | Self::MemberBlank { controller, .. }
+            | Self::MemberTlsFailed { controller, .. }
+            | Self::StorageReturned { controller }
             | Self::PromotionWaits { controller, .. } => Subject::Controller(controller.to_string()),
             _ => Subject::Itself,
         }
@@ -320,6 +322,7 @@ impl Event {
             TemplateIgnoresPrimary { services, path },
             RoutersDependent { controller, routers, examples, after_s }, RoutersForeign { cluster, routers, examples },
             MemberForeign { controller, name, cluster }, MemberBlank { controller, name }, AddressOutdated { at },
+            StorageReturned { controller }, MemberTlsFailed { controller, name },
             BacklogShort { limit };
 
             Self::LeaderChanged { leader: controller, term, before: None } => facts![controller, term],

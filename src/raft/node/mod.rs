@@ -202,6 +202,13 @@ impl Node {
         self.inner.directory.lost_file()
     }
 
+    /// Whether the lost files are back in their place, so that a restart loses nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn have_files_returned(&self) -> bool {
+        self.inner.directory.have_files_returned()
+    }
+
     /// The member with the least free space, if that is too little. A follower knows only its own disk.
     #[must_use]
     pub fn disk_shortage(&self) -> Option<Shortage> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::majority::{self, has_lost_its_data};
+use super::majority::{self, has_withdrawn};
 use super::{Findings, conditions, is_reported, severity_of};
 use crate::convert::status::MemberState;
 use crate::view::{HasView as _, Respondent, warning_of};
@@ -27,7 +27,7 @@ pub(super) fn has_confirmed_leader(status: &StatusResponse) -> bool {
 
 /// Such a member is one problem, whatever else follows from it.
 pub(super) fn is_out(member: &MemberStatus) -> bool {
-    MemberState::of(member).is_silent() || has_lost_its_data(member)
+    MemberState::of(member).is_silent() || has_withdrawn(member)
 }
 
 fn add_majority(status: &StatusResponse, findings: &mut Findings) {
@@ -61,9 +61,9 @@ fn add_members(status: &StatusResponse, findings: &mut Findings) {
     for member in status
         .members
         .iter()
-        .filter(|member| is_out(member) && !has_lost_its_data(member))
+        .filter(|member| is_out(member) && !has_withdrawn(member))
     {
-        match conditions(status).find(|condition| is_about_a_stranger(condition) && is_about(condition, member)) {
+        match conditions(status).find(|condition| explains_an_absence(condition) && is_about(condition, member)) {
             Some(cause) => findings.fail("members", &cause.message, &cause.hint),
             None => findings.fail("members", format!("{} does not respond", member.name), hint),
         }
@@ -133,9 +133,9 @@ pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
     }
 }
 
-/// Whether a condition says that another process answers at the address of a member.
-fn is_about_a_stranger(condition: &ReportedEvent) -> bool {
-    [Kind::MemberBlank, Kind::MemberForeign]
+/// Whether a condition says why a member is out, although a process answers at its address.
+fn explains_an_absence(condition: &ReportedEvent) -> bool {
+    [Kind::MemberBlank, Kind::MemberForeign, Kind::MemberTlsFailed]
         .map(Kind::as_str)
         .contains(&condition.code.as_str())
 }
@@ -147,7 +147,7 @@ fn is_about(condition: &ReportedEvent, member: &MemberStatus) -> bool {
 /// Whether another finding says what this condition does.
 fn has_own_check(condition: &ReportedEvent, status: &StatusResponse) -> bool {
     let code = condition.code.as_str();
-    if code == Kind::MemberDown.as_str() || is_about_a_stranger(condition) {
+    if code == Kind::MemberDown.as_str() || explains_an_absence(condition) {
         let mut out = status.members.iter().filter(|member| is_out(member));
         return out.any(|member| is_about(condition, member));
     }

@@ -1,5 +1,6 @@
 //! Why a cluster has no leader, and what to do about it.
 
+use super::is_reported;
 use crate::convert::status::MemberState;
 use crate::status::SAVE_FIRST;
 use pilothouse_domain::text::counted;
@@ -25,6 +26,10 @@ pub fn cause(status: &StatusResponse) -> String {
 pub fn hint(status: &StatusResponse) -> &'static str {
     if status.members.iter().any(has_lost_its_data) {
         SAVE_FIRST
+    } else if status.members.iter().any(has_withdrawn) {
+        "restart each controller for which `pilothouse check` reports storage_returned"
+    } else if is_reported(status, Kind::MemberTlsFailed) {
+        "TLS fails between some controllers: compare the clocks of their hosts, and run `pilothouse check`"
     } else if shortage(status).is_some() {
         "first start the missing controllers, or repair the network to them; only if they are lost for good, follow \
          `pilothouse help recovery`"
@@ -41,22 +46,29 @@ pub fn has_lost_its_data(member: &MemberStatus) -> bool {
         .any(|condition| condition.code == Kind::StorageLost.as_str())
 }
 
+/// Whether a controller has stopped voting because its data was gone, even if the data is back.
+pub(super) fn has_withdrawn(member: &MemberStatus) -> bool {
+    let mut conditions = member.conditions.iter();
+    has_lost_its_data(member) || conditions.any(|condition| condition.code == Kind::StorageReturned.as_str())
+}
+
 fn shortage(status: &StatusResponse) -> Option<String> {
     for set in &status.voter_sets {
         let voters = status.members.iter().filter(|member| set.ids.contains(&member.id));
         let up = Vec::from_iter(voters.filter(|member| !MemberState::of(member).is_silent()));
         let lost = up.iter().filter(|member| has_lost_its_data(member)).count();
-        if up.len() - lost > set.ids.len() / 2 {
+        let voting = up.iter().filter(|member| !has_withdrawn(member)).count();
+        if voting > set.ids.len() / 2 {
             continue;
         }
         let all = counted(set.ids.len(), "voter");
         return Some(match (lost, up.len()) {
+            (0, up) if voting < up => format!("{voting} of {all} can vote"),
             (0, 1) => format!("only 1 of {all} is up"),
             (0, up) => format!("only {up} of {all} are up"),
-            (lost, up) => format!(
-                "the data of {} is lost, and {} of {all} can vote",
+            (lost, _) => format!(
+                "the data of {} is lost, and {voting} of {all} can vote",
                 counted(lost, "controller"),
-                up - lost
             ),
         });
     }

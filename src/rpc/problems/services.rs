@@ -47,6 +47,10 @@ pub(super) fn add(status: &StatusResponse, findings: &mut Findings) {
     }
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for service in &status.services {
+        // Its clients are served, but their writes may be split.
+        if has_condition(service, Kind::SeveralPrimaries, status) {
+            continue;
+        }
         let has_verdicts = service.addresses.iter().any(|server| !server.verdict.is_empty());
         let group = match state(service) {
             ServiceState::Working if !has_verdicts => (Severity::Info, "these are unchecked"),
@@ -67,9 +71,12 @@ pub(super) fn add(status: &StatusResponse, findings: &mut Findings) {
 }
 
 fn is_down_without_condition(service: &ServiceStatus, status: &StatusResponse) -> bool {
+    state(service) == ServiceState::Down && !has_condition(service, Kind::ServiceDown, status)
+}
+
+fn has_condition(service: &ServiceStatus, kind: Kind, status: &StatusResponse) -> bool {
     let subject = Subject::Service(service.name.clone()).to_string();
-    state(service) == ServiceState::Down
-        && !conditions(status).any(|one| one.code == Kind::ServiceDown.as_str() && one.subject == subject)
+    conditions(status).any(|condition| condition.code == kind.as_str() && condition.subject == subject)
 }
 
 fn add_drains(status: &StatusResponse, findings: &mut Findings) {

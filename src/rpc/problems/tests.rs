@@ -15,6 +15,9 @@ const SITUATIONS: &str = "
 no leader                                          | quorum!              | an election is pending
 3 is down, 3 errs storage_lost 3, 1 errs member_down 3 | storage_lost!    | reported by controller-3
 no leader, 1 errs storage_lost 1, 2 errs storage_lost 2 | quorum! storage_lost! storage_lost! | save --stale
+3 is down, 3 errs storage_returned 3, 1 errs member_down 3 | storage_returned! | reported by controller-3
+no leader, 1 errs storage_returned 1, 2 errs storage_returned 2 | quorum! storage_returned! storage_returned! | 1 of 3 voters can vote
+3 is down, 1 warns member_tls_failed 3, 1 errs member_down 3 | members!   |
 no tolerance, 1 errs link_down 2                   | tolerance link_down! | reach each other
 2 lags                                             | lag!                 | controller-2 lags
 2 lags, 3 lags, 1 errs writes_stalled 1            | writes_stalled!      |

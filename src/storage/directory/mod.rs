@@ -145,7 +145,7 @@ impl Directory {
             write_marker(path, &marker)?;
         }
         let snapshots = open_snapshots(path)?;
-        let log_files = watch_log(&log_path).map_err(failed(path, "find the files in", &log_path))?;
+        let log_files = watch_files(path).map_err(failed(path, "find the files in", &log_path))?;
         settings.on_fatal = unless_lost(settings.on_fatal, log_files.clone());
         let on_fatal = settings.on_fatal.clone();
         let flusher = Flusher::start_with(log.clone(), log_files.clone(), io_mode, on_fatal, SYNC_TIMEOUT);
@@ -195,10 +195,16 @@ impl Directory {
         Ok(())
     }
 
-    /// A file of the log that was deleted or replaced since the start. The log then acknowledges nothing any more.
+    /// A file that was deleted or replaced since the start. The log then acknowledges nothing any more.
     #[doc(hidden)]
     pub fn lost_file(&self) -> Option<&Path> {
         self.inner.log_files.lost()
+    }
+
+    /// Whether the lost files are back in their place, so that a restart loses nothing.
+    #[doc(hidden)]
+    pub fn have_files_returned(&self) -> bool {
+        self.inner.log_files.have_returned()
     }
 
     pub fn path(&self) -> &Path {
@@ -261,9 +267,10 @@ impl Directory {
     }
 }
 
-fn watch_log(log_path: &Path) -> std::io::Result<Arc<WatchedFiles>> {
+fn watch_files(directory: &Path) -> std::io::Result<Arc<WatchedFiles>> {
     let names = journal::FILES.into_iter().chain(["db"]);
-    WatchedFiles::new(names.map(|name| log_path.join(name))).map(Arc::new)
+    let required = vec![directory.join(MARKER_FILE), directory.join(SNAPSHOT_DIRECTORY)];
+    WatchedFiles::new(names.map(|name| directory.join(LOG_DIRECTORY).join(name)), required).map(Arc::new)
 }
 
 /// Once the log is lost, the memory of this process may be the last copy. Errors that follow must not end the process.

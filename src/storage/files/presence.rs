@@ -9,6 +9,8 @@ use std::sync::OnceLock;
 #[derive(Debug, Default)]
 pub(crate) struct WatchedFiles {
     files: Vec<(PathBuf, Inode)>,
+    /// These may be replaced, but the next start needs them.
+    required: Vec<PathBuf>,
     lost: OnceLock<PathBuf>,
 }
 
@@ -19,9 +21,12 @@ struct Inode {
 }
 
 impl WatchedFiles {
-    /// The caller keeps the files open, so the system cannot give their inodes to other files.
-    pub(crate) fn new(paths: impl IntoIterator<Item = PathBuf>) -> io::Result<Self> {
-        let mut watched = Self::default();
+    /// The caller keeps the files at `paths` open, so the system cannot give their inodes to other files.
+    pub(crate) fn new(paths: impl IntoIterator<Item = PathBuf>, required: Vec<PathBuf>) -> io::Result<Self> {
+        let mut watched = Self {
+            required,
+            ..Self::default()
+        };
         for path in paths {
             let inode = inode_at(&path)?;
             watched.files.push((path, inode));
@@ -34,8 +39,24 @@ impl WatchedFiles {
         if let Some(path) = self.lost.get() {
             return Some(path);
         }
-        let (path, _) = self.files.iter().find(|(path, inode)| is_lost(path, inode))?;
+        let path = match self.files.iter().find(|(path, inode)| is_lost(path, inode)) {
+            Some((path, _)) => path,
+            None => self
+                .required
+                .iter()
+                .find(|path| path.metadata().is_err_and(proves_absence))?,
+        };
         Some(self.lost.get_or_init(|| path.clone()))
+    }
+
+    /// Whether the very file that was lost is back, with all others. Only an open file can be recognized.
+    pub(crate) fn have_returned(&self) -> bool {
+        self.lost.get().is_some_and(|lost| !self.required.contains(lost))
+            && self
+                .files
+                .iter()
+                .all(|(path, inode)| inode_at(path).is_ok_and(|found| found == *inode))
+            && self.required.iter().all(|path| path.exists())
     }
 }
 
@@ -50,9 +71,13 @@ fn inode_at(path: &Path) -> io::Result<Inode> {
 fn is_lost(path: &Path, expected: &Inode) -> bool {
     match inode_at(path) {
         Ok(found) => found != *expected,
-        // Other errors, such as a denied permission, do not prove that the file is gone.
-        Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+        Err(error) => proves_absence(error),
     }
+}
+
+/// Other errors, such as a denied permission, do not prove that the file is gone.
+fn proves_absence(error: io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
 #[cfg(test)]
@@ -66,9 +91,35 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("journal");
         let _open = fs::File::create(&path).unwrap();
-        let watched = WatchedFiles::new([path.clone()]).unwrap();
+        let watched = WatchedFiles::new([path.clone()], Vec::new()).unwrap();
         change(&path).unwrap();
         watched.lost().is_some()
+    }
+
+    #[test]
+    fn only_the_same_file_counts_as_returned() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("journal");
+        let away = folder.path().join("away");
+        let _open = fs::File::create(&path).unwrap();
+        let watched = WatchedFiles::new([path.clone()], Vec::new()).unwrap();
+        assert!(!watched.have_returned());
+        fs::rename(&path, &away).unwrap();
+        fs::copy(&away, &path).unwrap();
+        assert!(watched.lost().is_some() && !watched.have_returned());
+        fs::rename(&away, &path).unwrap();
+        assert!(watched.lost().is_some() && watched.have_returned());
+    }
+
+    #[test]
+    fn a_required_path_that_is_created_again_stays_lost() {
+        let folder = tempfile::tempdir().unwrap();
+        let watched = WatchedFiles::new([], vec![folder.path().into()]).unwrap();
+        assert_eq!(watched.lost(), None);
+        fs::remove_dir(&folder).unwrap();
+        assert_eq!(watched.lost(), Some(folder.path()));
+        fs::create_dir(&folder).unwrap();
+        assert!(!watched.have_returned());
     }
 
     #[test]

@@ -5,6 +5,7 @@ pub mod certificate_monitor;
 #[cfg(feature = "alerts")]
 pub mod check_tls;
 pub mod config;
+mod refusal;
 pub mod security;
 #[cfg(feature = "alerts")]
 pub mod webhook_tls;

@@ -264,7 +264,7 @@ fn secured(config: Arc<ClientConfig>, to: &Endpoint, expected: PeerCheck) -> Han
 }
 
 /// Replaces an error of rustls with the message of our own verifier: rustls prints only its debug form.
-fn readable(error: io::Error) -> io::Error {
+pub(super) fn readable(error: io::Error) -> io::Error {
     let (kind, message) = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(ours)))) => (
             ours.downcast_ref().map_or("certificate", VerifyError::kind),
@@ -281,7 +281,7 @@ fn readable(error: io::Error) -> io::Error {
 
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-struct HandshakeRejection {
+pub(super) struct HandshakeRejection {
     kind: &'static str,
     message: String,
 }
@@ -304,7 +304,7 @@ fn is_loopback(ip: IpAddr) -> bool {
 }
 
 /// The name for the server name indication. It is never compared: identities are verified, host names are not.
-fn server_name(to: &Endpoint) -> ServerName<'static> {
+pub(super) fn server_name(to: &Endpoint) -> ServerName<'static> {
     let host = to.host().trim_start_matches('[').trim_end_matches(']');
     ServerName::try_from(host.to_owned()).unwrap_or(ServerName::IpAddress(IpAddr::from([0, 0, 0, 0]).into()))
 }

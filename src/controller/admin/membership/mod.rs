@@ -28,7 +28,7 @@ use crate::cluster::leader::{LEADER_WITHIN, LIVE_WITHIN, Leader, Origin, forward
 use crate::events::audit::{Action, Audit, outcome};
 
 use crate::cluster::all_sessions::Sessions;
-use crate::cluster::maintenance::{check_reach, left_behind, membership, tolerance};
+use crate::cluster::maintenance::{check_links, check_reach, left_behind, membership, tolerance};
 use crate::transport::peers;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
@@ -307,6 +307,11 @@ impl MembershipChange<'_> {
                     self.voters_min
                 ),
             });
+        }
+        if let Request::Remove(leaving) | Request::Demote(leaving) = request
+            && let Some(after) = plan.memberships.last()
+        {
+            check_links(&self.changes.leader, after, leaving)?;
         }
         if let (Request::Remove(id), false) = (&request, self.may_strand) {
             check_reach(&self.changes.sessions, *id, Drain::Address, None, None).await?;

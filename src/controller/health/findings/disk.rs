@@ -32,6 +32,9 @@ impl Room {
 
 pub(super) fn findings(node: &Node) -> Vec<Finding> {
     if let Some((controller, path)) = node.me().id.zip(node.lost_file()) {
+        if node.have_files_returned() {
+            return vec![Finding::StorageReturned { controller }];
+        }
         let path = path.display().to_string();
         return vec![Finding::StorageLost { controller, path }];
     }

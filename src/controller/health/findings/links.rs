@@ -1,27 +1,70 @@
 //! Finds links that are too slow for the configured timing, and members that run with another timing.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::cluster::all_sessions::members;
+use pilothouse_domain::debounce::{Debounce, DebounceDelays};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::timing::Timing;
 use pilothouse_ops::events::Finding;
 use pilothouse_raft::Node;
 use pilothouse_raft::links::RoundTrip;
 
-pub(super) fn look(node: &Node) -> Vec<Finding> {
-    let is_member = |id: ControllerId| {
-        node.read(|state| {
-            state
-                .membership
-                .as_ref()
-                .is_some_and(|applied| applied.membership.member(id).is_some())
-        })
-    };
-    let (own, links) = (node.settings().timing().announced(), node.links());
-    let mut found = judge(own, &links.round_trips(), &links.timings());
-    found.retain(|finding| match finding {
-        Finding::LinkSlow { controller, .. } | Finding::TimingDiffers { controller, .. } => is_member(*controller),
-        _ => true,
-    });
-    found
+/// A start or a burst of work keeps a small host busy for less than this.
+const SLOW_REPORTED_AFTER: Duration = Duration::from_secs(30);
+/// A link that is fast for this long must be slow for the whole time again before it is reported.
+const SLOW_FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
+/// A reported link must be fast for this long, so that a round trip near the limit is one condition.
+const SLOW_RESOLVED_AFTER: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct SlowLinks(BTreeMap<ControllerId, SlowLink>);
+
+#[derive(Default)]
+struct SlowLink {
+    debounce: Debounce,
+    last_slow_ms: u64,
+}
+
+impl SlowLinks {
+    pub(super) fn look(&mut self, node: &Node, now: Duration) -> Vec<Finding> {
+        let members = node.read(members);
+        let own = node.settings().timing().announced();
+        let mut round_trips = node.links().round_trips();
+        round_trips.retain(|link| members.contains(&link.member));
+        let mut timings = node.links().timings();
+        timings.retain(|(member, _)| members.contains(member));
+        self.0.retain(|member, _| members.contains(member));
+        judge(own, &self.lasting(round_trips, own.round_trip_ms_max(), now), &timings)
+    }
+
+    /// The last slow round trip of each link that has been slow for a while.
+    fn lasting(&mut self, mut measured: Vec<RoundTrip>, allowed_ms: u64, now: Duration) -> Vec<RoundTrip> {
+        measured.retain(|link| link.typical_ms > allowed_ms);
+        for slow in &measured {
+            self.0.entry(slow.member).or_default().last_slow_ms = slow.typical_ms;
+        }
+        let mut lasting = Vec::new();
+        for (&member, link) in &mut self.0 {
+            let delays = DebounceDelays {
+                begins_after: SLOW_REPORTED_AFTER,
+                ends_after: if link.debounce.lasts() {
+                    SLOW_RESOLVED_AFTER
+                } else {
+                    SLOW_FORGOTTEN_AFTER
+                },
+            };
+            let is_slow = measured.iter().any(|slow| slow.member == member);
+            if link.debounce.look(is_slow, now, delays) {
+                lasting.push(RoundTrip {
+                    member,
+                    typical_ms: link.last_slow_ms,
+                });
+            }
+        }
+        lasting
+    }
 }
 
 fn judge(own: Timing, round_trips: &[RoundTrip], timings: &[(ControllerId, Timing)]) -> Vec<Finding> {
@@ -49,6 +92,34 @@ fn judge(own: Timing, round_trips: &[RoundTrip], timings: &[(ControllerId, Timin
 mod tests {
     use super::*;
     use pilothouse_domain::timing::Profile;
+
+    /// The seconds of five minutes in which the link is reported.
+    fn reported(is_slow_at: fn(u64) -> bool) -> Vec<u64> {
+        let mut links = SlowLinks::default();
+        let mut seconds = Vec::new();
+        for second in 0..300 {
+            let measured = RoundTrip {
+                member: ControllerId::new(2).unwrap(),
+                typical_ms: if is_slow_at(second) { 51 } else { 50 },
+            };
+            if !links
+                .lasting(vec![measured], 50, Duration::from_secs(second))
+                .is_empty()
+            {
+                seconds.push(second);
+            }
+        }
+        seconds
+    }
+
+    #[test]
+    fn a_link_near_its_limit_is_one_condition_and_a_burst_is_none() {
+        assert_eq!(
+            reported(|second| second < 100 && second % 3 == 0),
+            Vec::from_iter(30..160)
+        );
+        assert!(reported(|second| second % 40 < 20).is_empty());
+    }
 
     #[test]
     fn names_slow_links_and_members_with_other_times() {

@@ -90,6 +90,7 @@ impl Checks {
         let mut limits = limits::NearLimits::default();
         let mut fleet = routers::FleetWatch::resuming(&self.reported);
         let mut way_back = way_back::WayBack::default();
+        let mut slow_links = links::SlowLinks::default();
         let mut commits = commits::Commits::default();
         let mut again = tokio::time::interval(CHECK_EVERY);
         again.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -99,6 +100,7 @@ impl Checks {
             let now = began.elapsed();
             let mut found = self.findings();
             found.extend(room.look(node));
+            found.extend(slow_links.look(node, now));
             found.extend(
                 leadership
                     .look(&self.serving, &self.sessions, now, &self.patience)
@@ -145,7 +147,6 @@ impl Checks {
                 }),
         );
         found.extend(disk::findings(node));
-        found.extend(links::look(node));
         found.extend(clocks::look(node));
         found.extend(members::histories(node));
         found.extend(self.addresses.finding());

@@ -39,6 +39,20 @@ impl Membership {
         fatal_failures.saturating_sub(1)
     }
 
+    /// A broken link among the `live` voters, if only broken links could keep them from electing a leader.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn link_needed_by(&self, live: &Voters, broken: &[[ControllerId; 2]]) -> Option<[ControllerId; 2]> {
+        let live = live & &self.voters();
+        if self.surely_elects(live.clone(), broken) || !self.surely_elects(live.clone(), &[]) {
+            return None;
+        }
+        broken
+            .iter()
+            .copied()
+            .find(|pair| pair.iter().all(|id| live.contains(id)))
+    }
+
     fn surely_elects(&self, mut group: Voters, broken: &[[ControllerId; 2]]) -> bool {
         while let Some(&isolated) = group.iter().find(|id| !self.reaches_majority(**id, &group, broken)) {
             group.remove(&isolated);
@@ -93,6 +107,21 @@ mod tests {
                     "{voters} voters without {broken:?}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_link_is_needed_only_if_its_repair_allows_an_election() {
+        let link = [2, 3].map(id);
+        for (voters, live, is_needed) in [
+            (3, 2..=3, true),
+            (3, 1..=2, false),
+            (5, 2..=5, false),
+            (5, 2..=3, false),
+        ] {
+            let membership = Membership::new(vec![(1..=voters).map(id).collect()], []);
+            let needed = membership.link_needed_by(&live.map(id).collect(), &[link]);
+            assert_eq!(needed, is_needed.then_some(link));
         }
     }
 

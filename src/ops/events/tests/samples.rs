@@ -441,5 +441,11 @@ fn way_back_events() -> Vec<Event> {
             at: "http://10.0.0.2:7002".into(),
             message: "no such name".into(),
         },
+        Event::StorageReturned { controller },
+        Event::MemberTlsFailed {
+            controller,
+            name: "controller-2".parse().unwrap(),
+            reason: "the certificate has expired".into(),
+        },
     ]
 }
