@@ -115,13 +115,13 @@ def one_cancel_request(network):
     assert not has_alarm and are_drainable and None not in reached
 
 
-def last_controller_follows_a_promoted_backup(network):
+def last_controller(promoted_after_s, network):
     site = Site(network)
     edge = primary_edge(REGULAR_AND_BACKUP, "primary")
     site.kill_controller(1)
     site.kill_controller(3)
     site.servers[1].stop()
-    time.sleep(4)
+    time.sleep(promoted_after_s)
     site.primaries = {2}
     began = time.monotonic()
     until("a client of the backup", lambda: edge.reached() == 2, 20)
@@ -226,7 +226,7 @@ if __name__ == "__main__":
         "outdated_after_lost_storage": functools.partial(outdated_controller, lose_storage),
         "server_only_closes": server_only_closes,
         "router_boots_after_a_switchover": router_boots_after_a_switchover,
-        "last_controller_follows_a_promoted_backup": last_controller_follows_a_promoted_backup,
+        "last_controller_follows_a_promoted_backup": functools.partial(last_controller, 4),
         "server_resets_before_its_greeting": server_resets_before_its_greeting,
         "router_starts_beside_a_frozen_controller": functools.partial(router_starts_without_controllers, "STOP"),
     }
@@ -234,6 +234,7 @@ if __name__ == "__main__":
         CASES |= {
             "router_starts_beside_a_dead_controller": functools.partial(router_starts_without_controllers, "KILL"),
             "outdated_after_a_cut_link": functools.partial(outdated_controller, cut_link),
+            "last_controller_follows_an_early_promotion": functools.partial(last_controller, 0),
             "one_cancel_request": one_cancel_request,
             "shared_break": shared_break,
             "shared_503_with_a_backup": functools.partial(shared_503, REGULAR_AND_BACKUP),

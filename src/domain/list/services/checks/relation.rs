@@ -47,7 +47,11 @@ impl RelationEvidence {
             self.current = relation;
             self.current_since_ms = now_ms;
         }
-        let needed_ms = EVIDENCE_INTERVALS * u64::from(policy.interval_ms);
+        let mut needed_ms = EVIDENCE_INTERVALS * u64::from(policy.interval_ms);
+        if self.established == Relation::Standby {
+            // It may have been promoted in place of a dead primary that still seems to pass.
+            needed_ms += policy.silence_delay_ms();
+        }
         if relation != Relation::Unknown && now_ms >= self.current_since_ms + needed_ms {
             self.established = relation;
         }
