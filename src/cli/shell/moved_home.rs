@@ -124,6 +124,9 @@ impl MovedHome {
         } else {
             format!("in its new home, set {lines} to the new paths, and start it again")
         };
+        if self.role == ROUTER && self.conflicts.iter().all(Conflict::lacks_data_dir) {
+            return format!("if data_dir is right, create that directory and restart the router; otherwise, {steps}");
+        }
         format!("{steps}; if the configured paths are right, rename the other directories")
     }
 }
@@ -143,6 +146,10 @@ impl Conflict {
             own,
             named,
         })
+    }
+
+    fn lacks_data_dir(&self) -> bool {
+        !self.named_has_files && self.own.ends_with("data")
     }
 
     fn describe(&self, role: &str) -> String {

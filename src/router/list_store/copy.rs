@@ -1,8 +1,9 @@
 //! Carries a router's saved state to a new data directory, so that it keeps its list and its floor.
 
+use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use super::frame::FILE_BYTES_MAX;
@@ -12,6 +13,7 @@ use super::{
 };
 
 const COPIED_FROM: &str = "copied-from";
+const COPIED_TO: &str = "copied-to";
 /// The lists come last, because a directory with a list counts as complete.
 const COPIED_FILES: [&str; 7] = [
     FLOOR,
@@ -24,10 +26,12 @@ const COPIED_FILES: [&str; 7] = [
 ];
 
 /// Copies the state into a directory that has no list. A call after a failure or a crash completes the copy.
+/// If an earlier copy of `original` has a newer list, the state comes from there.
 ///
 /// # Errors
 /// A router uses one of the directories, or a file cannot be copied.
-pub fn copy_state(from: &Path, to: &Path) -> io::Result<()> {
+pub fn copy_state(original: &Path, to: &Path) -> io::Result<()> {
+    let from = &newest_state(original);
     let _source_lock = match lock(from) {
         Err(error @ OpenError::Locked { .. }) => return Err(io::Error::other(error)),
         // The old disk may have become read-only.
@@ -37,7 +41,7 @@ pub fn copy_state(from: &Path, to: &Path) -> io::Result<()> {
     if has_list(to) {
         return Ok(());
     }
-    let was_used = is_copy_of(to, from);
+    let was_used = is_copy_of(to, original);
     for name in COPIED_FILES {
         // A directory that has only lost its lists must keep its newer floor.
         if was_used && modified(&to.join(name)) > modified(&from.join(name)) {
@@ -48,18 +52,29 @@ pub fn copy_state(from: &Path, to: &Path) -> io::Result<()> {
             read => write(to, name, &read?)?,
         }
     }
-    write(to, COPIED_FROM, from.canonicalize()?.as_os_str().as_bytes())
+    // Only a further move needs this file, so a read-only original is no failure.
+    let _ = write(original, COPIED_TO, to.canonicalize()?.as_os_str().as_bytes());
+    write(to, COPIED_FROM, original.canonicalize()?.as_os_str().as_bytes())
 }
 
 /// Whether [`copy_state`] has filled `dir` from `original`.
 #[must_use]
 pub fn is_copy_of(dir: &Path, original: &Path) -> bool {
-    let Ok(recorded) = HostDisk.read(&dir.join(COPIED_FROM), FILE_BYTES_MAX) else {
-        return false;
-    };
-    original
-        .canonicalize()
-        .is_ok_and(|path| path.as_os_str().as_bytes() == recorded)
+    let recorded = read_path(&dir.join(COPIED_FROM));
+    recorded.is_some() && recorded == original.canonicalize().ok()
+}
+
+fn newest_state(original: &Path) -> PathBuf {
+    let copy = read_path(&original.join(COPIED_TO)).filter(|copy| is_copy_of(copy, original));
+    match copy {
+        Some(copy) if modified(&copy.join(CURRENT)) > modified(&original.join(CURRENT)) => copy,
+        _ => original.to_owned(),
+    }
+}
+
+fn read_path(file: &Path) -> Option<PathBuf> {
+    let bytes = HostDisk.read(file, FILE_BYTES_MAX).ok()?;
+    Some(OsStr::from_bytes(&bytes).into())
 }
 
 fn modified(path: &Path) -> Option<SystemTime> {
@@ -97,6 +112,17 @@ mod tests {
         let _running = lock(from.path()).unwrap();
         assert!(copy_state(from.path(), to.path()).is_err());
         assert!(!has_list(to.path()));
+    }
+
+    #[test]
+    fn a_further_move_takes_the_newest_state() {
+        let original = used_directory();
+        let first = tempfile::tempdir().unwrap();
+        let second = tempfile::tempdir().unwrap();
+        copy_state(original.path(), first.path()).unwrap();
+        fs::write(first.path().join(CURRENT), "new").unwrap();
+        copy_state(original.path(), second.path()).unwrap();
+        assert_eq!(fs::read(second.path().join(CURRENT)).unwrap(), b"new");
     }
 
     #[test]

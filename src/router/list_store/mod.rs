@@ -10,7 +10,7 @@
 //! | `registration` | boot id and sequence number of the last registration |
 //! | `addresses` | the last good addresses of host names, for a start without nameservers |
 //! | `primaries` | the services that have a primary, with its address, for a start without controllers |
-//! | `copied-from` | the path of the directory that this one has replaced, if any |
+//! | `copied-from`, `copied-to` | after a change of `data_dir`, the path of the first directory, and of its latest copy |
 //!
 //! Each file is replaced atomically: write a temporary file, fsync it, rename it, fsync the directory. An unusable file
 //! never stops the router. It is renamed to `*.rejected-<milliseconds since 1970>`.
