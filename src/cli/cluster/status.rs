@@ -139,15 +139,13 @@ async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Fail
     })?;
     formed?;
     staleness::check(&view)?;
-    for member in answer
-        .members
-        .iter()
-        .filter(|member| majority::has_lost_its_data(member))
-    {
-        console.note(&format!(
-            "warning: controller {} runs, but has lost its data; run `pilothouse check` before you restart it",
-            member.id
-        ));
+    for member in answer.members.iter().filter(|member| majority::has_withdrawn(member)) {
+        let state = if majority::has_lost_its_data(member) {
+            "has lost its data; run `pilothouse check` before you restart it"
+        } else {
+            "its data was moved away and back; restart it"
+        };
+        console.note(&format!("warning: controller {} runs, but {state}", member.id));
     }
     if answer.leader > 0 {
         return Ok(ExitStatus::Done);

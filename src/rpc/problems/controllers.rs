@@ -127,10 +127,26 @@ pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
             if Kind::is_of_the_cluster(&condition.code) && !shown.insert((&condition.code, &condition.subject)) {
                 continue;
             }
+            if let Some(back) = returned_member(condition, status) {
+                let message = format!("{} has only just returned, so its alarm has not ended yet", back.name);
+                findings.add(
+                    severity,
+                    &condition.code,
+                    message,
+                    "no action needed if it stays up for 10 s",
+                );
+                continue;
+            }
             let message = format!("{} (reported by {})", condition.message, member.name);
             findings.add(severity, &condition.code, message, &condition.hint);
         }
     }
+}
+
+/// The member that responds again, while `member_down` waits to see whether it stays.
+fn returned_member<'a>(condition: &ReportedEvent, status: &'a StatusResponse) -> Option<&'a MemberStatus> {
+    let member = status.members.iter().find(|member| is_about(condition, member))?;
+    (condition.code == Kind::MemberDown.as_str() && MemberState::of(member) == MemberState::Up).then_some(member)
 }
 
 /// Whether a condition says why a member is out, although a process answers at its address.

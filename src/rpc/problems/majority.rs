@@ -47,7 +47,9 @@ pub fn has_lost_its_data(member: &MemberStatus) -> bool {
 }
 
 /// Whether a controller has stopped voting because its data was gone, even if the data is back.
-pub(super) fn has_withdrawn(member: &MemberStatus) -> bool {
+#[doc(hidden)]
+#[must_use]
+pub fn has_withdrawn(member: &MemberStatus) -> bool {
     let mut conditions = member.conditions.iter();
     has_lost_its_data(member) || conditions.any(|condition| condition.code == Kind::StorageReturned.as_str())
 }

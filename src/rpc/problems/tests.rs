@@ -9,6 +9,7 @@ const SITUATIONS: &str = "
                                                    |                      |
 3 is down, no tolerance                            | members! tolerance   | controller-3 does not respond
 3 is down, 1 errs member_down 3, 3 hides routers   | members!             | lost for good
+1 errs member_down 3                               | member_down!         | only just returned
 3 is drained, no tolerance                         | members tolerance    | cluster undrain 3
 2 is unreachable, 3 is unreachable, no leader      | quorum! members! members! | only 1 of 3 voters is up
 2 is down, 3 is down, no leader, 1 errs no_leader 1 | quorum! members! members! | first start the missing

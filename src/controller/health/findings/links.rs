@@ -35,12 +35,14 @@ impl SlowLinks {
         round_trips.retain(|link| members.contains(&link.member));
         let mut timings = node.links().timings();
         timings.retain(|(member, _)| members.contains(member));
-        self.0.retain(|member, _| members.contains(member));
         judge(own, &self.lasting(round_trips, own.round_trip_ms_max(), now), &timings)
     }
 
     /// The last slow round trip of each link that has been slow for a while.
     fn lasting(&mut self, mut measured: Vec<RoundTrip>, allowed_ms: u64, now: Duration) -> Vec<RoundTrip> {
+        // A member that no longer answers is not slow.
+        self.0
+            .retain(|member, _| measured.iter().any(|link| link.member == *member));
         measured.retain(|link| link.typical_ms > allowed_ms);
         for slow in &measured {
             self.0.entry(slow.member).or_default().last_slow_ms = slow.typical_ms;
