@@ -233,4 +233,27 @@ mod tests {
             assert_eq!(verdicts.of(&name, &[&address], listed_in).1, *expected, "{why}");
         }
     }
+
+    #[tokio::test]
+    async fn the_verdicts_of_an_earlier_agent_end_the_wait_of_clients() {
+        let name: ServiceName = "db".parse().unwrap();
+        let address: Address = "h:1".parse().unwrap();
+        let service = wire::ServiceVerdicts {
+            name: name.to_string(),
+            primary: true,
+            primary_address: address.to_string(),
+            ..wire::ServiceVerdicts::default()
+        };
+        let earlier = Verdicts::new();
+        let session = earlier.open();
+        let successor = Verdicts::new();
+        successor.inherit(earlier.to_wire());
+        assert!(!successor.are_conclusive(&name, &[&address]));
+
+        session.replace(&wire::Verdicts {
+            services: vec![service],
+        });
+        successor.inherit(earlier.to_wire());
+        assert!(successor.are_conclusive(&name, &[&address]));
+    }
 }
