@@ -16,7 +16,8 @@
 //!    primary of another service. See `checks::decision`.
 //! 5. **Which verdicts did the router use?** It takes the latest primary that any session names, and for each server
 //!    the verdict that changed last. Verdicts end with their session, except for a short time after a reload. The
-//!    primary stays, even across a restart. See `verdicts::merged`, `steering::Mode::next` and `router/verdicts.rs`.
+//!    primary stays, even across a restart, but clients then wait briefly for a first verdict. See `verdicts::merged`,
+//!    `steering::Mode::next`, `first_verdict` and `router/verdicts.rs`.
 //! 6. **What had the router seen itself?** A server is down after a failed or overtaken attempt to connect. It is mute
 //!    for round robin after one unanswered connection, and for sticky forwarders and operators after three. See
 //!    `forwarding::Observations` and `router/outputs/forward/target.rs`.
@@ -25,7 +26,7 @@
 //!    is sticky. See `steering::Mode::order` and `router/outputs/forward/affinity.rs`.
 //! 8. **Why did the client not get that first server?** The attempt failed, or took over 250 ms and was overtaken by the
 //!    next server of the same round. If the primary fails, a client waits up to 5 s for a successor, and then tries the
-//!    failed primary. See `connect` and `connect_to_first` in `router/outputs/forward/mod.rs`.
+//!    failed primary. See `router/outputs/forward/dialing.rs`.
 //! 9. **Why was the connection reset later?** `steering::ResetReason` lists the reasons. See `reset_reason` in
 //!    `router/outputs/forward/targets.rs`, `steering::failure` and `silence`.
 //!
