@@ -4,7 +4,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::config_layers::{FlagValue, Origin, Setting};
+use super::config_layers::{FlagValue, HOME_FALLBACK, Origin, Setting};
 use super::homes::{self, CONTROLLER, ROUTER};
 use super::output::checks::{Findings, Grade};
 use super::output::failure::Failure;
@@ -12,6 +12,8 @@ use pilothouse_domain::principal::Role;
 use pilothouse_ops::events::Event;
 use pilothouse_router::list_store;
 use pilothouse_tls::identity;
+
+const MOUNT_HINT: &str = "if the disk of data_dir is not mounted, mount it and restart the router";
 
 /// The paths on which a daemon's home and its configuration disagree.
 pub(crate) struct MovedHome {
@@ -28,6 +30,8 @@ struct Conflict {
     is_directory: bool,
     /// It is a router's `data_dir` that exists but has no list, as on a new disk.
     awaits_copy: bool,
+    /// The router has moved to this `data_dir` before, so the state in its home may be old.
+    was_in_use: bool,
     /// The changes after which the configuration names the home's directory.
     edits: Vec<Edit>,
 }
@@ -36,6 +40,29 @@ struct Edit {
     line: Origin,
     key: String,
     value: String,
+}
+
+/// What became of a router's saved state at its start. The log does not exist yet at that time.
+pub(crate) enum StateCopy {
+    NotNeeded,
+    Made,
+    /// The `data_dir` has lost an earlier copy, as a mount point does without its disk.
+    Repeated,
+    Failed(std::io::Error),
+}
+
+impl StateCopy {
+    pub(crate) fn log(&self) {
+        match self {
+            Self::NotNeeded => {}
+            Self::Made => tracing::info!("copied the saved state to the configured data_dir"),
+            Self::Repeated => tracing::warn!(
+                hint = MOUNT_HINT,
+                "data_dir has lost its saved state; starting with the older state from the home"
+            ),
+            Self::Failed(error) => tracing::warn!(%error, "cannot copy the saved state to the configured data_dir"),
+        }
+    }
 }
 
 impl MovedHome {
@@ -63,15 +90,19 @@ impl MovedHome {
             .filter(|conflict| self.role == ROUTER && !conflict.named_has_files);
         let edits = lost.flat_map(|conflict| &conflict.edits);
         edits
-            .map(|edit| FlagValue::new(&edit.key, "--home", edit.value.as_str()))
+            .map(|edit| FlagValue::new(&edit.key, HOME_FALLBACK, edit.value.as_str()))
             .collect()
     }
 
     /// Copies a router's saved state into a new `data_dir`, which ends that conflict.
-    pub(crate) fn fill_new_data_dir(&self) -> std::io::Result<()> {
-        match self.conflicts.iter().find(|conflict| conflict.awaits_copy) {
-            Some(conflict) => list_store::copy_state(&conflict.own, &conflict.named),
-            None => Ok(()),
+    pub(crate) fn fill_new_data_dir(&self) -> StateCopy {
+        let Some(conflict) = self.conflicts.iter().find(|conflict| conflict.awaits_copy) else {
+            return StateCopy::NotNeeded;
+        };
+        match list_store::copy_state(&conflict.own, &conflict.named) {
+            Ok(()) if conflict.was_in_use => StateCopy::Repeated,
+            Ok(()) => StateCopy::Made,
+            Err(error) => StateCopy::Failed(error),
         }
     }
 
@@ -112,6 +143,9 @@ impl MovedHome {
                     start it again"
                 .to_owned();
         }
+        if self.conflicts.iter().all(Conflict::has_lost_data_dir) {
+            return format!("{MOUNT_HINT}; if the directory is lost, create it again and restart the router");
+        }
         let edits = self.conflicts.iter().flat_map(|conflict| &conflict.edits);
         let lines = Vec::from_iter(edits.map(Edit::place)).join(" and ");
         // The copy in the home is out of date as soon as the daemon has run on the original.
@@ -143,6 +177,7 @@ impl Conflict {
             named_has_files: has_files(&named),
             is_directory: true,
             awaits_copy: false,
+            was_in_use: false,
             own,
             named,
         })
@@ -152,6 +187,10 @@ impl Conflict {
         !self.named_has_files && self.own.ends_with("data")
     }
 
+    fn has_lost_data_dir(&self) -> bool {
+        self.was_in_use && !self.named_has_files
+    }
+
     fn describe(&self, role: &str) -> String {
         let own = self.own.display();
         let named = self.named.display();
@@ -159,6 +198,8 @@ impl Conflict {
             format!("the {role} is configured to use {named}, so {own} in its home is unused")
         } else if self.awaits_copy {
             format!("the router uses {own} in its home, until its saved state is copied to the configured {named}")
+        } else if self.has_lost_data_dir() {
+            format!("the router's data_dir {named} is missing, so it starts with the older state in {own}")
         } else if role == ROUTER {
             format!("the router uses {own} in its home, because the configured {named} is missing or unused")
         } else {
@@ -198,6 +239,7 @@ fn data_conflict(role: &str, home: &Path, settings: &[Setting]) -> Option<Confli
         return None;
     }
     conflict.awaits_copy = role == ROUTER && !conflict.named_has_files && conflict.named.is_dir();
+    conflict.was_in_use = list_store::was_copied_to(&conflict.own, &conflict.named);
     // An enrollment puts the router's socket into its data directory.
     if let Some(http) = setting(settings, "http")
         && http.value == socket_in(&conflict.named)
@@ -222,6 +264,7 @@ fn socket_conflict(home: &Path, settings: &[Setting]) -> Option<Conflict> {
         named_has_files: named.parent()?.exists(),
         is_directory: false,
         awaits_copy: false,
+        was_in_use: false,
         edits: vec![Edit::of(http, socket_in(&data))],
     })
 }

@@ -52,8 +52,8 @@ pub fn copy_state(original: &Path, to: &Path) -> io::Result<()> {
             read => write(to, name, &read?)?,
         }
     }
-    // Only a further move needs this file, so a read-only original is no failure.
-    let _ = write(original, COPIED_TO, to.canonicalize()?.as_os_str().as_bytes());
+    // Only a further move and a warning need this file, so a read-only original is no failure.
+    let _ = write(original, COPIED_TO, std::path::absolute(to)?.as_os_str().as_bytes());
     write(to, COPIED_FROM, original.canonicalize()?.as_os_str().as_bytes())
 }
 
@@ -62,6 +62,13 @@ pub fn copy_state(original: &Path, to: &Path) -> io::Result<()> {
 pub fn is_copy_of(dir: &Path, original: &Path) -> bool {
     let recorded = read_path(&dir.join(COPIED_FROM));
     recorded.is_some() && recorded == original.canonicalize().ok()
+}
+
+/// Whether [`copy_state`] has last copied `original` to `dir`, which may be missing now.
+#[must_use]
+pub fn was_copied_to(original: &Path, dir: &Path) -> bool {
+    let recorded = read_path(&original.join(COPIED_TO));
+    recorded.is_some() && recorded == std::path::absolute(dir).ok()
 }
 
 fn newest_state(original: &Path) -> PathBuf {

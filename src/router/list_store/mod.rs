@@ -36,7 +36,7 @@ use nix::fcntl::OFlag;
 
 pub use addresses::SavedAddresses;
 #[doc(hidden)]
-pub use copy::{copy_state, is_copy_of};
+pub use copy::{copy_state, is_copy_of, was_copied_to};
 pub use disk::{Disk, HostDisk};
 pub use frame::FileDefect;
 pub use inspect::{FileState, FileView, Inspection, ListView, inspect};

@@ -122,7 +122,7 @@ async fn a_router_takes_its_list_and_floor_to_a_new_data_dir() {
     hindered.kill().await;
 
     fs::remove_dir(site.at("disk/floor.tmp")).unwrap();
-    let _router = site.router("edge");
+    let mut moved = site.router("edge");
     let after = site.shows("status --home edge -o json", "edge-1").await;
     assert!(!after.out.contains("home_differs"), "{after:?}");
     assert_eq!(after.json()["held"], before["held"]);
@@ -131,6 +131,21 @@ async fn a_router_takes_its_list_and_floor_to_a_new_data_dir() {
         fs::read(site.at("disk/floor")).unwrap(),
         fs::read(site.at("edge/data/floor")).unwrap()
     );
+    moved.kill().await;
+
+    // The disk is not mounted, so the directory is missing, or else empty.
+    fs::rename(site.at("disk"), site.at("unmounted")).unwrap();
+    let mut without_disk = site.router("edge");
+    let status = site.shows("status --home edge -o json", "the older state").await;
+    assert!(status.out.contains("mount it"), "{status:?}");
+    site.run("router reload --home edge")
+        .await
+        .is(0, "data_dir of the file is not in effect");
+    without_disk.kill().await;
+
+    fs::create_dir(site.at("disk")).unwrap();
+    let _router = site.router("edge");
+    site.logs("edge.log", "data_dir has lost its saved state").await;
 }
 
 #[tokio::test]

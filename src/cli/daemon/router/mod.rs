@@ -25,6 +25,7 @@ use crate::shell::config_layers::{FlagValue, RawConfig};
 use crate::shell::configured::{Daemon, configured, moved_home};
 use crate::shell::flags::Output;
 use crate::shell::homes;
+use crate::shell::moved_home::StateCopy;
 use crate::shell::output::checks::{Findings, Grade, Line};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -129,7 +130,7 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
     // A successor must use the directory of the running router.
     let copied = match moved_home::<RouterFile>(flags.file(), flags.values()) {
         Some(moved) if predecessor.is_none() => moved.fill_new_data_dir(),
-        _ => Ok(()),
+        _ => StateCopy::NotNeeded,
     };
     let mut sources = Sources {
         file: flags.file(),
@@ -145,9 +146,7 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
         if let Some(warning) = homes::misplacement(homes::ROUTER, flags.file()) {
             tracing::warn!("{warning}");
         }
-        if let Err(error) = copied {
-            tracing::warn!(%error, "cannot copy the saved state to the configured data_dir");
-        }
+        copied.log();
         match predecessor {
             Some(_) => RouterFile::try_out(&config).await?,
             None => log_checks(config.clone()),

@@ -186,6 +186,9 @@ fn values_of<T: RawConfig>(path: &Path, document: Document<String>, origins: &mu
     Ok(values)
 }
 
+/// The source of the paths that a router takes from its home, because the configured ones lead to no files.
+pub(crate) const HOME_FALLBACK: &str = "--home";
+
 /// Describes each value of a file that has no effect, because a higher layer replaces it.
 pub(crate) fn hidden_keys<T: RawConfig>(effective: &MergedConfig<T>) -> Vec<String> {
     let alone = effective.origins.files().iter().map(|file| {
@@ -210,6 +213,10 @@ pub(crate) fn hidden_keys<T: RawConfig>(effective: &MergedConfig<T>) -> Vec<Stri
             continue;
         } else if matches!(used.origin, Origin::File(..)) && used.origin != origin {
             hidden.insert(format!("{key} of the included file is hidden by {}", used.origin));
+        } else if matches!(&used.origin, Origin::Flag(flag) if flag == HOME_FALLBACK) {
+            hidden.insert(format!(
+                "{key} of the file is not in effect; `pilothouse router check` says why"
+            ));
         } else if let Some(by) = effective.origins.overriding(&key) {
             hidden.insert(format!("{key} of the file is hidden by the {by}"));
         }
