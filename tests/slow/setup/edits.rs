@@ -38,7 +38,7 @@ async fn a_key_can_be_appended_to_each_generated_file() {
         let line = shown.out.lines().find(|line| line.contains("/bare.pem")).unwrap();
         assert!(line.contains("tls.ca_controllers") && line.contains(file), "{line}");
         site.append(file, "key = '/twice.pem'");
-        site.run(&show).await.is(1, "unknown key");
+        site.run(&show).await.is(1, "tls.key is set twice");
     }
 }
 

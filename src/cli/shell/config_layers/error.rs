@@ -41,6 +41,8 @@ pub enum LoadError {
     },
     #[error("cannot read the included file {}", .path.display())]
     Include { path: PathBuf, source: std::io::Error },
+    #[error("{key} is set twice, with \"tls.\" ({first}) and without it ({second})")]
+    SetTwice { key: String, first: Origin, second: Origin },
 }
 
 impl LoadError {
@@ -74,6 +76,7 @@ impl LoadError {
             }
             Self::TooLarge { .. } | Self::TooManyKeys { .. } => "check that this is a configuration file".into(),
             Self::NotToml { .. } => "correct that line; strings need quotes, as in name = \"controller-1\"".into(),
+            Self::SetTwice { .. } => "remove one of the two lines".into(),
             Self::NotUnicode { variable } => format!("set {variable} again, or unset it"),
             Self::UnknownKey {
                 origin: Origin::Environment(variable),
@@ -124,6 +127,18 @@ pub(super) fn explain(
     // serde puts names into backquotes: first the unknown one, then the known ones.
     let mut names = reason.split('`').skip(1).step_by(2).map(|name| dotted(key, name));
     let unknown = names.next().unwrap_or_default();
+    let in_table = dotted("tls", &unknown);
+    // A file's top level accepts the keys of that table, unless the file sets them there too.
+    if let Origin::File(..) = origins.exact(&unknown)
+        && let first @ Origin::File(..) = origins.exact(&in_table)
+        && known.iter().any(|(key, _)| *key == in_table)
+    {
+        return LoadError::SetTwice {
+            second: origins.exact(&unknown),
+            key: in_table,
+            first,
+        };
+    }
     let allowed: Vec<_> = names.collect();
     // In a list element, only suggest keys of the same element.
     let anywhere = known.iter().map(|(key, _)| key).filter(|_| !unknown.contains('['));
