@@ -148,11 +148,12 @@ def a_failure_names_the_resolved_address(network):
     Site(network, numbers=[1])
     with open("/etc/hosts", "a") as file:
         file.write("127.0.1.1 db-1\n")
-    succeed("cluster services set api db-1:5432 --check tcp")
+    cause = "resolves to 127.0.1.1, which is loopback: see /etc/hosts"
+    defined = succeed("cluster services set api db-1:5432 --check tcp")
+    assert cause in defined.stdout + defined.stderr, defined
     edge = Edge(0, "api")
     until("the forwarder", lambda: edge.status()["outputs"][0]["addresses"])
     assert edge.reached() is None
-    cause = "resolves to 127.0.1.1, which is loopback: see /etc/hosts"
     for line in "check", "cluster services", "routers show edge-0 --live":
         until(line, lambda line=line: cause in run(line).stdout)
     assert cause in log("edge-0")

@@ -179,7 +179,7 @@ fn failure(error: &io::Error, asked: Option<&Endpoint>, address: &Address) -> Re
 }
 
 /// A remark on where a host name leads; empty for an IP address.
-fn resolution_of(server: &Endpoint) -> String {
+pub(super) fn resolution_of(server: &Endpoint) -> String {
     let resolution = ServerName::of(server).and_then(|name| name.resolution());
     resolution.map(|text| format!(" ({text})")).unwrap_or_default()
 }

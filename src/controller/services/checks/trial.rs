@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Checker;
-use super::attempt::Attempts;
+use super::attempt::{Attempts, resolution_of};
 use super::dial;
 use crate::config::checks::Method;
 use crate::config::stored_checks::effective;
@@ -45,7 +45,7 @@ impl Checker {
         let finding = match (&probed, result) {
             _ if outcome == CheckOutcome::CannotRun => return None,
             (Err(error), _) if error.kind() == ErrorKind::Other => format!("accepts no connections: {error}"),
-            (Err(_), _) => "accepts no connections".to_owned(),
+            (Err(_), _) => format!("accepts no connections{}", resolution_of(address.endpoint())),
             (Ok(()), None) => "accepts connections".to_owned(),
             (Ok(()), Some(_)) if outcome == CheckOutcome::Passed => "passes".to_owned(),
             (Ok(()), Some(result)) => format!("fails: {}", result.reason),
