@@ -128,8 +128,8 @@ pub enum ClusterCommand {
     /// Define a service with `set`, drain its servers, or show which work
     ///
     /// With `-o json`: `services`, which maps each name to its `address`, `controller`, `name`, `zone`, `drained`,
-    /// `state` (working, failing, unreachable, standby, unknown), `verdict`, `verdict_age_ms`, `reason`, `routers`,
-    /// `routers_down` and `connections`; `service_states`; `retired`; and `view`.
+    /// `state` (working, failing, unreachable, mute, standby, unknown), `verdict`, `verdict_age_ms`, `reason`,
+    /// `routers`, `routers_down` and `connections`; `service_states`; `retired`; and `view`.
     Services(ClusterServices),
     /// Prepare a new cluster: a CA, your certificate and settings, and a file for each host
     ///

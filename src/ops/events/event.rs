@@ -565,7 +565,10 @@ pub enum Event {
     #[strum(message = "no action needed")]
     ServicesChanged { version: ListVersion, changes: String },
     #[error("a reload or an upgrade has failed: {message}")]
-    #[strum(message = "the daemon goes on as before, but a restart may fail: fix the cause, and repeat the command")]
+    #[strum(
+        message = "the daemon goes on as before: fix the cause, and repeat the command; a restart may fail too, unless \
+                   this message asks for one"
+    )]
     ChangeFailed { message: String },
     #[error("the token is for the cluster {token}, but this router is enrolled in {own}, and stays there")]
     #[strum(
