@@ -45,7 +45,7 @@ pub(crate) async fn call_about_new_router(world: &World) {
                     if channel.is_none() {
                         channel = world.connect(&format!("router/{router}"), controller, ROUTER).await;
                     }
-                    let call = register(channel.clone()?, router, sequence);
+                    let call = register(world, channel.clone()?, router, sequence);
                     recorded(world, router, client, Call::Register(sequence), call).await?;
                 }
                 2 => {
@@ -98,7 +98,7 @@ pub(crate) async fn write(world: &World, through: &Daemon) -> Result<(), String>
         .connect(&format!("router/{router}"), through, ROUTER)
         .await
         .ok_or("no connection")?;
-    let written = recorded(world, router, 0, Call::Register(1), register(channel, router, 1)).await;
+    let written = recorded(world, router, 0, Call::Register(1), register(world, channel, router, 1)).await;
     written.ok_or(format!("{} acknowledges no registration", through.name))
 }
 
@@ -134,7 +134,7 @@ pub(crate) async fn intrude(world: &World, at: &Daemon) {
             )
             .await
         },
-        async { register(connect(ROUTER).await?, "another", 1).await },
+        async { register(world, connect(ROUTER).await?, "another", 1).await },
     );
     let succeeded = [
         admin.map(|_| "Status"),
@@ -199,7 +199,7 @@ pub(crate) async fn write_large(world: &World, through: &Daemon) {
     within(CALL_MS_MAX, RouterControlClient::new(channel).register(request)).await;
 }
 
-async fn register(channel: Channel, router: &str, sequence: u64) -> Option<Reply> {
+async fn register(world: &World, channel: Channel, router: &str, sequence: u64) -> Option<Reply> {
     let request = RegisterRequest {
         router_id: router.to_owned(),
         // Reads do not return the sequence number itself.
@@ -214,7 +214,7 @@ async fn register(channel: Channel, router: &str, sequence: u64) -> Option<Reply
             result => result.map(|_| Reply::Registered),
         }
     };
-    within(CALL_MS_MAX, call).await
+    within(world.registration_wait_ms.get(), call).await
 }
 
 async fn forget(mut admin: AdminClient<Channel>, router: &str) -> Option<Reply> {

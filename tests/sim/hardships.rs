@@ -25,6 +25,8 @@ const IDLE_MS: u64 = 1_000;
 const DEMANDED_FOR: Duration = Duration::from_secs(8);
 /// A leader that commits nothing hands over after 10 s, and a client's last attempt before that takes time too.
 const WITHOUT_COMMITS_S: u64 = 25;
+/// One sync of an uneven disk takes up to 3.75 s, and a write may have to wait for a sync that is already running.
+const TWO_SLOW_SYNCS_MS: u64 = 8_000;
 /// Each of these commands appends 64 entries at once.
 const BULK_JOBS: usize = 4;
 
@@ -60,10 +62,11 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
         Hardship::UnevenDisksAndKill => {
             // Without the leader, every majority needs one of them.
             for host in rest.sample(rng, all.len() / 2) {
-                // A client waits for 3 s.
                 host.set(Setting::SyncUs, rng.random_range(500_000..=2_500_000));
             }
+            let usual_wait_ms = world.registration_wait_ms.replace(TWO_SLOW_SYNCS_MS);
             without(world, leader, writes(30)).await;
+            world.registration_wait_ms.set(usual_wait_ms);
         }
         Hardship::UnevenLinksAndKill => {
             world.network.slow_down(&links, || rng.random_range(40..=150));

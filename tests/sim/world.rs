@@ -42,6 +42,8 @@ pub(crate) struct World {
     /// Clients hold it for reading. An episode that loses data takes it first.
     pub(crate) clients: RwLock<()>,
     pub(crate) daemons: RefCell<Vec<&'static Daemon>>,
+    /// How long a client waits for the answer to a registration.
+    pub(crate) registration_wait_ms: Cell<u64>,
     record: RefCell<Record>,
     pki: Option<Pki>,
     identities: RefCell<BTreeMap<String, Security>>,
@@ -62,6 +64,7 @@ impl World {
             acknowledged: watch::Sender::default(),
             clients: RwLock::new(()),
             daemons: RefCell::default(),
+            registration_wait_ms: CALL_MS_MAX.into(),
             record: RefCell::default(),
             pki: plan.setup.tls.then(Pki::new),
             identities: RefCell::default(),
