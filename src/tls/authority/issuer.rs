@@ -58,11 +58,14 @@ pub enum IssuerError {
     Creation { why: String },
 }
 
+/// Routers whose TLS library insists on a host name expect this one, whichever address they dial (`proto/README.md`).
+const NAME_OF_EVERY_CONTROLLER: &str = "localhost";
+
 /// The content of a certificate to be signed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeafSpec {
     pub principal: Principal,
-    /// DNS names, for controllers only. Clients of the HTTP port verify them.
+    /// DNS names, for controllers only. Clients of the HTTP port verify them. [`Issuer::sign`] adds `localhost`.
     pub dns: Vec<String>,
     /// IP addresses, for controllers only.
     pub ips: Vec<IpAddr>,
@@ -212,6 +215,11 @@ impl Issuer {
                 params
                     .subject_alt_names
                     .push(SanType::DnsName(Ia5String::try_from(name.as_str())?));
+            }
+            if self.kind == RoleKind::Controller && !leaf.dns.iter().any(|name| name == NAME_OF_EVERY_CONTROLLER) {
+                params
+                    .subject_alt_names
+                    .push(SanType::DnsName(Ia5String::try_from(NAME_OF_EVERY_CONTROLLER)?));
             }
             params
                 .subject_alt_names
