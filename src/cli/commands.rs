@@ -38,6 +38,7 @@ pub(crate) fn choose_authority(command: &mut Command) -> Result<(), Failure> {
         Command::Pki(PkiCommand::Operator(asked)) => (&mut asked.dir, asked.reach.config.clone()),
         Command::Pki(PkiCommand::Rotate(asked)) => (&mut asked.dir, asked.reach.config.clone()),
         Command::Cluster(ClusterCommand::Invite(asked)) => (&mut asked.dir, asked.reach.config.clone()),
+        Command::Cluster(ClusterCommand::Restore(asked)) => (&mut asked.dir, asked.config.clone()),
         _ => return Ok(()),
     };
     if *dir == homes::authority() {

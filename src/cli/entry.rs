@@ -7,6 +7,7 @@ use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 
 use crate::arguments::{Arguments, Command};
+use crate::cluster::naming;
 use crate::shell::if_needed::{IF_NEEDED, IfDone};
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
@@ -15,11 +16,13 @@ use crate::{commands, help};
 
 pub(crate) fn run(words: Vec<OsString>) -> ExitStatus {
     let console = Console::detect();
-    let program = match words.get(1) {
-        Some(first) if first != "-h" => help::groups::program(console.style()),
-        _ => help::groups::program_with_summary(console.style()),
-    };
-    let matches = without_empty_variables(program).try_get_matches_from(words);
+    let mut matches = program(&words, console).try_get_matches_from(&words);
+    if matches.as_ref().is_err_and(naming::lacks_an_id) {
+        match naming::accepting_names(program(&words, console), &words, console) {
+            Ok(program) => matches = program.try_get_matches_from(&words),
+            Err(failure) => return report(&failure, console),
+        }
+    }
     let parsed = matches.and_then(|matches| Ok((Arguments::from_arg_matches(&matches)?, matches)));
     let (arguments, matches) = match parsed {
         Ok(parsed) => parsed,
@@ -40,18 +43,23 @@ pub(crate) fn run(words: Vec<OsString>) -> ExitStatus {
             };
         }
     };
-    match execute(arguments.command, &matches, console) {
-        Ok(status) => status,
-        Err(failure) => {
-            let tone = |label: &str| if label == "error:" { Tone::Bad } else { Tone::Strong };
-            console.note(
-                failure
-                    .rendered(|label| console.err_paint(tone(label), label))
-                    .trim_end(),
-            );
-            failure.status()
-        }
-    }
+    execute(arguments.command, &matches, console).unwrap_or_else(|failure| report(&failure, console))
+}
+
+fn program(words: &[OsString], console: Console) -> clap::Command {
+    without_empty_variables(match words.get(1) {
+        Some(first) if first != "-h" => help::groups::program(console.style()),
+        _ => help::groups::program_with_summary(console.style()),
+    })
+}
+
+fn report(failure: &Failure, console: Console) -> ExitStatus {
+    let text = failure.rendered(|label| {
+        let tone = if label == "error:" { Tone::Bad } else { Tone::Strong };
+        console.err_paint(tone, label)
+    });
+    console.note(text.trim_end());
+    failure.status()
 }
 
 /// Runs a command with what only the matches know.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use super::setup::arguments::{ClusterInit, ClusterInvite};
+use super::setup::arguments::{ClusterInit, ClusterInvite, ClusterRestore};
 use super::upgrade::arguments::UpgradeCommand;
 use crate::shell::flags::Reach;
 use crate::shell::if_needed;
@@ -45,7 +45,7 @@ pub enum ClusterCommand {
     /// Make learners voters, all in one change
     #[command(arg = if_needed::flag())]
     Promote {
-        /// Ids of the controllers; only one while any controller runs version 0.4
+        /// Ids, names or hosts of the controllers; only one while any controller runs version 0.4
         #[arg(value_name = "ID", required = true)]
         ids: Vec<ControllerId>,
         /// How to carry out the change.
@@ -55,7 +55,7 @@ pub enum ClusterCommand {
     /// Make a voter a learner
     #[command(arg = if_needed::flag())]
     Demote {
-        /// Id of the controller
+        /// Id, name or host of the controller
         id: ControllerId,
         /// How to carry out the change.
         #[command(flatten)]
@@ -64,7 +64,7 @@ pub enum ClusterCommand {
     /// Remove a controller; its id is never used again
     #[command(arg = if_needed::flag())]
     Remove {
-        /// Id of the controller
+        /// Id, name or host of the controller
         id: ControllerId,
         /// What routers need.
         #[command(flatten)]
@@ -87,7 +87,7 @@ pub enum ClusterCommand {
     },
     /// Prepare a controller's host for maintenance: move the leadership, routers and new connections to other hosts
     Drain {
-        /// Id of the controller
+        /// Id, name or host of the controller
         id: ControllerId,
         /// Continue although routers, their outputs or a service would have no other controller
         #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
@@ -98,7 +98,7 @@ pub enum ClusterCommand {
     },
     /// Let a drained controller lead and serve routers again
     Undrain {
-        /// Id of the controller
+        /// Id, name or host of the controller
         id: ControllerId,
         /// How to carry out the change.
         #[command(flatten)]
@@ -118,7 +118,7 @@ pub enum ClusterCommand {
     Time(TimeCommand),
     /// Hand leadership to another voter
     Transfer {
-        /// Id of the voter [default: the one with the most complete log]
+        /// Id, name or host of the voter [default: the one with the most complete log]
         #[arg(long, value_name = "ID")]
         to: Option<ControllerId>,
         /// How to reach the cluster.
@@ -149,13 +149,19 @@ pub enum ClusterCommand {
     /// primary has left the old host. Repeat the command to continue an interrupted replacement.
     #[command(name = "replace", display_order = 6)]
     Replacement(ClusterReplace),
+    /// Prepare the restore of a lost cluster from a snapshot: write an invitation, and point your settings to its host
+    ///
+    /// That host then runs `pilothouse controller run --invitation FILE --snapshot SNAPSHOT` within a day. The command
+    /// needs the CA. It is refused while a controller of the snapshot's cluster answers.
+    #[command(display_order = 30)]
+    Restore(ClusterRestore),
 }
 
 /// `cluster replace`
 #[derive(Debug, Args)]
 #[non_exhaustive]
 pub struct ClusterReplace {
-    /// Id of the old controller
+    /// Id, name or host of the old controller
     pub id: ControllerId,
     /// Peer address of the new controller
     #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
@@ -388,7 +394,7 @@ pub struct Change {
 #[derive(Debug, Args)]
 #[group(id = "addresses", required = true, multiple = true, args = ["peer", "router", "admin"])]
 pub struct ClusterSetAddress {
-    /// Id of the controller
+    /// Id, name or host of the controller
     pub id: ControllerId,
     /// Address for other controllers (repeatable)
     #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]

@@ -5,6 +5,7 @@ pub(crate) mod arguments;
 mod draining;
 pub(crate) mod maintenance;
 pub(crate) mod membership;
+pub(crate) mod naming;
 mod needed;
 pub mod render;
 pub mod render_daemon;
@@ -52,6 +53,7 @@ pub(crate) async fn dispatch(
     match command {
         ClusterCommand::Init(asked) => setup::init(&asked, console),
         ClusterCommand::Invite(asked) => setup::invite(&asked, console).await,
+        ClusterCommand::Restore(asked) => setup::restore::restore(&asked, console).await,
         ClusterCommand::Status(asked) => status::of_cluster(asked, console).await,
         ClusterCommand::Members(reach) => status::show_members(&reach, console).await,
         ClusterCommand::Add { peer, change } => {

@@ -6,7 +6,9 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::change::RunningDaemon;
+use super::controller::restoring::flags::RestoreFlags;
 use super::enrolment_arguments::{ControllerJoin, RouterEnroll, RouterPrepare};
+use super::reset::ResetFlags;
 use crate::cluster::setup::arguments::{RouterPurpose, key_value, pair, services};
 use crate::shell::config_layers::FlagValue;
 use crate::shell::flags::OutputFlag;
@@ -18,6 +20,7 @@ use pilothouse_router::config::TemplateSource;
 #[derive(Debug, Subcommand)]
 pub enum ControllerCommand {
     /// Run a controller until SIGINT or SIGTERM
+    #[command(args = RestoreFlags::arguments())]
     Run(Box<ControllerFlags>),
     /// Check the configuration, the data directory and the ports without starting
     Check(Box<ControllerFlags>),
@@ -31,9 +34,9 @@ pub enum ControllerCommand {
     /// Stop its process first. All other members are removed forever; add new ones afterwards. The command is refused
     /// while any other member responds. The old data is kept in a folder inside the data directory.
     Recover(Box<ControllerRecover>),
-    /// Restore the cluster from a snapshot, on a controller without data
+    /// Restore the cluster from a snapshot after a manual setup; otherwise use `pilothouse cluster restore`
     ///
-    /// The controller needs an id that was never used, and a certificate for it. The members in the snapshot are
+    /// The controller must have no data. It needs an id that was never used, and a certificate for it. The members in the snapshot are
     /// removed forever. Routers need a seed or a former address that leads to it. If the cluster has ever had two
     /// voters, they follow only once you promote a second one.
     Restore(Box<ControllerRestore>),
@@ -44,6 +47,11 @@ pub enum ControllerCommand {
     /// It names the changed keys that need a restart. An invalid configuration changes nothing, and the exit code is 1.
     /// With `-o json`: `pid`, `version`, `files`, `changed`, `needs_restart`, `warnings`.
     Reload(RunningDaemon),
+    /// Move this stopped controller's configuration, keys and data aside, so that the host can take a new invitation
+    ///
+    /// It deletes nothing, and does not remove the controller from its cluster. After a manual setup it only prints the
+    /// paths, and the exit code is 1.
+    Reset(ResetFlags),
 }
 
 /// Flags of `controller recover`.
@@ -143,6 +151,11 @@ pub enum RouterCommand {
     /// Install the new binary at the same path first. If it cannot take over, the router goes on, and the exit code is
     /// 1. With `-o json`: `pid`, `version`, `needs_restart`, `warnings`.
     Upgrade(RunningDaemon),
+    /// Move this stopped router's configuration, key and lists aside, so that the host can enroll with a new token
+    ///
+    /// It deletes nothing, and the cluster keeps the router until `pilothouse routers forget`. After a manual setup it
+    /// only prints the paths, and the exit code is 1.
+    Reset(ResetFlags),
 }
 
 /// Flags that both daemons have.
@@ -171,7 +184,7 @@ pub struct ControllerFlags {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// File of `cluster init` or `cluster invite`; the first `run` turns it into certificates and a configuration
+    /// File of `cluster init`, `cluster invite` or `cluster restore`; the first `run` turns it into certificates and a configuration
     #[arg(long, value_name = "FILE", conflicts_with_all = ["config", "data_dir", "name", "id", "join"])]
     pub invitation: Option<PathBuf>,
     /// Directory of those, and of the data [default: /var/lib/pilothouse/controller; for users in ~/.local/state]
@@ -207,6 +220,9 @@ pub struct ControllerFlags {
     /// Unix socket for operators on this host
     #[arg(long, value_name = "PATH")]
     pub admin_socket: Option<String>,
+    #[doc(hidden)]
+    #[command(flatten)]
+    pub restore: RestoreFlags,
     /// Flags that both daemons have.
     #[command(flatten)]
     pub common: CommonFlags,

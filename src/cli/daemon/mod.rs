@@ -9,4 +9,5 @@ pub(crate) mod enrolment_arguments;
 pub(crate) mod first_start;
 pub(crate) mod health;
 pub(crate) mod process;
+pub(crate) mod reset;
 pub(crate) mod router;

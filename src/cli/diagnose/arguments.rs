@@ -44,7 +44,7 @@ pub enum DebugCommand {
     LogLevel {
         /// A level, also by module, as in info,pilothouse::raft=debug
         filter: String,
-        /// Only on this controller [default: on all]
+        /// Only on the controller with this id, name or host [default: on all]
         #[arg(long, value_name = "ID")]
         controller: Option<ControllerId>,
         /// How to reach the cluster.

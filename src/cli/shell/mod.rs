@@ -16,4 +16,5 @@ pub(crate) mod output;
 pub(crate) mod private_file;
 pub(crate) mod process;
 pub(crate) mod reach;
+pub(crate) mod set_aside;
 mod user_home;

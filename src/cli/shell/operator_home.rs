@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::config_layers::quoted;
+use super::homes;
 use super::new_config::write_new;
 use super::output::failure::Failure;
 use super::output::view::View;
@@ -37,6 +38,40 @@ pub(crate) fn add_endpoint(path: &Path, endpoint: &str) -> io::Result<()> {
     replace(path, &format!("{}\n    {endpoint},{}", &text[..at], &text[at..]))
 }
 
+/// Makes an endpoint the only one in the settings. All other lines stay as they are.
+pub(crate) fn set_endpoint(path: &Path, endpoint: &str) -> io::Result<()> {
+    let text = fs::read_to_string(path)?;
+    replace(path, &with_endpoint(&text, endpoint)?)
+}
+
+fn with_endpoint(text: &str, endpoint: &str) -> io::Result<String> {
+    let text = text.trim_start_matches('\u{feff}');
+    let document = toml_edit::Document::parse(text).map_err(io::Error::other)?;
+    let list = format!("[\n    {},\n]", quoted(endpoint));
+    Ok(match document.get("endpoints").and_then(toml_edit::Item::span) {
+        Some(span) => format!("{}{list}{}", &text[..span.start], &text[span.end..]),
+        None => format!("endpoints = {list}\n{text}"),
+    })
+}
+
+/// The cluster to which the settings are bound, if any.
+pub(crate) fn saved_cluster(settings: &Path) -> Option<ClusterId> {
+    read_cluster_id(settings).ok()?.trim().parse().ok()
+}
+
+/// Binds the settings to a cluster. Only a file with the usual name is bound, so another one leaves its neighbour alone.
+pub(crate) fn save_cluster(settings: &Path, cluster: ClusterId) -> io::Result<()> {
+    if !settings.ends_with(homes::CLIENT) {
+        return Ok(());
+    }
+    replace(&settings.with_file_name(CLUSTER_ID), &format!("{cluster}\n"))
+}
+
+fn read_cluster_id(settings: &Path) -> io::Result<String> {
+    let file = open_regular(&settings.with_file_name(CLUSTER_ID))?;
+    io::read_to_string(io::Read::take(file, CLUSTER_ID_BYTES_MAX))
+}
+
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let new = NewFile::begin(path, 0o600)?;
     // Root may run a command with the settings of another user.
@@ -49,8 +84,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
 /// Binds a client to the cluster that these settings have first led to. Founders whose disks were wiped can form a second
 /// one with the same certificates. Settings that were written by hand may lead to any.
 pub(crate) async fn bind(mut client: AdminClient, settings: &Path) -> AdminClient {
-    let path = settings.with_file_name(CLUSTER_ID);
-    let saved = open_regular(&path).and_then(|file| io::read_to_string(io::Read::take(file, CLUSTER_ID_BYTES_MAX)));
+    let saved = read_cluster_id(settings);
     let is_of_init = ["ca", "tls"].iter().all(|name| settings.with_file_name(name).is_dir());
     match saved.as_deref().map(|text| text.trim().parse()) {
         Ok(Ok(id)) => return client.in_cluster(id),
@@ -61,7 +95,27 @@ pub(crate) async fn bind(mut client: AdminClient, settings: &Path) -> AdminClien
         && let Some(id) = ClusterId::from_slice(&status.cluster_id).filter(|_| View::of(&status).current)
     {
         // Commands also work in a directory that is read-only.
-        _ = replace(&path, &format!("{id}\n"));
+        _ = save_cluster(settings, id);
     }
     client
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_endpoint_replaces_only_the_list_of_endpoints() {
+        let list = "[\n    \"https://n:3\",\n]";
+        for (before, after) in [
+            (
+                "# mine\nendpoints=['https://a:3', # ]\n 'https://b:3']\r\n[tls]\ndir = 't'\n",
+                format!("# mine\nendpoints={list}\r\n[tls]\ndir = 't'\n"),
+            ),
+            ("\u{feff}endpoints = []", format!("endpoints = {list}")),
+            ("[tls]\ndir = 't'\n", format!("endpoints = {list}\n[tls]\ndir = 't'\n")),
+        ] {
+            assert_eq!(with_endpoint(before, "https://n:3").unwrap(), after);
+        }
+    }
 }

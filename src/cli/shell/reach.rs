@@ -235,10 +235,7 @@ fn find(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {
     if reach.insecure {
         found.tls = Some(TlsConfig::Insecure { off_loopback: false });
     } else if let Some(dir) = &reach.tls_dir {
-        found.tls = resolve(TlsFile {
-            dir: Some(dir.clone()),
-            ..TlsFile::default()
-        })?;
+        found.tls = tls_in(dir)?;
     }
     let tls = found.endpoints.iter().find(|endpoint| endpoint.scheme() == Scheme::Tls);
     if let (Some(TlsConfig::Insecure { .. }), Some(endpoint)) = (&found.tls, tls) {
@@ -252,6 +249,14 @@ fn find(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {
             .hint("add endpoints = [\"https://HOST:PORT\"] with the admin ports of the controllers"));
     }
     Ok(found)
+}
+
+/// The TLS settings for a directory with an operator's certificate.
+pub(crate) fn tls_in(dir: &Path) -> Result<Option<TlsConfig>, Failure> {
+    resolve(TlsFile {
+        dir: Some(dir.to_owned()),
+        ..TlsFile::default()
+    })
 }
 
 fn resolve(file: TlsFile) -> Result<Option<TlsConfig>, Failure> {
@@ -270,12 +275,23 @@ pub(crate) fn tls_of(path: &Path) -> Result<Option<TlsConfig>, Failure> {
     Ok(from_file(path)?.tls)
 }
 
-/// Reads a client configuration, or else the configuration of a controller.
-fn from_file(path: &Path) -> Result<Destination, Failure> {
-    let layers = Layers {
+/// The endpoints and the TLS settings in a client configuration. The configuration of a controller is refused.
+pub(crate) fn operator_settings(path: &Path) -> Result<(Vec<Endpoint>, Option<TlsConfig>), Failure> {
+    load::<OperatorFile>(&only_file(path))?;
+    let found = from_file(path)?;
+    Ok((found.endpoints, found.tls))
+}
+
+fn only_file(path: &Path) -> Layers {
+    Layers {
         file: Some(path.to_owned()),
         ..Layers::default()
-    };
+    }
+}
+
+/// Reads a client configuration, or else the configuration of a controller.
+fn from_file(path: &Path) -> Result<Destination, Failure> {
+    let layers = only_file(path);
     match load::<OperatorFile>(&layers) {
         Ok(file) => {
             let parsed = file.written.endpoints.iter().map(|text| {

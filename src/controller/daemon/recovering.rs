@@ -184,6 +184,17 @@ pub async fn plan_restore(
     despite_answers: bool,
 ) -> Result<Plan, RecoveryError> {
     let (_, from) = state_in(snapshot)?;
+    let plan = plan_restore_of(config, from)?;
+    let live = others_that_answer(config, &plan.from, plan.member.id).await?;
+    if !live.is_empty() && !despite_answers {
+        return Err(RecoveryError::Answering(live));
+    }
+    Ok(plan)
+}
+
+/// The same for a snapshot that is already read. The caller must make sure that the snapshot's cluster no longer runs.
+#[doc(hidden)]
+pub fn plan_restore_of(config: &ControllerConfig, from: ClusterState) -> Result<Plan, RecoveryError> {
     let directory = Stopped::at(&config.data_dir)?;
     if !directory.is_blank()
         && let Some(assignment) = directory.read(|copy| copy.marker().assignment)?
@@ -197,10 +208,6 @@ pub async fn plan_restore(
     let id = own_id(config)?.unwrap_or_else(|| next_id(&start.used_ids));
     let member = member(config, id, None)?;
     let recovered = continued(start, survivor(member.clone(), None), config)?;
-    let live = others_that_answer(config, &from, id).await?;
-    if !live.is_empty() && !despite_answers {
-        return Err(RecoveryError::Answering(live));
-    }
     Ok(Plan {
         from,
         member,

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::identity::ids::{ControllerId, Incarnation, RecoveryId};
 use crate::list::controller_list::{ClusterIdentity, Epoch};
-use crate::list::membership::{Member, Membership};
+use crate::list::membership::{MEMBER_ID_MAX, Member, Membership};
 use crate::replicated::state::{ClusterState, LogPosition};
 
 /// The controller that continues alone.
@@ -109,6 +109,27 @@ pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
     state
 }
 
+/// A restore leaves this many ids to the cluster that went on after the snapshot, and to its manual recoveries.
+const IDS_LEFT_BY_A_RESTORE: u64 = 10_000;
+/// A restored controller and the hosts that it invites take their ids from one block of this size.
+const IDS_PER_BLOCK: u64 = 100;
+/// A restore picks one of this many blocks. More blocks would make the ids wider than seven or eight digits.
+const RESTORE_BLOCKS: u64 = 100_000;
+
+/// The id for a controller that is restored from this state; `None` if the state has used the highest ids.
+///
+/// Later members count upwards from that id, so it must be far from the id of any other restore of the same snapshot.
+/// Neither a clock nor the CA's directory can ensure that: a clock may be wrong, and the CA may come from a backup.
+#[doc(hidden)]
+#[must_use]
+pub fn id_for_restore(state: &ClusterState, random: u64) -> Option<ControllerId> {
+    let ids = state.used_ids.iter().map(|id| id.get());
+    let highest = ids.filter(|id| *id <= MEMBER_ID_MAX).max().unwrap_or(0);
+    let first = (highest + IDS_LEFT_BY_A_RESTORE).next_multiple_of(IDS_PER_BLOCK);
+    let blocks = RESTORE_BLOCKS.min(MEMBER_ID_MAX.checked_sub(first)? / IDS_PER_BLOCK);
+    ControllerId::new(first + random.checked_rem(blocks)? * IDS_PER_BLOCK + 1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -178,6 +199,33 @@ mod tests {
         let once = without_stale_grants(state());
         assert_eq!(next_id(&once.used_ids).get(), 101);
         assert_eq!(next_id(&without_stale_grants(once).used_ids).get(), 201);
+    }
+
+    #[test]
+    fn restores_of_one_snapshot_invite_from_separate_blocks() {
+        let mut next_ids = Vec::new();
+        for random in [0, 1, RESTORE_BLOCKS - 1] {
+            let id = id_for_restore(&state(), random).unwrap();
+            let restored = recovered_state(without_stale_grants(state()), survivor(id.get(), None, 0)).unwrap();
+            next_ids.push(restored.next_id().get());
+            assert!(id_for_restore(&restored, 0) > Some(id));
+        }
+        assert_eq!(next_ids, [10_102, 10_202, 10_010_002]);
+    }
+
+    #[test]
+    fn id_of_a_restore_stays_below_the_limit() {
+        for (highest, has_room) in [
+            (MEMBER_ID_MAX - 20_000, true),
+            (MEMBER_ID_MAX - 10_050, false),
+            (MEMBER_ID_MAX, false),
+        ] {
+            let mut state = state();
+            state.used_ids.extend(ControllerId::new(highest));
+            let id = id_for_restore(&state, u64::MAX);
+            assert_eq!(id.is_some(), has_room);
+            assert!(id.is_none_or(|id| (highest..MEMBER_ID_MAX - 90).contains(&id.get())));
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Who is who: names, addresses and versions.
 
 pub mod endpoint;
+pub mod host_names;
 pub mod ids;
 pub mod labels;
 pub mod negotiation;

@@ -110,8 +110,8 @@ pub enum Event {
     RouterRegistered { router: String, others: u64 },
     #[error("this controller was removed from the cluster")]
     #[strum(
-        message = "stop it; its host can join again only as a new controller, with a new invitation from `pilothouse \
-                   cluster invite`"
+        message = "stop it; its host can join again only as a new controller: run `pilothouse controller reset` there, \
+                   and create a new invitation with `pilothouse cluster invite`"
     )]
     Removed,
     /// A controller became leader.

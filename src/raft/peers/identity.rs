@@ -91,8 +91,8 @@ pub enum PeerRejected {
     WrongCertificate { caller: String, id: ControllerId },
     #[error(
         "the controller there is blank (incarnation {incarnation}), it belongs to no cluster: if it was a member, its \
-         data directory was wiped; remove its old id with `pilothouse cluster remove`, then invite its host again, \
-         or after a manual setup use `join = true` and `pilothouse cluster add`"
+         data directory was wiped; remove its old id with `pilothouse cluster remove`, run `pilothouse controller reset` \
+         on its host and invite that host again, or after a manual setup use `join = true` and `pilothouse cluster add`"
     )]
     Blank { incarnation: Incarnation },
     #[error("the message is for cluster {theirs}, this controller belongs to cluster {own}: check the peer addresses")]

@@ -11,10 +11,13 @@ use openraft::storage::RaftLogStorage as _;
 use super::network::discovery;
 use super::node::Node;
 use super::{codec, types};
+use crate::errors::PeerError;
 use crate::log::store::{LogStore, each_from, read};
+use crate::network::peer_record::PeerRecord;
 use crate::peers::dial::Dial;
 use crate::state::machine::{RestoreError, StateMachine};
 use crate::state::snapshot;
+use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, Incarnation};
 use pilothouse_domain::membership::{Member, Membership};
 use pilothouse_domain::state::ClusterState;
@@ -184,6 +187,12 @@ pub async fn answering(dialer: &Arc<dyn Dial>, state: &ClusterState, members: &[
         (record.id == Some(member.id) && record.cluster == cluster).then_some(member.id)
     });
     futures::future::join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Asks whichever controller listens at a peer address for its id and its cluster.
+#[doc(hidden)]
+pub async fn identify(dialer: &Arc<dyn Dial>, peer: &Endpoint) -> Result<PeerRecord, PeerError> {
+    discovery::identify(dialer, None, peer).await
 }
 
 impl From<SnapshotError> for Error {

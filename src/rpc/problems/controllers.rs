@@ -6,6 +6,7 @@ use super::majority::{self, has_withdrawn};
 use super::{Findings, conditions, is_reported, severity_of};
 use crate::convert::status::MemberState;
 use crate::view::{HasView as _, Respondent, warning_of};
+use pilothouse_domain::host_names::with_current_address;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_domain::text::counted;
 use pilothouse_ops::events::{Kind, Severity, Subject};
@@ -23,6 +24,14 @@ pub(super) fn add(status: &StatusResponse, findings: &mut Findings) {
 
 pub(super) fn has_confirmed_leader(status: &StatusResponse) -> bool {
     status.leader != 0 && warning_of(status).is_none()
+}
+
+/// How a message names a member.
+#[doc(hidden)]
+#[must_use]
+pub fn label(member: &MemberStatus) -> String {
+    let peers = Vec::from_iter(member.peer.iter().flat_map(|peer| peer.parse()));
+    with_current_address(&member.name, &peers)
 }
 
 /// Such a member is one problem, whatever else follows from it.
@@ -64,14 +73,17 @@ fn add_members(status: &StatusResponse, findings: &mut Findings) {
         .filter(|member| is_out(member) && !has_withdrawn(member))
     {
         match conditions(status).find(|condition| explains_an_absence(condition) && is_about(condition, member)) {
-            Some(cause) => findings.fail("members", &cause.message, &cause.hint),
-            None => findings.fail("members", format!("{} does not respond", member.name), hint),
+            Some(cause) => {
+                let message = cause.message.replacen(&member.name, &label(member), 1);
+                findings.fail("members", message, &cause.hint);
+            }
+            None => findings.fail("members", format!("{} does not respond", label(member)), hint),
         }
     }
     findings.otherwise_pass("members", "all members respond");
     for member in status.members.iter().filter(|member| member.drained) {
         let hint = format!("after the maintenance, run `pilothouse cluster undrain {}`", member.id);
-        findings.warn("members", format!("{} is drained", member.name), hint);
+        findings.warn("members", format!("{} is drained", label(member)), hint);
     }
 }
 
@@ -108,7 +120,7 @@ fn add_lag(status: &StatusResponse, findings: &mut Findings) {
             return;
         }
         let hint = "wait until it has caught up; if it does not, check its disk and its network";
-        findings.fail("lag", format!("{} lags far behind the leader", member.name), hint);
+        findings.fail("lag", format!("{} lags far behind the leader", label(member)), hint);
     }
     findings.otherwise_pass("lag", "the members that are up have caught up");
 }
@@ -128,7 +140,7 @@ pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
                 continue;
             }
             if let Some(back) = returned_member(condition, status) {
-                let message = format!("{} has only just returned, so its alarm has not ended yet", back.name);
+                let message = format!("{} has only just returned, so its alarm has not ended yet", label(back));
                 findings.add(
                     severity,
                     &condition.code,
@@ -137,7 +149,7 @@ pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
                 );
                 continue;
             }
-            let message = format!("{} (reported by {})", condition.message, member.name);
+            let message = format!("{} (reported by {})", condition.message, label(member));
             findings.add(severity, &condition.code, message, &condition.hint);
         }
     }

@@ -11,6 +11,8 @@ pub mod services;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use self::controllers::label;
 use self::routers::Fleet;
 use pilothouse_ops::events::{Kind, Severity};
 use pilothouse_proto::admin::{StatusResponse, UpgradeResponse};

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::directory;
 use super::error::{explained, failed};
-use crate::directory::format::Marker;
+use crate::directory::format::{Assignment, Marker};
 use crate::directory::names::{LOCK_FILE, LOG_DIRECTORY, MARKER_FILE, SNAPSHOT_DIRECTORY};
 use crate::directory::recovery_moves::current;
 use crate::directory::starts::STARTS_FILE;
@@ -64,6 +64,14 @@ pub fn starts_blank(path: &Path) -> bool {
         Ok(None) => !has_data(path),
         Err(_) => false,
     }
+}
+
+/// The cluster and the id to which a directory belongs, if its marker can be read. Its controller may be running.
+#[doc(hidden)]
+#[must_use]
+pub fn assignment_of(path: &Path) -> Option<Assignment> {
+    let marker = current(path, MARKER_FILE);
+    directory::read_marker(marker.parent()?).ok()??.assignment
 }
 
 impl Stopped {

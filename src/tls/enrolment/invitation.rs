@@ -1,6 +1,7 @@
 //! The file that a new controller starts with: one line with its place in the cluster, its certificates and its keys.
 //!
-//! A founder's file has the keys as they are. In any other they are sealed, and only the cluster can open them.
+//! The file of a founder or of a restore has the keys as they are, because no cluster runs yet. In any other they are
+//! sealed, and only the cluster can open them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -46,6 +47,25 @@ pub struct InvitationFile {
     pub router_issuer: String,
     #[prost(bytes = "vec", tag = "10")]
     keys: Vec<u8>,
+    /// The controller's name; empty if it follows from `peer`.
+    #[doc(hidden)]
+    #[prost(string, tag = "11")]
+    pub name: String,
+    /// Present if the controller restores a snapshot. The file then has neither founders nor a token.
+    #[doc(hidden)]
+    #[prost(message, optional, tag = "12")]
+    pub restore: Option<Restore>,
+}
+
+/// What the invitation of `cluster restore` says about its snapshot.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Restore {
+    #[prost(bytes = "vec", tag = "1")]
+    pub snapshot_sha256: Vec<u8>,
+    /// Peer addresses from the operator's settings. Controllers that joined after the snapshot may answer there.
+    #[prost(string, repeated, tag = "2")]
+    pub later_peers: Vec<String>,
 }
 
 /// The keys of a controller, as PEM.
@@ -63,7 +83,7 @@ pub struct Keys {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidInvitation {
-    #[error("is not an invitation: `pilothouse cluster init` and `cluster invite` create one")]
+    #[error("is not an invitation: `pilothouse cluster init`, `cluster invite` and `cluster restore` create one")]
     Other,
     #[error("is cut off or damaged: copy the whole file again")]
     Damaged,
@@ -174,6 +194,19 @@ mod tests {
             [None, None, None]
         );
         assert_eq!(file.keys(Some(&[1; 32])), Some(keys()));
+    }
+
+    #[test]
+    fn name_and_restore_keep_their_bytes() {
+        let file = InvitationFile {
+            name: "n".into(),
+            restore: Some(Restore {
+                snapshot_sha256: b"s".into(),
+                later_peers: vec!["p".into()],
+            }),
+            ..InvitationFile::default()
+        };
+        assert_eq!(file.encode_to_vec(), b"\x5a\x01n\x62\x06\x0a\x01s\x12\x01p");
     }
 
     #[test]

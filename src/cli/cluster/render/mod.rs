@@ -18,6 +18,7 @@ use pilothouse_domain::transfer::Transfer;
 use pilothouse_proto::admin::{self, MemberStatus, StatusResponse};
 use pilothouse_proto::router::Service;
 use pilothouse_rpc::convert::status::MemberState;
+use pilothouse_rpc::problems::label;
 use pilothouse_rpc::problems::majority;
 use pilothouse_rpc::view::Respondent;
 
@@ -143,7 +144,7 @@ pub(super) fn status_without(answer: &StatusResponse, style: Style, optional: &[
         members
             .iter()
             .find(|member| member.id == id)
-            .map_or("?", |member| &member.name)
+            .map_or_else(|| "?".to_owned(), |member| label(member))
     };
     let leader = match answer.leader {
         0 => "none".to_owned(),
@@ -199,6 +200,7 @@ pub(super) fn status_without(answer: &StatusResponse, style: Style, optional: &[
         .fitted(style, optional)
         .render(style)
         + &transfers(&members)
+        + &moves(&members, style)
         + &unpromoted(answer).map_or_else(String::new, |why| format!("\n{}\n", fold(style, "", &why)))
 }
 
@@ -270,6 +272,16 @@ fn tolerance(answer: &StatusResponse) -> String {
         1 => "1 (the cluster survives the failure of one voter)".to_owned(),
         many => format!("{many} (the cluster survives the failure of {many} voters)"),
     }
+}
+
+/// One line for each member whose name in the table is no longer its address.
+fn moves(members: &[&MemberStatus], style: Style) -> String {
+    let mut lines = String::new();
+    for member in members.iter().filter(|member| label(member) != member.name) {
+        lines += &fold(style, "", &format!("controller {} is {}", member.id, label(member)));
+        lines.push('\n');
+    }
+    if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
 /// One line for each member that is receiving a snapshot.

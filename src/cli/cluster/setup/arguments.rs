@@ -1,4 +1,4 @@
-//! Arguments of `cluster init` and `cluster invite`, and what a router is given at its enrollment.
+//! Arguments of `cluster init`, `cluster invite` and `cluster restore`, and what a router is given at its enrollment.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -67,6 +67,36 @@ pub struct ClusterInvite {
     /// How to reach the cluster.
     #[command(flatten)]
     pub reach: Reach,
+}
+
+/// `cluster restore`
+#[doc(hidden)]
+#[derive(Debug, Args)]
+pub struct ClusterRestore {
+    /// Snapshot file, as written by `pilothouse snapshot save`; `-` is the standard input
+    #[arg(value_name = "SNAPSHOT")]
+    pub(crate) snapshot: PathBuf,
+    /// Address or name of the host that restores it. Its four ports begin at PORT, by default 7001
+    #[arg(value_name = "HOST[:PORT]", value_parser = host)]
+    pub(crate) host: Endpoint,
+    /// Write the invitation to this file [default: HOST.invitation]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) out: Option<PathBuf>,
+    /// Do not ask, although services lack a stored health check or the CA looks outdated
+    #[arg(long, short = 'y')]
+    pub(crate) yes: bool,
+    /// Continue although controllers of the snapshot's cluster still answer; routers then leave them
+    #[arg(long)]
+    pub(crate) despite_answers: bool,
+    /// Your settings, which the command points to the host [default: client.toml beside the CA]
+    #[arg(long, value_name = "FILE", env = "PILOTHOUSE_CONFIG")]
+    pub(crate) config: Option<PathBuf>,
+    /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
+    #[arg(long, value_name = "DIR", default_value_os_t = homes::authority(), hide_default_value = true)]
+    pub(crate) dir: PathBuf,
+    /// Your name in a new certificate, if you have only a backup of the CA left
+    #[arg(long, value_name = "NAME", default_value = "admin")]
+    pub(crate) admin: AdminId,
 }
 
 /// What a router is for.

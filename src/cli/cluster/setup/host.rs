@@ -1,11 +1,13 @@
 //! The name and the ports of a controller, which follow from its peer address.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::path::Path;
 
 use rustix::net::sockopt::ipv6_v6only;
 
+use crate::shell::output::text::shell_word;
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::NAME_BYTES_MAX;
+pub(crate) use pilothouse_domain::host_names::name;
 
 /// A controller's ports, in the order of their numbers.
 #[derive(Clone, Copy, strum::VariantArray, strum::Display)]
@@ -17,12 +19,10 @@ pub(crate) enum Port {
     Http,
 }
 
-/// The host as the operator wrote it, and its port unless that is the usual one.
-pub(crate) fn name(peer: &Endpoint) -> String {
-    let name = peer.authority().replace(['[', ']'], "").replace(':', "-");
-    let (host, port) = name.split_at(name.rfind('-').unwrap_or(0));
-    let port = if port == "-7001" { "" } else { port };
-    host.chars().take(NAME_BYTES_MAX - port.len()).collect::<String>() + port
+/// The address as an operator writes it in `cluster invite`, as one word of a shell command.
+pub(crate) fn argument(peer: &Endpoint) -> String {
+    let authority = peer.authority();
+    shell_word(Path::new(authority.strip_suffix(":7001").unwrap_or(&authority)))
 }
 
 pub(crate) fn url(peer: &Endpoint, port: Port) -> String {

@@ -31,10 +31,11 @@ use crate::shell::reach::{REBUILD, open, request};
 use crate::shell::{homes, operator_home};
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::host_names::name_with_id;
 use pilothouse_domain::invitation::shares_ports;
 use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
 use pilothouse_domain::timing::millis;
-use pilothouse_proto::admin::{CreateTokenRequest, InspectRequest, Invite};
+use pilothouse_proto::admin::{CreateTokenRequest, InspectRequest, Invite, MemberStatus};
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_tls::authority::{LeafSpec, ValidityPeriod, leaf_issued_by};
 use pilothouse_tls::invitation::{InvitationFile, Keys};
@@ -58,8 +59,9 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     let files: Vec<_> = asked.hosts.iter().map(of_host).collect();
     let remedy = match own[2].exists() {
         true => &format!(
-            "it belongs to a cluster: for another one, choose another directory with --home; to start over before \
-             any controller has run, delete {} and the invitations",
+            "it belongs to a cluster: for another one, choose another directory with --home; to start over after a \
+             mistake, move {} away, delete the invitations, and run `pilothouse controller reset` on each host that has \
+             started (`pilothouse help recovery`)",
             home.display()
         ),
         false => &format!("if it is of a cluster that runs, {REBUILD}; else move ca and tls away, or use --home"),
@@ -173,28 +175,10 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
     )?;
     let out = asked.out.clone().map(PrivateFile::create).transpose()?;
     let authority = AuthorityDir(&asked.dir);
-    // Before the cluster gives an id away, and so that no other authority's file gets a token.
-    let (issuer, (_, _, security)) = (authority.issuer(RoleKind::Controller)?, open(&asked.reach)?);
-    if security
-        .store()
-        .is_none_or(|own| own.current().domain() != issuer.trust_domain())
-    {
-        return Err(Failure::new(format!(
-            "your certificate is not from the CA in {}",
-            asked.dir.display()
-        ))
-        .hint(
-            "name the cluster's client.toml with --config; or name its CA with --dir, and an admin's certificate \
-             with --tls-dir",
-        ));
-    }
-    let asking = request(&asked.reach, async |mut client| {
-        client.inspect(InspectRequest::default()).await
-    });
-    let controller = asking.await?;
-    check_clock([controller.clock_s])?;
-    authority.check_not_outdated(controller.anchors, &controller.trusted)?;
-    confirm_if_out_of_reach(asked, console).await?;
+    check_authority(asked).await?;
+    // If this fails, the request for the invitation gives the better reason.
+    let members = status::ask(&asked.reach).await.unwrap_or_default().members;
+    confirm_if_out_of_reach(asked, members.clone(), console)?;
     let opener: [u8; 32] = rand::random();
     let creation = CreateTokenRequest {
         role: RoleKind::Controller.to_string(),
@@ -215,6 +199,9 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
     let mut file = invitation(&authority, token.router.as_str(), &asked.host, asked.ttl)?;
     file.token = made.token;
     file.seal(&opener);
+    if let Ok(id) = token.router.as_str().parse() {
+        file.name = other_name(&asked.host, id, &members, console).unwrap_or_default();
+    }
     let report = json!({
         "controller": token.router.as_str().parse::<u64>().ok(),
         "token_id": made.token_id,
@@ -237,13 +224,54 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
     Ok(ExitStatus::Done)
 }
 
+/// Runs before the cluster gives an id away, so that no file of another CA, or of an outdated one, gets a token.
+async fn check_authority(asked: &ClusterInvite) -> Result<(), Failure> {
+    let authority = AuthorityDir(&asked.dir);
+    let issuer = authority.issuer(RoleKind::Controller)?;
+    let (_, _, security) = open(&asked.reach)?;
+    if security
+        .store()
+        .is_none_or(|own| own.current().domain() != issuer.trust_domain())
+    {
+        return Err(Failure::new(format!(
+            "your certificate is not from the CA in {}",
+            asked.dir.display()
+        ))
+        .hint(
+            "name the cluster's client.toml with --config; or name its CA with --dir, and an admin's certificate \
+             with --tls-dir",
+        ));
+    }
+    let asking = request(&asked.reach, async |mut client| {
+        client.inspect(InspectRequest::default()).await
+    });
+    let controller = asking.await?;
+    check_clock([controller.clock_s])?;
+    authority.check_not_outdated(controller.anchors, &controller.trusted)
+}
+
+/// A controller that has moved keeps the name of its first address, and two members cannot share a name.
+fn other_name(peer: &Endpoint, id: u64, members: &[MemberStatus], console: Console) -> Option<String> {
+    let usual = host::name(peer);
+    let holder = members.iter().find(|member| member.name == usual)?;
+    let name = name_with_id(peer, id);
+    console.note(&format!(
+        "note: controller {} at {} has the name {usual}, so the new controller is named {name}",
+        holder.id,
+        holder.peer.join(", ")
+    ));
+    Some(name)
+}
+
 /// Another host cannot reach a member on loopback. This is no refusal, because the host may be this machine.
-async fn confirm_if_out_of_reach(asked: &ClusterInvite, console: Console) -> Result<(), Failure> {
+fn confirm_if_out_of_reach(
+    asked: &ClusterInvite,
+    mut members: Vec<MemberStatus>,
+    console: Console,
+) -> Result<(), Failure> {
     if host::is_loopback(&asked.host) {
         return Ok(());
     }
-    // If this fails, the request for the invitation gives the better reason.
-    let mut members = status::ask(&asked.reach).await.unwrap_or_default().members;
     members.retain(|member| {
         member
             .peer
@@ -335,7 +363,7 @@ fn issue(authority: &AuthorityDir<'_>, role: Role, at: &Endpoint) -> Result<Issu
 }
 
 /// An invitation with open keys.
-fn invitation(
+pub(super) fn invitation(
     authority: &AuthorityDir<'_>,
     id: &str,
     peer: &Endpoint,

@@ -87,6 +87,13 @@ pub(crate) fn processes_of(role: &str, identity: &str) -> Vec<u32> {
     matching.filter_map(|name| process_in(name)).collect()
 }
 
+/// The process id of this host's daemon that was started with this configuration.
+pub(crate) fn process_with(role: &str, file: &Path) -> Option<u32> {
+    let wanted = hash(Some(file));
+    let names = names(role).ok()?;
+    process_in(names.iter().find(|name| name.split('/').nth(1) == Some(&wanted))?)
+}
+
 fn process_in(name: &str) -> Option<u32> {
     name.split('/').next()?.parse().ok()
 }

@@ -30,7 +30,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// A controller first dials this host, and then waits for a leader.
 const ANSWER_WITHIN: Duration = Duration::from_secs(18);
 /// Members dial a controller that they miss more often than this.
-const CALLED_WITHIN: Duration = Duration::from_secs(4);
+pub(super) const CALLED_WITHIN: Duration = Duration::from_secs(4);
 /// A controller that has just started gets about 6 s to catch up.
 const NOT_READY_RETRIES_MAX: u32 = 6;
 const MESSAGE_CHARS_MAX: usize = 300;

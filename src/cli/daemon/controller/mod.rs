@@ -1,10 +1,11 @@
 //! `controller …`: runs and checks a controller.
 
 pub(crate) mod accept;
-mod history;
+pub(super) mod history;
 pub(crate) mod join;
 mod loopback;
 pub(crate) mod recovering;
+pub(crate) mod restoring;
 pub(crate) mod unpack;
 
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use self::history::Home;
 use self::join::join;
 use super::arguments::{ControllerCommand, ControllerFlags};
 use super::change::listening::{Reloadable, Sources};
-use super::{change, process};
+use super::{change, process, reset};
 use crate::daemon::defaults;
 use crate::shell::config_layers::{FlagValue, RawConfig};
 use crate::shell::configured::{Daemon, configured, moved_home};
@@ -58,6 +59,7 @@ pub(crate) fn dispatch(command: ControllerCommand, console: Console) -> Result<E
             });
         }
         ControllerCommand::Reload(asked) => return change::ask(homes::CONTROLLER, change::RELOAD, asked, console),
+        ControllerCommand::Reset(asked) => return reset::controller(&asked, console),
         ControllerCommand::Join(asked) => return join(&asked, console),
         ControllerCommand::Recover(asked) => {
             return crate::shell::process::runtime::wait_for(recovering::recover(*asked, console));

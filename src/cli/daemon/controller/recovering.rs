@@ -107,8 +107,9 @@ fn missing(plan: &Plan, tls: &TlsConfig) -> Vec<&'static str> {
     issuer.into_iter().collect()
 }
 
-async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> Result<ExitStatus, Failure> {
-    console.note(&describe(&plan));
+/// Prints what a plan does to the members, the services and the routers.
+pub(super) fn explain(plan: &Plan, tls: &TlsConfig, console: Console) {
+    console.note(&describe(plan));
     for lost in plan.from.services().lost_in(&plan.recovered.services()) {
         console.note(&format!(
             "the service {lost} loses all its servers; routers keep using them until you define the service again, \
@@ -127,9 +128,13 @@ async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> 
     }
     if matches!(tls, TlsConfig::Files(_)) && plan.from.used_ids.len() > 1 {
         console.note(
-            "routers may keep their old lists until you promote a second voter, because they expect two signatures",
+            "routers may keep their old lists until the cluster has a second voter, because they expect two signatures",
         );
     }
+}
+
+async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> Result<ExitStatus, Failure> {
+    explain(&plan, tls, console);
     if !yes {
         confirm(console)?;
     }
@@ -142,8 +147,8 @@ async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> 
     console.note(
         "next steps, which `pilothouse help recovery` explains:\n  1. start it\n  \
          2. repeat the changes that were lost\n  \
-         3. add two controllers with empty data directories: use `pilothouse cluster invite HOST`, or after a manual \
-         setup `pilothouse cluster add --peer https://HOST:PORT --wait` and `pilothouse cluster promote ID`",
+         3. add two controllers: run `pilothouse controller reset` on a former host, and `pilothouse cluster invite HOST`; \
+         or after a manual setup, start them without data, and use `pilothouse cluster add --peer https://HOST:PORT --wait` and `pilothouse cluster promote ID`",
     );
     if matches!(tls, TlsConfig::Files(_)) {
         console.note(crate::shell::lifetimes::KEYS_LEFT_BEHIND);

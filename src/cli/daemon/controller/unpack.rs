@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use strum::VariantArray as _;
@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 
 use super::accept::{self, INVITE_AGAIN};
 use super::history::{FROM_AN_INVITATION, Home};
+use super::restoring::{Restoring, supplied_settings};
 use crate::cluster::setup::host;
 use crate::cluster::setup::host::Port;
 use crate::daemon::arguments::ControllerFlags;
@@ -25,7 +26,7 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::text::{instant, shell_word};
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::principal::Principal;
+use pilothouse_domain::principal::{Principal, Role};
 use pilothouse_ops::files::NewFile;
 use pilothouse_tls::authority::{PrivateKey, describe, read_certificates, write_certificates, write_pair};
 use pilothouse_tls::config::file_names as names;
@@ -35,22 +36,27 @@ use pilothouse_tls::store::unix_now;
 pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Console) -> Result<(), Failure> {
     let home = absolute(&flags.home())?;
     let config = homes::config_in(&home, homes::CONTROLLER);
-    let unpacked = match (read(path), config.exists()) {
-        (Ok(file), true) => check_same(&file, &home),
+    let is_first_start = !config.exists();
+    let unpacked = match (read_invitation(path), is_first_start) {
+        (Ok(file), false) => check_same(&file, &home),
         // An operator should delete it.
-        (Err(_), true) => Ok(()),
-        (Ok(file), false) => unpack_into(&file, &home, flags, console).await.inspect(|()| {
+        (Err(_), false) => Ok(()),
+        (Ok(file), true) => unpack_into(&file, &home, flags, console).await.inspect(|()| {
             console.note(&format!(
                 "wrote {}; later starts do not need the invitation",
                 config.display()
             ));
         }),
-        (Err(failure), false) => Err(failure),
+        (Err(failure), true) => Err(failure),
     };
-    unpacked.map_err(|why| why.doing(format!("cannot use the invitation {}", path.display())))
+    unpacked.map_err(|why| why.doing(format!("cannot use the invitation {}", path.display())))?;
+    if !is_first_start && flags.restore.snapshot.is_some() {
+        console.note("this controller is already set up, so it ignores --snapshot");
+    }
+    Ok(())
 }
 
-fn read(path: &Path) -> Result<InvitationFile, Failure> {
+pub(crate) fn read_invitation(path: &Path) -> Result<InvitationFile, Failure> {
     let mut bytes = Vec::new();
     File::open(path)
         .map_err(first_start::unreadable)?
@@ -87,9 +93,9 @@ fn check_same(file: &InvitationFile, home: &Path) -> Result<(), Failure> {
         home.display()
     ))
     .hint(format!(
-        "to start the controller that lives there, run `pilothouse controller run --home {}`; if it was removed from its \
-         cluster, delete the directory; for a further controller, choose another with --home",
-        shell_word(home)
+        "to start the controller that lives there, run `pilothouse controller run --home {home}`; to replace it, first move \
+         its files aside with `pilothouse controller reset --home {home}`; for a further controller, choose another --home",
+        home = shell_word(home)
     )))
 }
 
@@ -99,7 +105,13 @@ async fn unpack_into(
     flags: &ControllerFlags,
     console: Console,
 ) -> Result<(), Failure> {
-    let settings = settings(file, home)?;
+    if file.restore.is_none() && flags.restore.snapshot.is_some() {
+        return Err(
+            Failure::usage("it is not from `cluster restore`, so it restores no snapshot")
+                .hint("leave out --snapshot, or create the invitation with `pilothouse cluster restore SNAPSHOT HOST`"),
+        );
+    }
+    let mut settings = settings(file, home)?;
     // Find every mistake before the invitation is used up.
     let config = configured::<ControllerFile>(None, [settings.clone(), flags.values()].concat())?;
     let _alone = first_start::lock(home)?;
@@ -107,7 +119,22 @@ async fn unpack_into(
         .map_err(|failure| failure.hint(first_start::OWN_HOME))?;
     first_start::patiently(console, async || check_clock(file)).await?;
     let (tls, host) = (home.join("tls"), home.join("host"));
-    if file.founders.is_empty() {
+    if let Some(restore) = &file.restore {
+        let Role::Controller(id) = owner(&file.certificate)?.role else {
+            return Err(Failure::new("its certificate names no controller"));
+        };
+        settings.extend(supplied_settings(flags)?);
+        let restoring = Restoring {
+            invitation: file,
+            restore,
+            id,
+            config: &config,
+            flags,
+            home,
+            console,
+        };
+        restoring.run().await?;
+    } else if file.founders.is_empty() {
         let peer_port = bind_all(&config).await?;
         let opener = accept::opener(file, &host_number(&host)?, peer_port, console).await?;
         install(file, file.keys(Some(&opener)), &tls)?;
@@ -129,26 +156,46 @@ async fn found(file: &InvitationFile, config: &ControllerConfig, home: &Path, co
         return Err(Failure::new("it has expired")
             .hint(format!("{other_user}; otherwise, if its cluster runs, {INVITE_AGAIN}")));
     }
-    let tls = home.join("tls");
-    let is_new = !tls.exists();
-    // The other founders respond only to a controller with a certificate.
-    install(file, file.keys(None), &tls)?;
-    let checked = check_founder(config, home, console).await;
-    if checked.is_err() && is_new {
-        _ = fs::remove_dir_all(tls);
-    }
-    checked
-}
-
-async fn check_founder(config: &ControllerConfig, home: &Path, console: Console) -> Result<(), Failure> {
+    let trial = TrialInstallation::begin(file, home)?;
     if let Some(home) = Home::at(home.to_owned(), config).await? {
         home.check_first_start(console).await?;
     }
-    bind_all(config).await.map(drop)
+    bind_all(config).await?;
+    trial.keep();
+    Ok(())
+}
+
+/// The certificates of an invitation with open keys, installed before the start is checked: other controllers respond
+/// only to a controller with a certificate. A refused start removes them again, if it has created their directory.
+pub(super) struct TrialInstallation {
+    new_directory: Option<PathBuf>,
+}
+
+impl TrialInstallation {
+    pub(super) fn begin(file: &InvitationFile, home: &Path) -> Result<Self, Failure> {
+        let tls = home.join("tls");
+        let trial = Self {
+            new_directory: (!tls.exists()).then(|| tls.clone()),
+        };
+        install(file, file.keys(None), &tls)?;
+        Ok(trial)
+    }
+
+    pub(super) fn keep(mut self) {
+        self.new_directory = None;
+    }
+}
+
+impl Drop for TrialInstallation {
+    fn drop(&mut self) {
+        if let Some(directory) = &self.new_directory {
+            _ = fs::remove_dir_all(directory);
+        }
+    }
 }
 
 /// Tests that all ports are free, and keeps the peer port.
-async fn bind_all(config: &ControllerConfig) -> Result<TcpListener, Failure> {
+pub(super) async fn bind_all(config: &ControllerConfig) -> Result<TcpListener, Failure> {
     let listen = config.listen;
     let peer_port = bind(listen.peer).await?;
     for other in [listen.router, listen.admin, listen.http] {
@@ -226,7 +273,12 @@ fn settings(file: &InvitationFile, home: &Path) -> Result<Vec<FlagValue>, Failur
     };
     let (peer, mut all) = (endpoint(&file.peer)?, Vec::new());
     let mut set = |key: &str, value: Value| all.push(FlagValue::new(key, "--invitation", value));
-    set("name", json!(host::name(&peer)));
+    let name = if file.name.is_empty() {
+        host::name(&peer)
+    } else {
+        file.name.clone()
+    };
+    set("name", json!(name));
     set("data_dir", json!(home.join("data")));
     set("tls.dir", json!(home.join("tls")));
     match file.founders.iter().position(|founder| *founder == file.peer) {

@@ -18,7 +18,7 @@ use self::prepare::prepare;
 use super::arguments::{RouterCommand, RouterFlags};
 use super::change::listening::{Reloadable, Sources};
 use super::health::router_failures;
-use super::{change, process};
+use super::{change, process, reset};
 use crate::daemon::defaults;
 use crate::routers::render::endorsement;
 use crate::shell::config_layers::{FlagValue, RawConfig};
@@ -64,6 +64,7 @@ pub(crate) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitS
         RouterCommand::Run(flags) => return run(&flags, None, console),
         RouterCommand::Reload(asked) => return change::ask(homes::ROUTER, change::RELOAD, asked, console),
         RouterCommand::Upgrade(asked) => return change::ask(homes::ROUTER, change::UPGRADE, asked, console),
+        RouterCommand::Reset(asked) => return reset::router(&asked, console),
         RouterCommand::Check(flags) => {
             return wait_for(async { report(&check(flags.file(), flags.values()).await?, None, console) });
         }

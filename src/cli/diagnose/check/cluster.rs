@@ -57,10 +57,12 @@ pub(super) fn addresses(status: &StatusResponse, inspected: &[InspectionResult],
     let silent = up.filter_map(|(_, (_, own))| own.clone().err());
     let is_of_down = |id| status.members.iter().any(|one| one.id == id && is_down(one));
     let blocked = inspected.iter().flat_map(|(_, own)| own).flat_map(|own| {
+        let member = status.members.iter().find(|member| member.id == own.id);
+        let name = member.map_or_else(|| own.name.clone(), pilothouse_rpc::problems::label);
         own.addresses
             .iter()
             .filter(|at| !at.failure.is_empty() && !is_of_down(at.controller))
-            .map(|at| format!("{} does not reach the {}: {}", own.name, at.name, at.failure))
+            .map(move |at| format!("{name} does not reach the {}: {}", at.name, at.failure))
     });
     let hint = "open that port in the firewall, and check the address in `pilothouse cluster members`";
     findings.expect_none(

@@ -71,7 +71,7 @@ impl AuthorityDir<'_> {
         let (certificate, key) = read.map_err(|why| {
             why.doing(doing.clone()).hint(
                 "run it on the CA's host; this must be a directory of `pilothouse pki init`, or the `ca` of \
-                     `cluster init`",
+                 `cluster init`; if the CA is lost, see `pilothouse help recovery`",
             )
         })?;
         match Issuer::open(&certificate, &key) {

@@ -9,9 +9,10 @@ use pilothouse_raft::{Node, PeerError, PeerRecord};
 use pilothouse_rpc::errors::AdminError;
 
 /// How to add a controller again that was in a cluster.
-const REJOIN_HINT: &str = "stop it, wipe its data directory, set `join = true` in place of `id` and `initial_members`, \
-                           give it a certificate for the next free id (over TLS; `pilothouse cluster status` shows \
-                           it), and start it again";
+const REJOIN_HINT: &str = "stop it, run `pilothouse controller reset` on its host, and invite that host again; after a \
+                           manual setup, instead wipe its data directory, set `join = true` in place of `id` and \
+                           `initial_members`, give it a certificate for the next free id (over TLS; `pilothouse cluster \
+                           status` shows it), and start it again";
 
 /// The record of the blank controller at an address, with an id that was never used.
 pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, AdminError> {

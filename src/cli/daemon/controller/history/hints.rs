@@ -1,17 +1,16 @@
 //! What an operator can do about a controller that has no data, or was removed. Tests run these commands.
 
-use std::path::Path;
-
 use super::Home;
 use crate::cluster::setup::host;
 use crate::shell::homes::{self, CONTROLLER, HISTORY};
 use crate::shell::output::text::shell_word;
-use pilothouse_storage::recovery::starts_blank;
 
 pub(super) const MOVED_DATA: &str = "if its data was only moved or is not mounted, put it back";
 pub(super) const STARTING_OVER: &str = "if no other founder has data, a new, empty cluster forms, which enrolled routers \
-    refuse; to keep the former cluster, stop this controller, and put its data back or run `pilothouse controller restore` \
+    refuse; to keep the former cluster, stop this controller, and put its data back or run `pilothouse cluster restore` \
     as `pilothouse help recovery` describes";
+pub(super) const AFTER_A_RESET: &str = "this invitation is used up, and a new cluster needs new ones from `pilothouse cluster \
+    init`; if the reset was a mistake, move the files back from the folder before-reset-TIME";
 
 impl Home {
     /// The hint of a refused start. `likeliest` is the remedy that loses nothing.
@@ -35,8 +34,8 @@ impl Home {
     }
 
     fn steps_to_join(&self) -> Vec<String> {
-        let authority = self.peer.authority();
-        let address = shell_word(Path::new(authority.strip_suffix(":7001").unwrap_or(&authority)));
+        let address = host::argument(&self.peer);
+        let home = shell_word(&self.path);
         let id = self.id;
         // The operator may still have the first invitation, under the name of the host.
         let invitation = format!("{}-after-{id}.invitation", host::name(&self.peer));
@@ -47,23 +46,12 @@ impl Home {
             format!("then `pilothouse cluster invite {address} --out {invitation}`"),
             "copy that file to this host, and delete the old invitation here".to_owned(),
         ];
-        let config = homes::config_in(&self.path, CONTROLLER);
-        if config.exists() {
-            steps.push(self.step_to_set_aside(&config));
-        }
-        if !starts_blank(&self.config.data_dir) {
-            steps.push(self.step_to_set_aside(&self.config.data_dir));
+        if homes::config_in(&self.path, CONTROLLER).exists() {
+            steps.push(format!("here, run `pilothouse controller reset --home {home}`"));
         }
         steps.push(format!(
-            "here, run `pilothouse controller run --invitation {invitation} --home {}`",
-            shell_word(&self.path)
+            "here, run `pilothouse controller run --invitation {invitation} --home {home}`"
         ));
         steps
-    }
-
-    /// Nothing is deleted, because the operator may need own settings from the configuration.
-    fn step_to_set_aside(&self, path: &Path) -> String {
-        let aside = path.with_added_extension(format!("of-{}", self.id));
-        format!("here, run `mv {} {}`", shell_word(path), shell_word(&aside))
     }
 }

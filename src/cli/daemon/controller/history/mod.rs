@@ -1,8 +1,8 @@
-//! Keeps a controller from founding a cluster beside its own.
+//! Keeps a controller from founding a cluster beside its own, and from restoring a snapshot a second time.
 //!
 //! A founder's configuration orders it to form a cluster whenever it has no data. So a home that was made from an
-//! invitation records when that order has become dangerous. Only `controller run` and `controller check` read the record,
-//! so it never blocks a recovery or a restore.
+//! invitation records when that order has become dangerous. It also records each invitation that has restored a snapshot.
+//! The record bars only those old orders, and never a recovery or a new invitation.
 
 mod hints;
 mod record;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-use self::hints::{MOVED_DATA, STARTING_OVER};
+use self::hints::{AFTER_A_RESET, MOVED_DATA, STARTING_OVER};
 use self::record::{History, Stage};
 use super::accept::calling_member;
 use crate::shell::homes::{self, CONTROLLER, HISTORY};
@@ -24,15 +24,17 @@ use pilothouse_controller::Dialer;
 use pilothouse_controller::config::{Bootstrap, ControllerConfig};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::principal::Role;
+use pilothouse_domain::principal::{Principal, Role};
 use pilothouse_ops::files::open_regular;
 use pilothouse_raft::network::founders::{Obstacle, RunningFounder};
 use pilothouse_raft::{InitialMember, Node};
 use pilothouse_storage::recovery::starts_blank;
 use pilothouse_tls::Security;
+use pilothouse_tls::authority::{describe, read_certificates};
+use pilothouse_tls::config::file_names::CA_CONTROLLERS;
 
 /// The configuration begins with these words. Homes of version 0.11 have no other sign of their origin.
-pub(super) const FROM_AN_INVITATION: &str = "# Written from an invitation.";
+pub(crate) const FROM_AN_INVITATION: &str = "# Written from an invitation.";
 /// How often a running controller compares its record with what it knows. A new list causes a comparison at once.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -42,6 +44,8 @@ pub(super) struct Home {
     config: ControllerConfig,
     security: Security,
     trust_domain: String,
+    /// The fingerprint of the first issuer of controllers that it trusts.
+    authority: String,
     id: ControllerId,
     peer: Endpoint,
 }
@@ -73,6 +77,7 @@ impl Home {
         let Role::Controller(id) = owner.role else {
             return Ok(None);
         };
+        let authority = fingerprint(&store.files().ca_controllers);
         let listening = format!("https://{}", config.listen.peer).parse().ok();
         let Some(peer) = config.advertise.peer.first().cloned().or(listening) else {
             return Ok(None);
@@ -82,6 +87,7 @@ impl Home {
             config: config.clone(),
             security,
             trust_domain: owner.domain.to_string(),
+            authority,
             id,
             peer,
         }))
@@ -102,6 +108,7 @@ impl Home {
         match stage.and_then(Stage::bar) {
             None => Ok(()),
             Some(bar) if stage == Some(Stage::Preceded) => Err(self.refusal(bar, &homes::of_another_user(CONTROLLER))),
+            Some(bar) if stage == Some(Stage::Reset) => Err(self.refusal(bar, AFTER_A_RESET)),
             Some(bar) => Err(self.refusal(bar, MOVED_DATA)),
         }
     }
@@ -109,6 +116,7 @@ impl Home {
     /// Fails if the cluster of a founder's invitation already exists. This controller's own address is asked too, because
     /// the same controller may still run under another user.
     pub(super) async fn check_first_start(&self, console: Console) -> Result<(), Failure> {
+        self.forget_another_founding()?;
         self.check_record()?;
         if !self.would_found() {
             return Ok(());
@@ -128,6 +136,39 @@ impl Home {
             console.note(&format!("warning: {warning}"));
         }
         evidence.map_or(Ok(()), |evidence| Err(self.already_exists(&evidence)))
+    }
+
+    /// The record of an earlier `cluster init` bars nothing, even if the operator has given both the same trust domain.
+    fn forget_another_founding(&self) -> std::io::Result<()> {
+        let Ok(Some(saved)) = self.read() else { return Ok(()) };
+        if saved.authority.is_empty() || saved.authority == self.authority {
+            return Ok(());
+        }
+        let mut history = self.history(Stage::Unpacked);
+        history.restores = saved.restores;
+        history.write(&self.path)
+    }
+
+    pub(super) const fn security(&self) -> &Security {
+        &self.security
+    }
+
+    /// Whether the invitation of this controller has restored its snapshot here before.
+    pub(super) fn has_recorded_restore(&self) -> Result<bool, Failure> {
+        let history = History::read(&self.path).map_err(|error| {
+            let file = self.path.join(HISTORY);
+            Failure::new(format!("{} cannot be read ({error})", file.display()))
+                .hint("if this invitation has never restored its snapshot, delete that file")
+        })?;
+        Ok(history.is_some_and(|history| history.restores.contains(&self.id.get())))
+    }
+
+    /// The error says what could not be written.
+    pub(super) async fn record_restore(&self) -> Result<(), String> {
+        let mut history = self.history(Stage::Grown);
+        history.restores.push(self.id.get());
+        self.save_history(history, "its invitation could restore the snapshot again")
+            .await
     }
 
     /// Fails if a controller that has lost its data must not start, and warns if it may.
@@ -262,28 +303,70 @@ impl Home {
         Ok(History::read(&self.path)?.filter(|history| history.trust_domain == self.trust_domain))
     }
 
-    /// The error is the text of a warning.
-    async fn save(&self, stage: Stage) -> Result<(), String> {
-        let history = History {
+    fn history(&self, stage: Stage) -> History {
+        History {
             trust_domain: self.trust_domain.clone(),
             controller: self.id.get(),
             stage,
-        };
+            authority: self.authority.clone(),
+            restores: Vec::new(),
+        }
+    }
+
+    /// The error is the text of a warning.
+    async fn save(&self, stage: Stage) -> Result<(), String> {
+        self.save_history(self.history(stage), "a start without data could found a second cluster")
+            .await
+    }
+
+    async fn save_history(&self, history: History, danger: &str) -> Result<(), String> {
         let home = self.path.clone();
         let saved = pilothouse_ops::blocking(move || history.save(&home)).await;
-        saved.map_err(|error| {
-            let file = self.path.join(HISTORY);
-            format!(
-                "cannot write {} ({error}), so a start without data could found a second cluster",
-                file.display()
-            )
-        })
+        let file = self.path.join(HISTORY);
+        saved.map_err(|error| format!("cannot write {} ({error}), so {danger}", file.display()))
     }
 
     async fn save_or_warn(&self, stage: Stage) -> bool {
         let saved = self.save(stage).await;
         saved.inspect_err(|warning| tracing::warn!("{warning}")).is_ok()
     }
+}
+
+/// Bars the founder's invitation of a home whose files are about to be moved aside, if its cluster was formed.
+///
+/// `owner` is the identity in the home's certificate, if its data belongs to a cluster. A home of version 0.11 needs it,
+/// because it has no record yet.
+pub(crate) fn record_reset(home: &Path, owner: Option<&Principal>) -> std::io::Result<()> {
+    let history = match (History::read(home), owner) {
+        (Ok(Some(saved)), _) if saved.stage == Stage::Founded => History {
+            stage: Stage::Reset,
+            ..saved
+        },
+        (
+            Ok(None),
+            Some(Principal {
+                domain,
+                role: Role::Controller(id),
+            }),
+        ) => History {
+            trust_domain: domain.to_string(),
+            controller: id.get(),
+            stage: Stage::Reset,
+            authority: fingerprint(&home.join("tls").join(CA_CONTROLLERS)),
+            restores: Vec::new(),
+        },
+        // Any other record bars the invitation already, or belongs to a cluster that was never formed.
+        _ => return Ok(()),
+    };
+    history.save(home)
+}
+
+fn fingerprint(anchors: &Path) -> String {
+    let certificates = describe(&read_certificates(anchors).unwrap_or_default()).unwrap_or_default();
+    certificates
+        .first()
+        .map(|first| first.sha256.clone())
+        .unwrap_or_default()
 }
 
 /// Waits until the controller has a cluster. Returns early with a founder that has formed the cluster without it.

@@ -10,8 +10,10 @@ use crate::shell::config_layers::quoted;
 use crate::shell::homes::HISTORY;
 use pilothouse_ops::files::{NewFile, inherit_owner, open_regular};
 
-/// The file has about 200 bytes.
+/// The file has about 300 bytes.
 const HISTORY_BYTES_MAX: u64 = 4 * 1024;
+/// The record keeps the ids of this many restores. Their invitations last only a day.
+const RESTORES_MAX: usize = 64;
 
 /// What a home has seen of its cluster. The names are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, strum::IntoStaticStr)]
@@ -27,6 +29,8 @@ pub(super) enum Stage {
     Removed,
     /// The cluster of its invitation was already running without this home.
     Preceded,
+    /// `controller reset` has moved the data of a member aside.
+    Reset,
 }
 
 impl Stage {
@@ -37,6 +41,7 @@ impl Stage {
             Self::Grown => Some("its cluster has gained members since its founding, or was recovered"),
             Self::Removed => Some("it was removed from its cluster"),
             Self::Preceded => Some("an earlier start has found that its cluster already exists"),
+            Self::Reset => Some("it was a member of a cluster until `controller reset` moved its files aside"),
         }
     }
 }
@@ -48,6 +53,12 @@ pub(super) struct History {
     pub(super) trust_domain: String,
     pub(super) controller: u64,
     pub(super) stage: Stage,
+    /// The fingerprint of the CA at the first record. It tells two `cluster init` with the same trust domain apart.
+    #[serde(default)]
+    pub(super) authority: String,
+    /// The ids of the invitations that have restored a snapshot here, the oldest first.
+    #[serde(default)]
+    pub(super) restores: Vec<u64>,
 }
 
 impl History {
@@ -61,13 +72,16 @@ impl History {
         Ok(Some(history))
     }
 
-    /// Writes the file, unless it already says as much.
+    /// Adds this to the file, unless the file already says as much.
     pub(super) fn save(&self, home: &Path) -> io::Result<()> {
-        if let Ok(Some(saved)) = Self::read(home)
-            && !self.replaces(&saved)
-        {
-            return Ok(());
-        }
+        let Ok(Some(saved)) = Self::read(home) else {
+            return self.write(home);
+        };
+        let merged = self.added_to(&saved);
+        if merged == saved { Ok(()) } else { merged.write(home) }
+    }
+
+    pub(super) fn write(&self, home: &Path) -> io::Result<()> {
         let new = NewFile::begin(&home.join(HISTORY), 0o600)?;
         inherit_owner(new.file(), new.temporary());
         new.file().write_all(self.text().as_bytes())?;
@@ -75,21 +89,35 @@ impl History {
         new.commit().map_err(|error| error.why)
     }
 
-    /// A controller that replays its log passes through earlier stages, which must not lift a bar.
-    fn replaces(&self, saved: &Self) -> bool {
-        if self.trust_domain != saved.trust_domain {
-            return true;
+    fn added_to(&self, saved: &Self) -> Self {
+        let mut merged = self.clone();
+        if self.trust_domain == saved.trust_domain {
+            // A controller that replays its log passes through earlier stages, which must not lift a bar.
+            if self.stage.bar().is_none() && saved.stage.bar().is_some() {
+                merged.controller = saved.controller;
+                merged.stage = saved.stage;
+            }
+            // The issuers may have been replaced since, but the founders' invitations still have the first ones.
+            if !saved.authority.is_empty() {
+                merged.authority.clone_from(&saved.authority);
+            }
         }
-        self != saved && (self.stage.bar().is_some() || saved.stage.bar().is_none())
+        merged.restores.retain(|id| !saved.restores.contains(id));
+        merged.restores.splice(..0, saved.restores.iter().copied());
+        let excess = merged.restores.len().saturating_sub(RESTORES_MAX);
+        merged.restores.drain(..excess);
+        merged
     }
 
     fn text(&self) -> String {
         format!(
-            "# Keeps this controller from founding a second cluster if it loses its data. See `pilothouse help recovery`.\n\
-             trust_domain = {}\ncontroller = {}\nstage = {}\n",
+            "# Keeps this host from founding a second cluster, or restoring a snapshot twice. See `pilothouse help recovery`.\n\
+             trust_domain = {}\ncontroller = {}\nstage = {}\nauthority = {}\nrestores = {:?}\n",
             quoted(&self.trust_domain),
             self.controller,
-            quoted(<&str>::from(self.stage))
+            quoted(<&str>::from(self.stage)),
+            quoted(&self.authority),
+            self.restores
         )
     }
 }
@@ -103,6 +131,8 @@ mod tests {
             trust_domain: trust_domain.into(),
             controller: 1,
             stage,
+            authority: String::new(),
+            restores: Vec::new(),
         }
     }
 
@@ -115,12 +145,32 @@ mod tests {
             (Stage::Grown, "grown"),
             (Stage::Removed, "removed"),
             (Stage::Preceded, "preceded"),
+            (Stage::Reset, "reset"),
         ] {
             let golden = format!("trust_domain = \"example.org\"\ncontroller = 1\nstage = \"{name}\"\n");
-            assert!(history("example.org", stage).text().ends_with(&golden));
+            assert!(history("example.org", stage).text().contains(&golden));
             std::fs::write(home.path().join("history.toml"), golden + "later = 1\n").unwrap();
             assert_eq!(History::read(home.path()).unwrap(), Some(history("example.org", stage)));
         }
+    }
+
+    #[test]
+    fn first_authority_and_the_newest_restores_stay() {
+        let home = tempfile::tempdir().unwrap();
+        for id in 0..=RESTORES_MAX as u64 {
+            let mut restored = history("a", Stage::Grown);
+            restored.authority = format!("ca-{id}");
+            restored.restores = vec![u64::from(u32::MAX) - id];
+            restored.save(home.path()).unwrap();
+            history("a", Stage::Removed).save(home.path()).unwrap();
+        }
+        let saved = History::read(home.path()).unwrap().unwrap();
+        assert_eq!(saved.restores.len(), RESTORES_MAX);
+        assert!(
+            saved
+                .text()
+                .contains("authority = \"ca-0\"\nrestores = [4294967294, 4294967293, ")
+        );
     }
 
     #[test]

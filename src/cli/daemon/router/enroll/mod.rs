@@ -41,6 +41,9 @@ use pilothouse_tls::TlsFile;
 use pilothouse_tls::authority::{PrivateKey, describe, make_request_with_key, read_certificates};
 use pilothouse_tls::identity::{self, Enrolment};
 
+/// The configuration begins with these words, by which `router reset` tells it from one that was written by hand.
+pub(crate) const FROM_AN_ENROLLMENT: &str = "# Written by `pilothouse router enroll`.";
+
 pub(crate) async fn enroll(mut asked: RouterEnroll, console: Console) -> Result<ExitStatus, Failure> {
     locations::locate(&mut asked)?;
     let asked = &asked;
@@ -358,7 +361,7 @@ fn text(file: &RouterFile, more: &str) -> String {
         .collect();
     let id = quoted(file.id.as_deref().unwrap_or_default());
     format!(
-        "# Written by `pilothouse router enroll`. `pilothouse router example-config` explains every key.\n\n\
+        "{FROM_AN_ENROLLMENT} `pilothouse router example-config` explains every key.\n\n\
          id = {id}\ndata_dir = {}\n# Used when no controller in the saved list responds.\nseeds = [\n{seeds}]\n\
          # Controllers renew the certificate, for the same key, before half of its lifetime is over.\n\
          renew_certificate = {}\n{more}\

@@ -1,0 +1,209 @@
+//! `cluster restore`: writes the invitation with which one host restores a snapshot, and points the operator's settings
+//! to that host. `daemon/controller/restoring` does the restore itself.
+
+pub(crate) mod answers;
+pub(crate) mod losses;
+mod settings;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use self::answers::Answer;
+use self::settings::{FORMER, Settings};
+use super::arguments::ClusterRestore;
+use super::host::{self, Port};
+use super::invite::invitation;
+use crate::daemon::controller::unpack::read_invitation;
+use crate::shell::authority_dir::AuthorityDir;
+use crate::shell::output::confirm::confirm;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::shell_word;
+use crate::shell::private_file::PrivateFile;
+use crate::shell::set_aside;
+use crate::snapshot::{self, render};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::principal::RoleKind;
+use pilothouse_domain::recovery::{NotRecoverable, id_for_restore};
+use pilothouse_domain::state::ClusterState;
+use pilothouse_proto::admin::InspectRequest;
+use pilothouse_raft::recovery::state_in;
+use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_tls::Security;
+use pilothouse_tls::invitation::Restore;
+
+const INVITATION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+/// All controllers are asked at once, so the lost hosts delay a restore by this time in total.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// More addresses could make the invitation longer than a host reads.
+const LATER_PEERS_MAX: usize = 128;
+
+pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<ExitStatus, Failure> {
+    let (snapshot, state) = state_in(snapshot::source(&asked.snapshot)).map_err(Failure::of)?;
+    let cluster = cluster_of(&state)?;
+    let id = id_for_restore(&state, rand::random()).ok_or_else(|| {
+        Failure::new("the snapshot's cluster has used the highest ids")
+            .hint("choose an unused id yourself, and restore as `pilothouse help by-hand` describes")
+    })?;
+    let authority = AuthorityDir(&asked.dir);
+    authority.issuer(RoleKind::Controller)?;
+    let out = invitation_path(asked)?;
+    let new_file = PrivateFile::create(out.clone())
+        .map_err(|failure| failure.hint("nothing was changed; give --out a file in a folder that you can write to"))?;
+    let mut settings = Settings::open(asked)?;
+    console.note(&format!(
+        "{}: {}",
+        asked.snapshot.display(),
+        render::summary(&snapshot, &state)
+    ));
+
+    let answers = ask_all(&state, &settings, &asked.host).await;
+    answers::judge(&answers, cluster, asked.despite_answers, console)?;
+    warn_and_confirm(asked, &state, console)?;
+
+    let mut file = invitation(&authority, &id.to_string(), &asked.host, INVITATION_LIFETIME)?;
+    let later_peers = settings.endpoints.iter().filter_map(peer_beside);
+    file.restore = Some(Restore {
+        snapshot_sha256: snapshot.sha256().to_vec(),
+        later_peers: later_peers.take(LATER_PEERS_MAX).collect(),
+    });
+    let written = keep_former(&out, console).and_then(|()| new_file.write_new(&format!("{file}\n")));
+    written.map_err(|why| Failure::from(why).doing(format!("cannot write {}", out.display())))?;
+    let pointed = settings.point_to(&host::url(&asked.host, Port::Admin), cluster, console);
+    pointed.map_err(|failure| {
+        _ = fs::remove_file(&out);
+        failure.doing(format!("cannot change {}", settings.path.display()))
+    })?;
+    console.data(&format!("{}\n", out.display()))?;
+    console.note(&format!(
+        "this secret invitation for controller {id} lasts a day, and restores only this snapshot\n{}",
+        remaining_steps(asked, &out)
+    ));
+    Ok(ExitStatus::Done)
+}
+
+pub(crate) fn cluster_of(state: &ClusterState) -> Result<ClusterId, Failure> {
+    let identity = state.identity.ok_or_else(|| Failure::of(NotRecoverable::NotFounded))?;
+    Ok(identity.cluster)
+}
+
+/// The host's former invitation often still has this name. Any other file must not be touched.
+fn invitation_path(asked: &ClusterRestore) -> Result<PathBuf, Failure> {
+    let usual = PathBuf::from(host::name(&asked.host) + ".invitation");
+    let path = asked.out.clone().unwrap_or(usual);
+    let is_former = path.is_file() && read_invitation(&path).is_ok_and(|file| file.peer == asked.host.to_string());
+    if path.symlink_metadata().is_ok() && !is_former {
+        let message = format!("{} already exists, and is no invitation for this host", path.display());
+        return Err(Failure::new(message).hint("nothing was changed; choose another file with --out"));
+    }
+    Ok(path)
+}
+
+fn keep_former(invitation: &Path, console: Console) -> std::io::Result<()> {
+    if invitation.exists() {
+        let former = set_aside::unused_name(invitation, FORMER);
+        fs::rename(invitation, &former)?;
+        console.note(&format!(
+            "the host's former invitation is now {}; delete that file, because it holds a key",
+            former.display()
+        ));
+    }
+    Ok(())
+}
+
+/// Asks the admin ports, because an operator's machine may reach no others.
+async fn ask_all(state: &ClusterState, settings: &Settings, new_peer: &Endpoint) -> Vec<Answer> {
+    let members = state.membership.iter().flat_map(|applied| applied.membership.members());
+    let mut endpoints = BTreeSet::from_iter(members.flat_map(|member| member.admin.clone()));
+    endpoints.extend(settings.endpoints.iter().cloned());
+    endpoints.extend(host::url(new_peer, Port::Admin).parse::<Endpoint>());
+    let questions = endpoints.iter().map(|endpoint| ask(endpoint, &settings.security));
+    join_all(questions).await.into_iter().flatten().collect()
+}
+
+async fn ask(endpoint: &Endpoint, security: &Security) -> Option<Answer> {
+    let inspecting = async {
+        let mut client = AdminClient::connect(std::slice::from_ref(endpoint), None, security.clone()).await?;
+        client.inspect(InspectRequest::default()).await
+    };
+    match tokio::time::timeout(ANSWER_TIMEOUT, inspecting).await.ok()? {
+        Ok(controller) => Some(Answer {
+            sign: format!("controller {} answers at {endpoint}", controller.id),
+            // A controller without data has no cluster, and nothing to lose.
+            cluster: Some(controller.cluster.parse().ok()?),
+        }),
+        Err(ClientError::Refused { .. }) => Some(Answer {
+            sign: format!("a controller at {endpoint} refuses your request"),
+            cluster: None,
+        }),
+        Err(_) => None,
+    }
+}
+
+/// The peer address of an invited controller, whose ports lie in a row.
+fn peer_beside(admin: &Endpoint) -> Option<String> {
+    let authority = admin.authority();
+    let (host, _) = authority.rsplit_once(':')?;
+    let port = admin.port().checked_sub(Port::Admin as u16)?;
+    Some(format!("https://{host}:{port}"))
+}
+
+fn warn_and_confirm(asked: &ClusterRestore, state: &ClusterState, console: Console) -> Result<(), Failure> {
+    console.note(&losses::lost_changes(state));
+    let unchecked = losses::without_stored_check(state);
+    if !unchecked.is_empty() {
+        console.note(&losses::missing_checks(state, &unchecked));
+    }
+    let is_outdated = routers_have_newer_anchors(state, &AuthorityDir(&asked.dir));
+    if is_outdated {
+        console.note(&format!(
+            "warning: {} is older than the CA that the snapshot's routers trust, so they may refuse the restored \
+             controller; use the newest backup of the CA",
+            asked.dir.display()
+        ));
+    }
+    if asked.yes || (unchecked.is_empty() && !is_outdated) {
+        return Ok(());
+    }
+    confirm(console)
+}
+
+fn routers_have_newer_anchors(state: &ClusterState, authority: &AuthorityDir<'_>) -> bool {
+    let own = authority.statement().map_or(0, |statement| statement.number());
+    let mut routers = state.routers.iter();
+    routers.any(|router| router.notes.upkeep.anchors() > Some(own))
+}
+
+fn remaining_steps(asked: &ClusterRestore, out: &Path) -> String {
+    let invitation = file_name(out);
+    let snapshot = if asked.snapshot.is_file() {
+        file_name(&asked.snapshot)
+    } else {
+        "SNAPSHOT".to_owned()
+    };
+    let despite = if asked.despite_answers {
+        " --despite-answers"
+    } else {
+        ""
+    };
+    format!(
+        "next steps, which `pilothouse help recovery` explains:\n  \
+         1. copy {invitation} and {snapshot} to {host}\n  \
+         2. if that host has had a controller, stop it, and run there: pilothouse controller reset\n  \
+         3. run there: pilothouse controller run --invitation {invitation} --snapshot {snapshot}{despite}\n  \
+         4. repeat the changes that were lost\n  \
+         5. add two more hosts with `pilothouse cluster invite HOST --out FILE`; most routers follow only then\n  \
+         6. if the routers know none of these hosts, point the DNS name of their seed to one of them",
+        host = asked.host.host()
+    )
+}
+
+fn file_name(path: &Path) -> String {
+    shell_word(path.file_name().map_or(path, Path::new))
+}

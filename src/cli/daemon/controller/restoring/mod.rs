@@ -1,0 +1,200 @@
+//! The first start with an invitation of `cluster restore`, which fills the home's data directory from a snapshot.
+//!
+//! A restore has a higher epoch than the cluster that it comes from, so routers follow it even if that cluster lives.
+//! Most of this module therefore makes sure that it does not. The steps are the certificates, the data and the record,
+//! and the caller then writes the configuration. A start that was interrupted after the data does not restore again.
+
+pub(crate) mod flags;
+mod survivors;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::json;
+
+use super::history::Home;
+use super::recovering;
+use super::unpack::{TrialInstallation, bind_all};
+use crate::cluster::setup::host;
+use crate::cluster::setup::restore::{answers, cluster_of, losses};
+use crate::daemon::arguments::ControllerFlags;
+use crate::shell::config_layers::{FlagValue, quoted};
+use crate::shell::configured::layered;
+use crate::shell::output::console::Console;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::text::{listed, shell_word};
+use crate::snapshot::{self, render::age};
+use pilothouse_controller::config::{ControllerConfig, ControllerFile};
+use pilothouse_controller::recovering::plan_restore_of;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::state::ClusterState;
+use pilothouse_raft::recovery::state_in;
+use pilothouse_storage::recovery::assignment_of;
+use pilothouse_tls::invitation::{InvitationFile, Restore};
+use pilothouse_tls::store::unix_now;
+
+/// A first start that restores a snapshot.
+pub(super) struct Restoring<'a> {
+    pub(super) invitation: &'a InvitationFile,
+    pub(super) restore: &'a Restore,
+    /// The id in the invitation's certificate.
+    pub(super) id: ControllerId,
+    pub(super) config: &'a ControllerConfig,
+    pub(super) flags: &'a ControllerFlags,
+    pub(super) home: &'a Path,
+    pub(super) console: Console,
+}
+
+impl Restoring<'_> {
+    pub(super) async fn run(&self) -> Result<(), Failure> {
+        let has_restored = self.has_restored_data()?;
+        let trial = TrialInstallation::begin(self.invitation, self.home)?;
+        let home = Home::at(self.home.to_owned(), self.config).await?;
+        let home = home.ok_or_else(|| Failure::new("a restore with an invitation needs TLS"))?;
+        if !has_restored {
+            self.refuse_a_spent_invitation(&home)?;
+            let state = self.read_snapshot()?;
+            self.refuse_a_living_cluster(&home, &state).await?;
+            self.fill_data_directory(state).await?;
+        }
+        trial.keep();
+        home.record_restore().await.map_err(Failure::new)
+    }
+
+    /// Whether an earlier start has got as far as the data. Fails if the data belongs to another controller.
+    fn has_restored_data(&self) -> Result<bool, Failure> {
+        match assignment_of(&self.config.data_dir) {
+            None => Ok(false),
+            Some(assignment) if assignment.id == self.id => Ok(true),
+            Some(assignment) => Err(Failure::new(format!(
+                "{} has the data of controller {}, which may be newer than the snapshot",
+                self.config.data_dir.display(),
+                assignment.id
+            ))
+            .hint(format!(
+                "to restore all the same, move that data aside with `pilothouse controller reset --home {}`",
+                shell_word(self.home)
+            ))),
+        }
+    }
+
+    fn refuse_a_spent_invitation(&self, home: &Home) -> Result<(), Failure> {
+        if home.has_recorded_restore()? {
+            return Err(self.already_used("this host's record says so"));
+        }
+        if self.invitation.expires_s <= unix_now().cast_unsigned() {
+            return Err(Failure::new("it has expired").hint(self.how_to_go_on()));
+        }
+        Ok(())
+    }
+
+    fn read_snapshot(&self) -> Result<ClusterState, Failure> {
+        let Some(path) = &self.flags.restore.snapshot else {
+            return Err(Failure::usage("it restores a snapshot, which is not given")
+                .hint("copy the snapshot that you gave to `cluster restore` to this host, and add --snapshot FILE"));
+        };
+        let (file, state) = state_in(snapshot::source(path)).map_err(|error| {
+            let user = nix::unistd::geteuid();
+            Failure::of(error).hint(format!(
+                "copy the whole snapshot to this host, and let user {user} read it"
+            ))
+        })?;
+        if file.sha256()[..] != self.restore.snapshot_sha256 {
+            return Err(Failure::new(format!("it is for another snapshot than {}", path.display())).hint(
+                "copy the snapshot that you gave to `cluster restore`, or run `pilothouse cluster restore` with this one",
+            ));
+        }
+        Ok(state)
+    }
+
+    async fn refuse_a_living_cluster(&self, home: &Home, state: &ClusterState) -> Result<(), Failure> {
+        let peer_port = bind_all(self.config).await.map_err(|failure| {
+            failure.hint("if a controller still runs on this host, stop it, and run `pilothouse controller reset`")
+        })?;
+        let members = state.membership.iter().flat_map(|applied| applied.membership.members());
+        let mut peers = BTreeSet::from_iter(members.flat_map(|member| member.peer.clone()));
+        peers.extend(
+            self.restore
+                .later_peers
+                .iter()
+                .flat_map(|peer| peer.parse::<Endpoint>()),
+        );
+        self.console
+            .note("checking for a few seconds that the snapshot's cluster no longer runs");
+        let survivors = survivors::find(home.security(), peers, peer_port).await;
+        if let Some(sign) = survivors.earlier_use {
+            // A service manager repeats a refused start, also while the other members are down.
+            if let Err(warning) = home.record_restore().await {
+                self.console.note(&format!("warning: {warning}"));
+            }
+            return Err(self.already_used(&sign));
+        }
+        let despite_answers = self.flags.restore.despite_answers;
+        answers::judge(&survivors.answers, cluster_of(state)?, despite_answers, self.console).map_err(|failure| {
+            let (reason, hint) = failure.into_texts();
+            Failure::new(reason).hint(format!(
+                "{hint}\nif you keep that cluster, disable this service or container, because it would restore as soon as \
+                 no controller answers"
+            ))
+        })
+    }
+
+    async fn fill_data_directory(&self, state: ClusterState) -> Result<(), Failure> {
+        let plan = plan_restore_of(self.config, state).map_err(Failure::of)?;
+        self.console.note(&format!(
+            "the last change in the snapshot is from {}; all later changes are lost",
+            age(&plan.from)
+        ));
+        recovering::explain(&plan, &self.config.tls, self.console);
+        let mut unchecked = losses::without_stored_check(&plan.from);
+        unchecked.retain(|name| !self.config.checks.contains_key(name));
+        if !unchecked.is_empty() {
+            self.console.note(&format!(
+                "warning: these services return without a health check: {}",
+                listed(&Vec::from_iter(unchecked))
+            ));
+        }
+        plan.carry_out().await.map_err(Failure::of)?;
+        self.console.note(
+            "restored the snapshot; now repeat the changes that were lost, and add two more hosts with \
+             `pilothouse cluster invite`",
+        );
+        Ok(())
+    }
+
+    fn already_used(&self, sign: &str) -> Failure {
+        let reason = format!("it has already restored its snapshot, and must not roll the cluster back: {sign}");
+        Failure::new(reason).hint(self.how_to_go_on())
+    }
+
+    fn how_to_go_on(&self) -> String {
+        let peer = self.invitation.peer.parse();
+        let address = peer.map_or_else(|_| "HOST".to_owned(), |peer| host::argument(&peer));
+        let id = self.id;
+        let invitation = format!("after-{id}.invitation");
+        format!(
+            "if the restored controller's files still exist, start it as the same user and with the same --home\n\
+             if they are lost and the cluster has a leader, let this host join as a new controller:\n  \
+             on your machine, run `pilothouse cluster remove {id} --if-needed`\n  \
+             then `pilothouse cluster invite {address} --out {invitation}`, and copy that file to this host\n  \
+             here, run `pilothouse controller run --invitation {invitation} --home {}`\n\
+             if no controller has its data, run `pilothouse cluster restore` again, with your newest snapshot",
+            shell_word(self.home)
+        )
+    }
+}
+
+/// The checks and the services of the flags, for the configuration. A later start without those flags would otherwise
+/// leave a database without its check, while no other controller has it either.
+pub(super) fn supplied_settings(flags: &ControllerFlags) -> Result<Vec<FlagValue>, Failure> {
+    let written = json!(layered::<ControllerFile>(None, flags.values())?.written);
+    let mut settings = Vec::new();
+    for table in ["services", "checks"] {
+        for (name, value) in written[table].as_object().into_iter().flatten() {
+            let key = format!("{table}.{}", quoted(name));
+            settings.push(FlagValue::new(&key, "--invitation", value.clone()));
+        }
+    }
+    Ok(settings)
+}

@@ -1,0 +1,135 @@
+//! `controller reset` and `router reset`: move a stopped daemon's files aside, so that its host can start over.
+
+mod moving;
+mod occupant;
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use self::occupant::{Kind, Occupant};
+use super::controller::history::record_reset;
+use super::first_start;
+use crate::shell::homes;
+use crate::shell::new_config::absolute;
+use crate::shell::output::confirm::confirm;
+use crate::shell::output::console::Console;
+use crate::shell::output::exit::ExitStatus;
+use crate::shell::output::failure::Failure;
+
+/// Flags of `controller reset` and `router reset`.
+#[doc(hidden)]
+#[derive(Debug, Args)]
+pub struct ResetFlags {
+    /// Directory of the daemon [default: below /var/lib/pilothouse; for users in ~/.local/state]
+    #[arg(long, value_name = "DIR", conflicts_with = "config")]
+    home: Option<PathBuf>,
+    /// Configuration file of the daemon
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(long, short = 'y')]
+    yes: bool,
+}
+
+pub(crate) fn controller(asked: &ResetFlags, console: Console) -> Result<ExitStatus, Failure> {
+    reset(Kind::Controller, asked, console)
+}
+
+pub(crate) fn router(asked: &ResetFlags, console: Console) -> Result<ExitStatus, Failure> {
+    reset(Kind::Router, asked, console)
+}
+
+fn reset(kind: Kind, asked: &ResetFlags, console: Console) -> Result<ExitStatus, Failure> {
+    let role = kind.role();
+    let occupant = Occupant::find(kind, config_of(asked, role)?)?;
+    let home = occupant.home.display();
+    if occupant.is_manual {
+        return print_paths(&occupant, console);
+    }
+    let entries = occupant.own_entries();
+    if entries.is_empty() {
+        console.note(&format!(
+            "{home} has no {role}, so nothing was changed; a {role} of another user, or with another --home, is not affected"
+        ));
+        return Ok(ExitStatus::Done);
+    }
+    let _first_starts = first_start::lock(&occupant.home)
+        .map_err(|failure| failure.hint(format!("stop the {role} first, and run this as its user or as root")))?;
+    let _later_starts = occupant.lock()?;
+
+    console.note(&format!("{home} has {}", occupant.describe()));
+    console.note(consequence(kind));
+    if !asked.yes {
+        confirm(console)?;
+    }
+    if kind == Kind::Controller {
+        let member = occupant.owner.as_ref().filter(|_| occupant.cluster.is_some());
+        record_reset(&occupant.home, member)
+            .map_err(|why| Failure::from(why).doing(format!("cannot write {} in {home}", homes::HISTORY)))?;
+    }
+    for folder in moving::move_aside(&occupant.home, &entries)? {
+        console.data(&format!("{}\n", folder.display()))?;
+    }
+    console.note("the files were moved there, and hold keys: delete them once you no longer need them");
+    for path in occupant.paths_outside() {
+        console.note(&format!(
+            "{} is outside the home, so it stays: move it away before another {role} uses that path",
+            path.display()
+        ));
+    }
+    console.note(&next_steps(&occupant));
+    Ok(ExitStatus::Done)
+}
+
+fn config_of(asked: &ResetFlags, role: &str) -> Result<PathBuf, Failure> {
+    if let Some(config) = &asked.config {
+        config
+            .metadata()
+            .map_err(|why| Failure::from(why).doing(format!("cannot read {}", config.display())))?;
+        return absolute(config);
+    }
+    if let Some(home) = &asked.home {
+        return Ok(homes::config_in(&absolute(home)?, role));
+    }
+    let config = homes::config(role).unwrap_or_else(|| homes::config_in(&homes::of(role), role));
+    absolute(&config)
+}
+
+/// The files of a manual setup may be shared, or belong to a configuration tool.
+fn print_paths(occupant: &Occupant, console: Console) -> Result<ExitStatus, Failure> {
+    for path in occupant.configured_paths() {
+        console.data(&format!("{}\n", path.display()))?;
+    }
+    let role = occupant.kind.role();
+    Err(
+        Failure::new(format!("this {role} was set up by hand, so nothing was moved"))
+            .hint(format!("stop the {role}, and move the files above aside yourself")),
+    )
+}
+
+const fn consequence(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Controller => {
+            "the reset moves its configuration, keys and data aside; if its cluster has no other copy of that data, \
+             keep it for `pilothouse controller recover` instead"
+        }
+        Kind::Router => {
+            "the reset moves its configuration, key and saved lists aside; it then forwards nothing until it has enrolled again"
+        }
+    }
+}
+
+fn next_steps(occupant: &Occupant) -> String {
+    let id = occupant.id().unwrap_or_else(|| "ID".to_owned());
+    match occupant.kind {
+        Kind::Controller => format!(
+            "next: if a running cluster still lists this controller, run `pilothouse cluster remove {id}` on your machine; \
+             then start this host with a new invitation from `cluster invite`, `cluster restore` or `cluster init`"
+        ),
+        Kind::Router => format!(
+            "next: on your machine, run `pilothouse routers forget {id}`, and create a new token with \
+             `pilothouse token create --id {id} --out token`; then start the router here with --token-file token"
+        ),
+    }
+}
