@@ -5,8 +5,5 @@
 source "$(dirname "$0")/stages.sh"
 
 need_go
-need_module ensurepip python3-venv
-environment=target/example-tests
-[[ -x $environment/bin/pip ]] || python3 -m venv "$environment"
-"$environment/bin/pip" install --quiet --disable-pip-version-check --only-binary :all: --requirement tests/python/requirements.txt
-exec "$environment/bin/python" tests/python/examples.py "$@"
+need_python_routers
+exec "$PYTHON_WITH_GRPC" tests/python/examples.py "$@"

@@ -354,3 +354,43 @@ at_home
 say "both open the homes that 0.6 misplaced, and the commands in their warnings move them"
 [[ $(inside dpkg --purge pilothouse 2>&1) == *'a member never comes back without them'* ]] \
     || fail "the purge of an invited controller does not report what it deletes"
+
+# recovery_block NAME: prints a marked block of the page on recovery, for a host at 127.0.0.1 and a user who is root.
+recovery_block() { sed -n "/^<!-- run: $1 -->$/,/^\`\`\`$/p" src/guide/recovery.md | sed '1,2d; $d; s/10\.0\.0\.9/127.0.0.1/; s/sudo //'; }
+inside mkdir /root/recovery
+inside bash -e -c "
+    cd /root/recovery
+    dpkg --install ../debs/*-1_*.deb
+    pilothouse cluster init 127.0.0.1
+    # With this variable, root's daemons use the directory of an ordinary user.
+    export XDG_STATE_HOME=/root/.local/state
+    pilothouse controller run --invitation 127.0.0.1.invitation &
+    pilothouse check --wait
+    pilothouse cluster services set api 127.0.0.1:7004 --check tcp
+    pilothouse token create --id edge-1 --out token
+    pilothouse router run --token-file token &
+    until pilothouse routers list | grep newest; do sleep 0.3; done
+    kill \$(jobs -p)
+    wait
+    unset XDG_STATE_HOME
+    $(recovery_block to-systemd)
+    $(recovery_block to-systemd | sed 's/controller/router/g')
+    pilothouse check --wait
+    pilothouse routers convergence --wait 100%
+" >"$work/move.log" 2>&1 || { cat "$work/move.log"; fail "a daemon from a shell does not move to systemd"; }
+until_so "the moved router has a session" status_is router 'list 1.*, 1 session'
+say "both daemons move from a shell to systemd as the page on recovery says"
+
+inside bash -e -c "
+    cd /root/recovery
+    pilothouse snapshot save newest.snapshot
+    systemctl stop pilothouse-controller
+    pilothouse cluster restore newest.snapshot 127.0.0.1
+    $(recovery_block package | sed 's/controller reset/& --yes/')
+    rm /etc/pilothouse/invitation /etc/pilothouse/snapshot
+    systemctl restart pilothouse-controller
+    pilothouse check --wait
+    pilothouse cluster services show | grep api
+" >"$work/restore.log" 2>&1 || { cat "$work/restore.log"; fail "the package does not restore a snapshot"; }
+until_so "the router follows the restored controller" status_is router 'list ??????????.*, 1 session'
+say "the confined controller restores a snapshot after a reset, and its router follows"

@@ -127,6 +127,16 @@ need_module() {
     python3 -c "import $1" || { echo "==> FAILED: package $2 does not contain $1" >&2; exit 1; }
 }
 
+# Sets PYTHON_WITH_GRPC to an interpreter that has the packages of the Python routers.
+need_python_routers() {
+    local environment=$PWD/target/example-tests
+    need_module ensurepip python3-venv
+    [[ -x $environment/bin/pip ]] || python3 -m venv "$environment"
+    "$environment/bin/pip" install --quiet --disable-pip-version-check --only-binary :all: --requirement tests/python/requirements.txt
+    # shellcheck disable=SC2034 # the callers use it
+    PYTHON_WITH_GRPC=$environment/bin/python
+}
+
 # Installs the packages that the page of the Go example names. Without apt, its build says what is missing.
 need_go() {
     command -v apt-get >/dev/null || return 0

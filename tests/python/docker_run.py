@@ -18,6 +18,7 @@ from hosts import sh, until
 IMAGE, OLDER_IMAGE = sys.argv[1:]
 NAME = f"pilothouse-run-{os.getpid()}"
 PAGE = (pathlib.Path(__file__).resolve().parents[2] / "docker/README.md").read_text()
+RECOVERY = (pathlib.Path(__file__).resolve().parents[2] / "src/guide/recovery.md").read_text()
 CONTROLLERS = ["c1", "c2", "c3"]
 
 
@@ -35,6 +36,13 @@ def lines(mark, host):
     text = text.replace("sudo ", "").replace(" pilothouse ", f" {IMAGE} ")
     text = text.replace(f"--name {mark}", f"--name {NAME}-{host}").replace(f"pilothouse-{mark}:", f"{NAME}-{host}:")
     return text.replace("--network host", f"--network container:{NAME}-host-{host}").replace("10.0.0.1", address(host))
+
+
+def recovery_lines(mark, host):
+    text = re.search(f"<!-- run: {mark} -->\n```sh\n(.*?)```", RECOVERY, re.DOTALL)[1]
+    text = text.replace("sudo ", "").replace(" pilothouse ", f" {IMAGE} ").replace("pilothouse-controller:", f"{NAME}-{host}:")
+    text = re.sub("(--name|--force) controller", rf"\1 {NAME}-{host}", text)
+    return "set -e\n" + text.replace("--network host", f"--network container:{NAME}-host-{host}").replace("10.0.0.9", address(host))
 
 
 def operate(line):
@@ -101,6 +109,28 @@ def replace_all_containers():
     assert after["cluster_id"] == before["cluster_id"] and after["routers"] == 1, after
 
 
+def restore_in_a_container():
+    """The first host restores into its old volume, and the other two join it."""
+    before = json.loads(operate("cluster status -o json"))
+    operate("snapshot save newest.snapshot")
+    for host in CONTROLLERS:
+        sh(f"docker stop {NAME}-{host}")
+    sh("rm *.invitation")
+    operate(f"cluster restore newest.snapshot {address('c1')} --yes")
+    sh(recovery_lines("container", "c1"))
+    until_healthy("c1")
+    for host in CONTROLLERS[1:]:
+        operate(f"cluster invite {address(host)} --out {address(host)}.invitation")
+        sh(re.sub(r' --volume "\S*snapshot:ro"| --snapshot /snapshot| newest.snapshot', "", recovery_lines("container", host)))
+    until("three voters", lambda: json.loads(operate("cluster status -o json"))["failure_tolerance"])
+    until("the router follows", lambda: json.loads(operate("routers convergence -o json"))["current"] == 1)
+    sh(f"truncate --size 0 *.invitation newest.snapshot && docker restart {NAME}-c1")
+    until_healthy("c1")
+    after = json.loads(operate("cluster status -o json"))
+    assert after["cluster_id"] == before["cluster_id"] and after["epoch"] > before["epoch"], after
+    assert request()
+
+
 def upgrade_containers_with_other_homes():
     """The new container gets no token, so it works only if it finds the directory that the older image has written."""
     operate("token create --prefix old- --uses 9 --out old-token")
@@ -142,7 +172,7 @@ def main():
         os.chdir(folder)
         cleanup.callback(clean_up)
         try:
-            for step in create_hosts, start_cluster, replace_all_containers, upgrade_containers_with_other_homes:
+            for step in create_hosts, start_cluster, replace_all_containers, restore_in_a_container, upgrade_containers_with_other_homes:
                 step()
                 print(f"ok {step.__name__}", flush=True)
         except BaseException as error:

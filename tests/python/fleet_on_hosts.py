@@ -3,6 +3,7 @@
 import json
 import os
 import pathlib
+import pty
 import re
 import shlex
 import subprocess
@@ -14,6 +15,7 @@ from servers import host
 # Each router, with its number of sessions.
 ROUTERS = {"edge-1": 1, "edge-2": 2}
 HOST_OF_THE_ROUTERS = 20
+RECOVERY = (pathlib.Path(__file__).resolve().parents[2] / "src/guide/recovery.md").read_text()
 
 
 def said(*arguments):
@@ -26,15 +28,33 @@ def commands_in(hint):
     return re.findall("`([^`]+)`", hint)
 
 
+def from_the_manual(name, hosts=None, page=RECOVERY):
+    """A marked block of commands, with this network's addresses. `hosts` maps the page's host numbers to others."""
+    block = re.search(rf"<!-- run: {name} -->\n```sh\n(.*?)```", page, re.DOTALL)[1]
+    return re.sub(r"10\.0\.0\.(\d+)", lambda found: host((hosts or {}).get(int(found[1]), found[1])), block)
+
+
+def at_a_terminal(command):
+    """Runs a command for a user who answers every question with yes. Returns all that it has printed."""
+    keyboard, terminal = pty.openpty()
+    os.write(keyboard, b"y\n" * 3)
+    ended = subprocess.run(command, stdin=terminal, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120, check=False)
+    os.close(keyboard)
+    os.close(terminal)
+    assert ended.returncode == 0, ended
+    return ended.stdout
+
+
 class Fleet:
     """Controllers go by the numbers of their hosts. Each user of each host has a state directory."""
 
-    def __init__(self, network, founders, started=None, binary="pilothouse"):
+    def __init__(self, network, founders, started=None, binary="pilothouse", flags=""):
         os.mkdir("bin")
         os.symlink(BINARY, "bin/pilothouse")
         os.environ["PATH"] = f"{os.path.abspath('bin')}:{os.environ['PATH']}"
         self.network = network
         self.binary = binary
+        self.flags = flags
         self.members = founders
         self.processes = {}
         self.users = {}
@@ -59,7 +79,7 @@ class Fleet:
 
     def start(self, number, line=None, user="alice"):
         self.users[number] = user
-        self.lines[number] = line or f"{self.binary} controller run --invitation {host(number)}.invitation"
+        self.lines[number] = line or f"{self.binary} controller run --invitation {host(number)}.invitation {self.flags}"
         pathlib.Path(f"controller-{number}.log").unlink(missing_ok=True)
         command = [*self.as_its_user(number), *shlex.split(self.lines[number])]
         self.processes[number] = self.network.on(number).far(start, f"controller-{number}", *command)
@@ -85,6 +105,27 @@ class Fleet:
         """Runs a command on a controller's host."""
         command = [*self.as_its_user(number), BINARY, *arguments]
         return self.network.on(number).far(lambda: subprocess.run(command, capture_output=True, text=True, check=False))
+
+    def type_on(self, number, script):
+        """Types commands on a controller's host, or with `None` on the operator's machine."""
+        if number is None:
+            return at_a_terminal(["bash", "-ec", script])
+        self.users.setdefault(number, "alice")
+        return self.network.on(number).far(at_a_terminal, [*self.as_its_user(number), "bash", "-ec", script])
+
+    def start_with(self, number, block, flags=""):
+        """Types a block whose last command starts the controller."""
+        *steps, last = block.splitlines()
+        self.type_on(number, "\n".join(steps))
+        self.start(number, f"{last} {flags}")
+
+    def restore(self, number, flags=""):
+        """Restores `newest.snapshot` as the manual says. Returns what the operator's command has printed."""
+        printed = self.type_on(None, from_the_manual("prepare", {9: number}))
+        self.start_with(number, from_the_manual("restore", {9: number}), flags)
+        self.members = [number]
+        self.await_voters(1)
+        return printed
 
     def other_clusters(self):
         """The ids of all other clusters than the first, according to the controllers' logs."""

@@ -14,12 +14,10 @@ import time
 
 import hosts
 from cluster import OLDER
-from fleet_on_hosts import ROUTERS, Fleet, commands_in, said
+from fleet_on_hosts import RECOVERY, ROUTERS, Fleet, commands_in, said
 from fronts import done, report
 from hosts import Switch, pilothouse, sh, until
 from servers import host
-
-RECOVERY = (pathlib.Path(__file__).resolve().parents[2] / "src/guide/recovery.md").read_text()
 
 
 # The shapes.
@@ -82,7 +80,7 @@ def join_again(fleet, victims):
         fleet.stop(number)
         *steps, start = commands_in(hint)
         for step in steps:
-            sh(step)
+            fleet.type_on(number if " reset " in step else None, step)
         fleet.start(number, start)
         fleet.await_member(number)
 
@@ -99,21 +97,10 @@ def start_the_former(fleet, victims):
         fleet.start(number, *commands_in(fleet.log(number)))
 
 
-def from_the_manual(name):
-    return re.search(rf"<!-- run: {name} -->\n```sh\n(.*?)```", RECOVERY, re.DOTALL)[1]
-
-
 def restore(fleet, victims):
     """Whatever runs at the old addresses keeps running, and must not hold the routers back."""
     assert "`pilothouse help recovery`" in fleet.log(victims[0]) + said("check")
-    sh(from_the_manual("issue").replace("10.0.0.9", host(9)))
-    config = re.search(r"```toml\n(.*?)```", RECOVERY, re.DOTALL)[1]
-    pathlib.Path("controller.toml").write_text(config.replace("10.0.0.9", host(9)))
-    fleet.network.on(9).far(sh, from_the_manual("restore").replace("/backup/", "").strip() + " --yes")
-    fleet.start(9, "pilothouse controller run --config controller.toml")
-    client = pathlib.Path(".config/pilothouse/client.toml")
-    client.write_text(re.sub(r"\[[^]]*]", f'["https://{host(9)}:7003"]', client.read_text()))
-    fleet.await_voters(1)
+    fleet.restore(9)
     fleet.invite(7, 8)
     for router in ROUTERS:
         config = pathlib.Path(router, "router.toml")
@@ -184,6 +171,38 @@ def assert_no_second_cluster(fleet, victims):
     assert not fleet.other_clusters()
 
 
+def invitation_of_a_restore_is_used_again(mistake, network):
+    """Host 9 has restored a snapshot, and its command still names both files. Its cluster has changed since."""
+    fleet = one(network)
+    done("snapshot", "save", "newest.snapshot")
+    fleet.stop(1)
+    fleet.restore(9)
+    fleet.invite(7, 8)
+    fleet.await_voters(3)
+    done("cluster", "services", "set", "later", f"{host(7)}:80")
+    epoch = report("cluster", "status")["epoch"]
+    line = fleet.lines[9]
+    fleet.stop(9)
+    if mistake == "reset":
+        fleet.type_on(9, "pilothouse controller reset")
+    elif mistake != "other_user":
+        shutil.rmtree(fleet.home(9) / {"wipe_data": "data", "wipe_home": ""}[mistake])
+    fleet.start(9, line, "root" if mistake == "other_user" else "alice")
+    fleet.await_log(9, "join as a new controller")
+
+    # A service manager repeats the start, also while the other controllers are down.
+    fleet.stop(7, 8, 9)
+    fleet.start(9, line, fleet.users[9])
+    fleet.await_log(9, "has already restored its snapshot|controller started")
+    assert "restored the snapshot" not in fleet.log(9)
+    for number in 7, 8:
+        fleet.start(number)
+    until("a leader", lambda: report("cluster", "status")["leader"])
+    join_again(fleet, [9])
+    fleet.await_voters(3)
+    assert report("cluster", "status")["epoch"] == epoch and "later" in done("cluster", "services", "show")
+
+
 def one_founder_is_missing(network):
     fleet = Fleet(network, [1, 2, 3], started=[1, 2])
     missing = f"waiting for controller 3: https://{host(3)}:7001"
@@ -249,7 +268,7 @@ def operator_gives_the_cluster_up(network):
     wipe_data(fleet, 1)
     sh(*commands_in(fleet.await_log(1, "give the cluster up.*`rm [^`]*`")))
     fleet.start(1)
-    fleet.await_log(1, "pilothouse controller restore")
+    fleet.await_log(1, "pilothouse cluster restore")
     (fleet.cluster,) = until("the new cluster", fleet.other_clusters)
     assert "delete `cluster-id`" in said("check")
     sh("rm .config/pilothouse/cluster-id")
@@ -289,6 +308,8 @@ def cases():
     if OLDER:
         others.append(home_of_the_last_release_gains_the_record)
     found = {case.__name__: case for case in others}
+    for mistake in "wipe_data", "wipe_home", "other_user", "reset":
+        found[f"restored-{mistake}"] = functools.partial(invitation_of_a_restore_is_used_again, mistake)
     for shape, (mistake, scope, unprotected, remedy) in itertools.product(SHAPES, TABLE):
         if shape is not one or scope == "all":
             name = f"{shape.__name__}-{mistake.__name__}-{scope}"

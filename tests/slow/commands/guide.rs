@@ -9,6 +9,13 @@ use pilothouse::guide::PAGES;
 use support::fleet::{Answer, Fleet, steady_variables};
 use support::process::binary;
 
+/// The tests that run the other blocks of `recovery.md`, with TLS and on separate hosts.
+const OTHER_RECOVERY_TESTS: [&str; 4] = [
+    include_str!("../../python/fleet_on_hosts.py"),
+    include_str!("../../python/recovery.py"),
+    include_str!("../../python/docker_run.py"),
+    include_str!("../../../.ci/packages.sh"),
+];
 const BY_HAND: &str = include_str!("../../../src/guide/by-hand.md");
 
 /// The command blocks of a page, by the name in the marker before each.
@@ -87,13 +94,14 @@ async fn commands_of_the_recovery_guide_work() {
     guide.ask(&fleet);
     assert!(guide.run("ask", &[]).await.out.contains("controller-1"));
     // This fleet has no TLS, so it follows the manual setup.
-    let by_hand = script_of(BY_HAND, "## Add a controller", "");
+    let by_hand = script_of(BY_HAND, "## Add a controller", "## Restore");
     let invite = (
         "pilothouse cluster invite 10.0.0.3 --out 10.0.0.3.invitation",
         by_hand.as_str(),
     );
+    let name = ("remove 10.0.0.3", "remove controller-3");
     guide
-        .run("invite", &[invite, ("https://127.0.0.1:7041", &new_host)])
+        .run("invite", &[name, invite, ("https://127.0.0.1:7041", &new_host)])
         .await;
     fleet.routers_are_current().await;
     guide.run("save", &[newest]).await;
@@ -131,23 +139,11 @@ async fn commands_of_the_recovery_guide_work() {
     fleet.routers[0].1.run();
     fleet.routers_are_current().await;
 
-    // All controllers are lost, and another one starts from the snapshot.
-    fleet.controllers[3].1.kill().await;
-    fleet.newcomer().await;
-    let unit = &mut fleet.controllers[4].1;
-    unit.kill().await;
-    let yes = format!("--yes --config {}", text(&unit.config));
-    let own = [
-        newest,
-        ("/backup/*.snapshot", text(&backup)),
-        ("--config controller.toml", &yes),
-    ];
-    let with_authority = "pilothouse pki init --dir ca --trust-domain example.org\npilothouse pki issue --dir ca";
-    guide.run("issue", &[("pilothouse pki issue", with_authority)]).await;
-    guide.run("restore", &own).await;
-    fleet.controllers[4].1.run();
-    fleet.settled(1).await;
-    assert!(guide.blocks.is_empty(), "never run: {:?}", guide.blocks);
+    for name in guide.blocks.keys() {
+        let marks = [format!("\"{name}\""), format!("recovery_block {name}")];
+        let is_run = |test: &str| marks.iter().any(|mark| test.contains(mark));
+        assert!(OTHER_RECOVERY_TESTS.into_iter().any(is_run), "no test runs {name}");
+    }
 }
 
 /// The commands of a page between two headings, as a script. An empty `to` stands for the end of the page.

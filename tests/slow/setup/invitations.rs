@@ -26,7 +26,7 @@ impl Site {
         assert!(!self.at("refused/tls").exists() && !self.at("refused/controller.toml").exists());
     }
 
-    fn edit(&self, file: &str, to: &str, change: impl FnOnce(&mut InvitationFile)) {
+    pub(super) fn edit(&self, file: &str, to: &str, change: impl FnOnce(&mut InvitationFile)) {
         let mut read: InvitationFile = fs::read_to_string(self.at(file)).unwrap().parse().unwrap();
         change(&mut read);
         fs::write(self.at(to), read.to_string()).unwrap();

@@ -1,4 +1,4 @@
-//! `cluster init`, invitations, `router run --token-file` and `dashboard`, with real processes.
+//! `cluster init`, invitations, restores, resets, `router run --token-file` and `dashboard`, with real processes.
 
 mod authorities;
 mod dashboard;
@@ -9,10 +9,13 @@ mod homes;
 mod invitations;
 mod long_paths;
 mod moved_homes;
+mod names;
 mod one_host;
 mod playbooks;
 mod questions;
 mod quiet_start;
+mod resets;
+mod restores;
 mod routers;
 mod second_cluster;
 mod services;

@@ -11,7 +11,7 @@ use support::SOON;
 use support::fleet::Answer;
 
 /// Runs a command at a terminal, whose user answers a question with no.
-async fn declining(site: &Site, line: &str) -> Answer {
+pub(super) async fn declining(site: &Site, line: &str) -> Answer {
     let (mut keyboard, _terminal) = support::terminal::open();
     let path = nix::pty::ptsname_r(&keyboard).unwrap();
     let input = File::options()

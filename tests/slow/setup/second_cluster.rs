@@ -10,14 +10,14 @@ const RESTART: &str = "controller run --home home-1";
 
 impl Site {
     /// Adds a learner to a cluster of one.
-    async fn grow(&self) -> Process {
+    pub(super) async fn grow(&self) -> Process {
         self.invite(2, "").await;
         let second = self.controller(2);
         self.logs("2.log", "caught up with the cluster").await;
         second
     }
 
-    async fn three_founders() -> (Self, [Process; 3]) {
+    pub(super) async fn three_founders() -> (Self, [Process; 3]) {
         let site = Self::prepared(3).await;
         let founders = [1, 2, 3].map(|n| site.controller(n));
         for n in 1..=3 {
@@ -27,7 +27,7 @@ impl Site {
         (site, founders)
     }
 
-    fn wipe(&self, folder: &str) {
+    pub(super) fn wipe(&self, folder: &str) {
         fs::remove_dir_all(self.at(folder)).unwrap();
     }
 }
