@@ -331,3 +331,24 @@ fn keys_are_never_printed() {
         assert_eq!(describe(key.pem()).unwrap(), []);
     }
 }
+
+#[test]
+fn every_controller_and_no_router_is_named_localhost() {
+    for (principal, asked, expected) in [
+        ("spiffe://example.org/controller/1", &[][..], &["localhost"][..]),
+        (
+            "spiffe://example.org/controller/1",
+            &["c.example"],
+            &["c.example", "localhost"],
+        ),
+        ("spiffe://example.org/controller/1", &["localhost"], &["localhost"]),
+        ("spiffe://example.org/router/r", &[], &[]),
+    ] {
+        let mut leaf = leaf(principal);
+        leaf.dns = asked.iter().map(|name| (*name).to_owned()).collect();
+        let chain = issuer(leaf.principal.role.kind())
+            .sign(&request(principal), &leaf)
+            .unwrap();
+        assert_eq!(describe(&chain).unwrap()[0].dns, expected);
+    }
+}
