@@ -153,7 +153,7 @@ def replaces_a_lost_controller_and_resets_a_router(network):
     routers.process.terminate()
     routers.process.wait()
     fleet.type_on(None, from_the_manual("router-reset"))
-    fleet.type_on(None, from_the_manual("router-token"))
+    fleet.type_on(None, from_the_manual("router-token").replace("controllers.example.org", SEED))
     routers.start_ours()
     until("the primary", lambda: routers.reached() == PRIMARY)
 
@@ -214,6 +214,19 @@ def restores_by_hand(network):
     routers.await_newest_list()
 
 
+def warns_of_a_restore_on_the_wrong_host(network):
+    fleet = Fleet(network, [1])
+    done("snapshot", "save", "newest.snapshot")
+    lose_all(fleet)
+    fleet.type_on(None, from_the_manual("prepare"))
+    fleet.start_with(8, from_the_manual("restore"))
+    fleet.await_log(8, "no address of this host.*controller started")
+    fleet.stop(8)
+    fleet.start_with(9, from_the_manual("restore"))
+    fleet.await_voters(1)
+    assert "no address of this host" not in fleet.log(9)
+
+
 def python_routers_accept_every_certificate(network):
     """After each step the only controller restarts, so the routers must shake hands with its new certificate."""
     fleet = Fleet(network, [1], flags=CHECK)
@@ -244,7 +257,8 @@ def cases():
     if HAS_PYTHON_ROUTERS:
         found.append(python_routers_accept_every_certificate)
     else:
-        found += [replaces_a_lost_controller_and_resets_a_router, starts_over_after_a_mistyped_init, replaces_a_lost_ca]
+        found += [replaces_a_lost_controller_and_resets_a_router, starts_over_after_a_mistyped_init]
+        found += [replaces_a_lost_ca, warns_of_a_restore_on_the_wrong_host]
     return {case.__name__: case for case in found}
 
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::config_layers::quoted;
@@ -23,7 +23,7 @@ const ENDPOINTS: &str = "endpoints = [";
 /// Writes new settings, which belong to no cluster yet.
 pub(crate) fn write_settings(path: &Path, endpoints: impl Iterator<Item = String>, tls: &Path) -> Result<(), Failure> {
     let endpoints: String = endpoints.map(|at| format!("    {},\n", quoted(at))).collect();
-    replace(&path.with_file_name(CLUSTER_ID), "")?;
+    replace(&cluster_file(path), "")?;
     let tls = quoted(tls.to_string_lossy());
     write_new(path, &format!("{ENDPOINTS}\n{endpoints}]\n\ntls.dir = {tls}\n"))
 }
@@ -54,8 +54,16 @@ fn with_endpoint(text: &str, endpoint: &str) -> io::Result<String> {
     })
 }
 
+/// The file that binds the settings to a cluster.
+pub(crate) fn cluster_file(settings: &Path) -> PathBuf {
+    settings.with_file_name(CLUSTER_ID)
+}
+
 /// The cluster to which the settings are bound, if any.
 pub(crate) fn saved_cluster(settings: &Path) -> Option<ClusterId> {
+    if !settings.ends_with(homes::CLIENT) {
+        return None;
+    }
     read_cluster_id(settings).ok()?.trim().parse().ok()
 }
 
@@ -64,11 +72,11 @@ pub(crate) fn save_cluster(settings: &Path, cluster: ClusterId) -> io::Result<()
     if !settings.ends_with(homes::CLIENT) {
         return Ok(());
     }
-    replace(&settings.with_file_name(CLUSTER_ID), &format!("{cluster}\n"))
+    replace(&cluster_file(settings), &format!("{cluster}\n"))
 }
 
 fn read_cluster_id(settings: &Path) -> io::Result<String> {
-    let file = open_regular(&settings.with_file_name(CLUSTER_ID))?;
+    let file = open_regular(&cluster_file(settings))?;
     io::read_to_string(io::Read::take(file, CLUSTER_ID_BYTES_MAX))
 }
 

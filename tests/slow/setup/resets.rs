@@ -115,12 +115,18 @@ async fn reset_of_a_manual_setup_or_of_a_strange_folder_moves_nothing() {
 #[tokio::test]
 async fn router_enrolls_again_after_the_steps_that_its_reset_names() {
     let (site, _founder) = Site::running().await;
-    site.run("token create --id edge-1 --out token").await.is(0, "");
+    let seed = format!("https://{}", site.host(1).replace(":7601", ":7602"));
+    site.run(&format!("token create --id edge-1 --seed {seed} --out token"))
+        .await
+        .is(0, "");
     let start = "router run --token-file token";
     let mut router = Process::of(&mut site.command(start), &site.at("router.log"));
     site.shows("routers list", "newest").await;
     site.run("router reset --yes").await.is(1, "still runs");
     router.kill().await;
+    let config = site.at("state/pilothouse/router/router.toml");
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(config, text.replace("seeds = [", "seeds = ['https://localhost:1',")).unwrap();
 
     let answer = site
         .run("router reset --yes")
@@ -135,7 +141,13 @@ async fn router_enrolls_again_after_the_steps_that_its_reset_names() {
             .split('`')
             .filter_map(|text| text.strip_prefix("pilothouse ")),
     );
-    assert_eq!(steps, ["routers forget edge-1", "token create --id edge-1 --out token"]);
+    assert_eq!(
+        steps,
+        [
+            "routers forget edge-1",
+            "token create --id edge-1 --seed https://localhost:1 --out token"
+        ]
+    );
     for step in steps {
         site.run(step).await.is(0, "");
     }

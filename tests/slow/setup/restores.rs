@@ -96,9 +96,12 @@ async fn foreign_cluster_only_causes_a_warning() {
     fs::write(site.at("config/pilothouse/cluster-id"), "").unwrap();
     assert_ne!(site.has_voters(&[1]).await["cluster_id"], cluster);
 
-    site.run(&format!("cluster restore backup {}", site.host(8)))
+    let line = format!("cluster restore backup {}", site.host(8));
+    declining(&site, &line).await.is(1, "but the snapshot is of cluster");
+    site.run(&line)
         .await
-        .is(0, "belongs to another cluster");
+        .is(0, "belongs to another cluster")
+        .is(0, "cluster-id.before-restore-");
     let id = site.prepare_restore(9, "").await;
     let _restored = site.restorer(9, "");
     assert_eq!(site.has_voters(&[id]).await["cluster_id"], cluster);
@@ -222,6 +225,9 @@ async fn asks_about_missing_checks_and_saves_the_supplied_ones() {
     site.run(&line).await.is(2, "--yes");
 
     let id = site.prepare_restore(9, " --yes").await;
+    site.run("controller run --invitation restore-9 --snapshot backup --home home-9 --check plane=tcp")
+        .await
+        .is(2, "these services have no check: plain");
     let mut restored = site.restorer(
         9,
         " --check plain={url=http://{address}/up,interval_s=7} --service filed=127.0.0.1:3",

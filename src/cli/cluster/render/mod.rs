@@ -161,7 +161,7 @@ pub(super) fn status_without(answer: &StatusResponse, style: Style, optional: &[
     let routers = match answer.routers_ahead {
         0 => answer.routers.to_string(),
         ahead => format!(
-            "{} ({ahead} refuse the list and hold newer ones, see `pilothouse events`)",
+            "{} (the list is refused by {ahead}, see `pilothouse events`)",
             answer.routers
         ),
     };

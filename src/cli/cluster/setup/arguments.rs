@@ -82,7 +82,7 @@ pub struct ClusterRestore {
     /// Write the invitation to this file [default: HOST.invitation]
     #[arg(long, value_name = "FILE")]
     pub(crate) out: Option<PathBuf>,
-    /// Do not ask, although services lack a stored health check or the CA looks outdated
+    /// Do not ask after a warning, such as that a service has no stored health check
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
     /// Continue although controllers of the snapshot's cluster still answer; routers then leave them

@@ -51,7 +51,7 @@ pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Consol
     };
     unpacked.map_err(|why| why.doing(format!("cannot use the invitation {}", path.display())))?;
     if !is_first_start && flags.restore.snapshot.is_some() {
-        console.note("this controller is already set up, so it ignores --snapshot");
+        console.note("this controller is already set up, so it ignores --snapshot, and saves no --check or --service");
     }
     Ok(())
 }

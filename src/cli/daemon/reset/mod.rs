@@ -59,7 +59,7 @@ fn reset(kind: Kind, asked: &ResetFlags, console: Console) -> Result<ExitStatus,
     let _later_starts = occupant.lock()?;
 
     console.note(&format!("{home} has {}", occupant.describe()));
-    console.note(consequence(kind));
+    console.note(consequence(&occupant));
     if !asked.yes {
         confirm(console)?;
     }
@@ -108,8 +108,9 @@ fn print_paths(occupant: &Occupant, console: Console) -> Result<ExitStatus, Fail
     )
 }
 
-const fn consequence(kind: Kind) -> &'static str {
-    match kind {
+const fn consequence(occupant: &Occupant) -> &'static str {
+    match occupant.kind {
+        Kind::Controller if occupant.cluster.is_none() => "the reset moves its configuration and keys aside",
         Kind::Controller => {
             "the reset moves its configuration, keys and data aside; if its cluster has no other copy of that data, \
              keep it for `pilothouse controller recover` instead"
@@ -129,7 +130,12 @@ fn next_steps(occupant: &Occupant) -> String {
         ),
         Kind::Router => format!(
             "next: on your machine, run `pilothouse routers forget {id}`, and create a new token with \
-             `pilothouse token create --id {id} --out token`; then start the router here with --token-file token"
+             `pilothouse token create --id {id}{} --out token`; then start the router here with --token-file token",
+            occupant
+                .named_seeds
+                .iter()
+                .map(|seed| format!(" --seed {seed}"))
+                .collect::<String>()
         ),
     }
 }

@@ -12,6 +12,7 @@ use crate::shell::configured::layered;
 use crate::shell::homes::{self, CONTROLLER, HISTORY, ROUTER};
 use crate::shell::output::failure::Failure;
 use pilothouse_controller::config::ControllerFile;
+use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::principal::{Principal, Role};
 use pilothouse_ops::files::{self, open_regular};
@@ -66,6 +67,8 @@ pub(super) struct Occupant {
     /// The identity in its certificate.
     pub(super) owner: Option<Principal>,
     pub(super) cluster: Option<ClusterId>,
+    /// A router's seeds with a DNS name. A new token must have them too, or the router would not find new hosts.
+    pub(super) named_seeds: Vec<Endpoint>,
     config: PathBuf,
     /// The configured data directory, which is usually `data` in the home.
     data_dir: PathBuf,
@@ -113,6 +116,7 @@ impl Occupant {
             is_manual,
             owner: owner.ok().flatten().flatten().filter(|owner| kind.is_role_of(owner)),
             cluster,
+            named_seeds: named_seeds(&settings),
             tls_paths: paths_of(&settings, "tls."),
             data_dir,
             config,
@@ -252,6 +256,13 @@ fn paths_of(settings: &[Setting], prefix: &str) -> Vec<PathBuf> {
         .filter_map(|setting| setting.value.as_str())
         .map(PathBuf::from)
         .collect()
+}
+
+fn named_seeds(settings: &[Setting]) -> Vec<Endpoint> {
+    let seeds = settings.iter().find(|setting| setting.key == "seeds");
+    let texts = seeds.and_then(|seeds| seeds.value.as_array()).into_iter().flatten();
+    let endpoints = texts.filter_map(|text| text.as_str()?.parse::<Endpoint>().ok());
+    endpoints.filter(|seed| seed.address().is_none()).collect()
 }
 
 fn cluster_in(kind: Kind, data_dir: &Path) -> Option<ClusterId> {

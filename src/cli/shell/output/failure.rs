@@ -163,7 +163,7 @@ impl From<ClientError> for Failure {
                 let tried: Vec<_> = tried.iter().map(|(target, why)| format!("{target} ({why})")).collect();
                 Self::new(format!("no controller responded: {}", tried.join(", ")))
                     .hint("check that a controller runs, that these are admin ports, and that any proxy passes TLS through \
-                           unchanged; --endpoint accepts several")
+                           unchanged; --endpoint accepts several; if the controllers are lost, see `pilothouse help recovery`")
             }
             ClientError::Refused { at, reason, .. } if reason == Denial::Unknown.code() => {
                 Self::new(format!("the version of {at} does not support this command"))

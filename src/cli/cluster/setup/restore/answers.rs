@@ -30,7 +30,8 @@ pub(crate) fn judge(
     for answer in answers {
         match answer.cluster {
             Some(other) if other != cluster => console.note(&format!(
-                "warning: {}, and belongs to another cluster, {other}; stop it if it was started by mistake",
+                "warning: {}, and belongs to another cluster than the snapshot, {other}; check that this is the right \
+                 snapshot, and stop that controller if it was started by mistake",
                 answer.sign
             )),
             _ => signs.push(answer.sign.as_str()),

@@ -45,7 +45,10 @@ pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const LATER_PEERS_MAX: usize = 128;
 
 pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<ExitStatus, Failure> {
-    let (snapshot, state) = state_in(snapshot::source(&asked.snapshot)).map_err(Failure::of)?;
+    let (snapshot, state) = state_in(snapshot::source(&asked.snapshot)).map_err(|error| {
+        Failure::of(error)
+            .hint("nothing was changed; `pilothouse snapshot verify FILE...` shows which of your snapshots are intact")
+    })?;
     let cluster = cluster_of(&state)?;
     let id = id_for_restore(&state, rand::random()).ok_or_else(|| {
         Failure::new("the snapshot's cluster has used the highest ids")
@@ -65,6 +68,7 @@ pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<
 
     let answers = ask_all(&state, &settings, &asked.host).await;
     answers::judge(&answers, cluster, asked.despite_answers, console)?;
+    settings.confirm_another_cluster(cluster, asked.yes, console)?;
     warn_and_confirm(asked, &state, console)?;
 
     let mut file = invitation(&authority, &id.to_string(), &asked.host, INVITATION_LIFETIME)?;
@@ -199,7 +203,7 @@ fn remaining_steps(asked: &ClusterRestore, out: &Path) -> String {
          3. run there: pilothouse controller run --invitation {invitation} --snapshot {snapshot}{despite}\n  \
          4. repeat the changes that were lost\n  \
          5. add two more hosts with `pilothouse cluster invite HOST --out FILE`; most routers follow only then\n  \
-         6. if the routers know none of these hosts, point the DNS name of their seed to one of them",
+         6. if all three hosts are new, point the DNS name in the routers' seeds to one of them",
         host = asked.host.host()
     )
 }

@@ -8,6 +8,7 @@ use super::super::arguments::ClusterRestore;
 use crate::shell::authority_dir::AuthorityDir;
 use crate::shell::authority_dir::in_use::share_an_issuer;
 use crate::shell::new_config::{absolute, beside};
+use crate::shell::output::confirm::confirm_on_a_terminal;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::{homes, operator_home, reach, set_aside};
@@ -86,6 +87,30 @@ impl Settings {
         Ok(tls)
     }
 
+    /// The cluster to which the settings are bound, unless that is `cluster`.
+    fn other_cluster(&self, cluster: ClusterId) -> Option<ClusterId> {
+        operator_home::saved_cluster(&self.path).filter(|other| *other != cluster)
+    }
+
+    /// The snapshot may be the wrong one. But the settings may also lead to a cluster that was founded by mistake, so
+    /// this is no refusal.
+    pub(super) fn confirm_another_cluster(
+        &self,
+        cluster: ClusterId,
+        yes: bool,
+        console: Console,
+    ) -> Result<(), Failure> {
+        let Some(other) = self.other_cluster(cluster) else {
+            return Ok(());
+        };
+        console.note(&format!(
+            "warning: {} belongs to cluster {other}, but the snapshot is of cluster {cluster}; after this command, your \
+             commands reach only the snapshot's cluster",
+            self.path.display()
+        ));
+        if yes { Ok(()) } else { confirm_on_a_terminal(console) }
+    }
+
     /// Makes `endpoint` the only one, and binds the settings to `cluster`.
     pub(super) fn point_to(&mut self, endpoint: &str, cluster: ClusterId, console: Console) -> Result<(), Failure> {
         let shown = self.path.display();
@@ -103,9 +128,14 @@ impl Settings {
             console.note(&format!("wrote {shown}, which leads to {endpoint}"));
         }
         self.new_tls = None;
-        if let Some(other) = operator_home::saved_cluster(&self.path).filter(|other| *other != cluster) {
+        if self.other_cluster(cluster).is_some() {
+            let file = operator_home::cluster_file(&self.path);
+            let former = set_aside::unused_name(&file, FORMER);
+            fs::copy(&file, &former)?;
             console.note(&format!(
-                "warning: until now, these settings belonged to another cluster, {other}"
+                "to return to the other cluster, move that file back, and {} to {}",
+                former.display(),
+                file.display()
             ));
         }
         Ok(operator_home::save_cluster(&self.path, cluster)?)

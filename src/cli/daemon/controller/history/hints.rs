@@ -50,7 +50,7 @@ impl Home {
             steps.push(format!("here, run `pilothouse controller reset --home {home}`"));
         }
         steps.push(format!(
-            "here, run `pilothouse controller run --invitation {invitation} --home {home}`"
+            "here, run `pilothouse controller run --invitation {invitation} --home {home}`, with your other flags"
         ));
         steps
     }

@@ -8,6 +8,8 @@ pub(crate) mod flags;
 mod survivors;
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::net::UdpSocket;
 use std::path::Path;
 
 use serde_json::json;
@@ -28,6 +30,7 @@ use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_controller::recovering::plan_restore_of;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_raft::recovery::state_in;
 use pilothouse_storage::recovery::assignment_of;
@@ -55,6 +58,8 @@ impl Restoring<'_> {
         if !has_restored {
             self.refuse_a_spent_invitation(&home)?;
             let state = self.read_snapshot()?;
+            self.refuse_a_mistyped_check(&state)?;
+            self.warn_of_another_host();
             self.refuse_a_living_cluster(&home, &state).await?;
             self.fill_data_directory(state).await?;
         }
@@ -108,6 +113,45 @@ impl Restoring<'_> {
         Ok(state)
     }
 
+    /// The services that would return without any health check.
+    fn unchecked(&self, state: &ClusterState) -> Vec<ServiceName> {
+        let mut names = losses::without_stored_check(state);
+        names.retain(|name| !self.config.checks.contains_key(name));
+        Vec::from_iter(names)
+    }
+
+    /// Only the first start saves a check, so a mistyped name could not be corrected by a second start.
+    fn refuse_a_mistyped_check(&self, state: &ClusterState) -> Result<(), Failure> {
+        let unchecked = self.unchecked(state);
+        let mut known = BTreeSet::from_iter(state.services().providers().into_keys());
+        known.extend(state.definitions.services.keys().cloned());
+        known.extend(self.config.services.iter().map(|(name, _)| name.clone()));
+        match self.config.checks.keys().find(|name| !known.contains(*name)) {
+            Some(name) if !unchecked.is_empty() => Err(Failure::usage(format!(
+                "a health check is given for {name}, but the snapshot has no such service"
+            ))
+            .hint(format!(
+                "correct or leave out that --check; these services have no check: {}",
+                listed(&unchecked)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// This is no refusal, because a host behind NAT does not have its address either.
+    fn warn_of_another_host(&self) {
+        let peer = self.invitation.peer.parse::<Endpoint>();
+        let Some(address) = peer.ok().and_then(|peer| peer.address()) else {
+            return;
+        };
+        if UdpSocket::bind((address, 0)).is_err_and(|why| why.kind() == ErrorKind::AddrNotAvailable) {
+            self.console.note(&format!(
+                "warning: the invitation is for {address}, which is no address of this host; unless that address is \
+                 forwarded here, stop this process, run `pilothouse controller reset`, and start on the right host"
+            ));
+        }
+    }
+
     async fn refuse_a_living_cluster(&self, home: &Home, state: &ClusterState) -> Result<(), Failure> {
         let peer_port = bind_all(self.config).await.map_err(|failure| {
             failure.hint("if a controller still runs on this host, stop it, and run `pilothouse controller reset`")
@@ -147,12 +191,12 @@ impl Restoring<'_> {
             age(&plan.from)
         ));
         recovering::explain(&plan, &self.config.tls, self.console);
-        let mut unchecked = losses::without_stored_check(&plan.from);
-        unchecked.retain(|name| !self.config.checks.contains_key(name));
+        let unchecked = self.unchecked(&plan.from);
         if !unchecked.is_empty() {
             self.console.note(&format!(
-                "warning: these services return without a health check: {}",
-                listed(&Vec::from_iter(unchecked))
+                "warning: these services return without a health check: {}; `pilothouse cluster services set NAME --check \
+                 URL` gives them one",
+                listed(&unchecked)
             ));
         }
         plan.carry_out().await.map_err(Failure::of)?;
@@ -178,7 +222,7 @@ impl Restoring<'_> {
              if they are lost and the cluster has a leader, let this host join as a new controller:\n  \
              on your machine, run `pilothouse cluster remove {id} --if-needed`\n  \
              then `pilothouse cluster invite {address} --out {invitation}`, and copy that file to this host\n  \
-             here, run `pilothouse controller run --invitation {invitation} --home {}`\n\
+             here, run `pilothouse controller run --invitation {invitation} --home {}`, with your other flags, such as --check\n\
              if no controller has its data, run `pilothouse cluster restore` again, with your newest snapshot",
             shell_word(self.home)
         )
