@@ -54,7 +54,7 @@ class Routers:
         until("the primary", lambda: self.reached() == PRIMARY)
 
     def start_ours(self):
-        self.process = start("edge-1", *"pilothouse router run --token-file token --id edge-1 --forward db=7100".split())
+        self.process = start("edge-1", "pilothouse", "router", "run", "--token-file=token", "--id=edge-1", "--forward=db=7100")
 
     def start_python_routers(self):
         sh(f"{sys.executable} -m grpc_tools.protoc -I {ROOT}/proto --python_out=. --grpc_python_out=. router.proto")
