@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::change::RunningDaemon;
 use super::controller::restoring::flags::RestoreFlags;
 use super::enrolment_arguments::{ControllerJoin, RouterEnroll, RouterPrepare};
-use super::reset::ResetFlags;
+use super::reset::arguments::ResetFlags;
 use crate::cluster::setup::arguments::{RouterPurpose, key_value, pair, services};
 use crate::shell::config_layers::FlagValue;
 use crate::shell::flags::OutputFlag;

@@ -20,14 +20,6 @@ const NOTED_EVERY: Duration = Duration::from_secs(60);
 
 pub(crate) const OWN_HOME: &str = "each daemon on a machine needs a directory of its own: add --home DIR";
 
-/// The failure to read an invitation or a token. In a container, the daemon's user is seldom the file's owner.
-pub(crate) fn unreadable(why: std::io::Error) -> Failure {
-    let user = nix::unistd::geteuid();
-    Failure::from(why).hint(format!(
-        "check the path, and that it is a file that user {user} may read"
-    ))
-}
-
 /// Creates a directory, and keeps other starts out of it for as long as the result lives.
 pub(crate) fn lock(directory: &Path) -> Result<File, Failure> {
     make_private(directory).map_err(|failure| failure.hint("choose a writable directory, for example with --home"))?;

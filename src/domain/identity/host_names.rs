@@ -6,6 +6,7 @@ use super::endpoint::Endpoint;
 use super::ids::NAME_BYTES_MAX;
 
 /// The host as the operator wrote it, and its port unless that is the usual one.
+#[doc(hidden)]
 #[must_use]
 pub fn name(peer: &Endpoint) -> String {
     let name = peer.authority().replace(['[', ']'], "").replace(':', "-");
@@ -15,6 +16,7 @@ pub fn name(peer: &Endpoint) -> String {
 }
 
 /// The name for a new controller at an address whose name a moved controller has kept, as in `10.0.0.3_4`.
+#[doc(hidden)]
 #[must_use]
 pub fn name_with_id(peer: &Endpoint, id: u64) -> String {
     let ending = format!("_{id}");
@@ -26,6 +28,7 @@ pub fn name_with_id(peer: &Endpoint, id: u64) -> String {
 }
 
 /// A controller's name for a message. If the name looks like the address of another host, the current address follows.
+#[doc(hidden)]
 #[must_use]
 pub fn with_current_address(own_name: &str, peers: &[Endpoint]) -> String {
     let looks_like_an_address = own_name.contains('.') || own_name.contains("--");
@@ -43,6 +46,7 @@ pub fn with_current_address(own_name: &str, peers: &[Endpoint]) -> String {
 }
 
 /// A member of a cluster, as an operator may name it.
+#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct NamedMember {
     /// Its id, as the admin protocol reports it.
@@ -66,6 +70,7 @@ impl NamedMember {
 }
 
 /// The members that an operator may mean with a name or a host. A command needs exactly one.
+#[doc(hidden)]
 #[must_use]
 pub fn meant_by<'a>(text: &str, members: &'a [NamedMember]) -> Vec<&'a NamedMember> {
     let mut meant = Vec::new();

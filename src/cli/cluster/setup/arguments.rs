@@ -85,7 +85,7 @@ pub struct ClusterRestore {
     /// Do not ask after a warning, such as that a service has no stored health check
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
-    /// Continue although controllers of the snapshot's cluster still answer; routers then leave them
+    /// Continue although controllers of the snapshot's cluster still answer; what only they have is lost
     #[arg(long)]
     pub(crate) despite_answers: bool,
     /// Your settings, which the command points to the host [default: client.toml beside the CA]

@@ -2,11 +2,12 @@
 
 pub(crate) mod accept;
 pub(super) mod history;
+mod installing;
 pub(crate) mod join;
 mod loopback;
 pub(crate) mod recovering;
 pub(crate) mod restoring;
-pub(crate) mod unpack;
+mod unpack;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,25 +1,25 @@
 //! Turns an invitation into the certificates and the configuration of a controller. The configuration comes last, and
 //! later starts use it without the invitation.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::Path;
 
 use serde_json::{Value, json};
 use strum::VariantArray as _;
-use tokio::net::TcpListener;
 
 use super::accept::{self, INVITE_AGAIN};
 use super::history::{FROM_AN_INVITATION, Home};
+use super::installing::{TrialInstallation, bind_all, install};
 use super::restoring::{Restoring, supplied_settings};
 use crate::cluster::setup::host;
 use crate::cluster::setup::host::Port;
 use crate::daemon::arguments::ControllerFlags;
 use crate::daemon::first_start;
-use crate::shell::authority_dir::make_private;
 use crate::shell::config_layers::FlagValue;
 use crate::shell::configured::configured;
 use crate::shell::homes;
+use crate::shell::input::secret_files::read_invitation;
 use crate::shell::new_config::{absolute, refuse_existing, toml_lines, write_new};
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
@@ -28,9 +28,9 @@ use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::{Principal, Role};
 use pilothouse_ops::files::NewFile;
-use pilothouse_tls::authority::{PrivateKey, describe, read_certificates, write_certificates, write_pair};
+use pilothouse_tls::authority::{describe, read_certificates};
 use pilothouse_tls::config::file_names as names;
-use pilothouse_tls::invitation::{INVITATION_CHARS_MAX, InvitationFile, Keys};
+use pilothouse_tls::invitation::InvitationFile;
 use pilothouse_tls::store::unix_now;
 
 pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Console) -> Result<(), Failure> {
@@ -54,18 +54,6 @@ pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Consol
         console.note("this controller is already set up, so it ignores --snapshot, and saves no --check or --service");
     }
     Ok(())
-}
-
-pub(crate) fn read_invitation(path: &Path) -> Result<InvitationFile, Failure> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .map_err(first_start::unreadable)?
-        .take(INVITATION_CHARS_MAX as u64)
-        .read_to_end(&mut bytes)
-        .map_err(first_start::unreadable)?;
-    crate::shell::input::word(&bytes)
-        .parse()
-        .map_err(|why| Failure::new(format!("it {why}")))
 }
 
 fn owner(certificate: &str) -> Result<Principal, Failure> {
@@ -165,45 +153,6 @@ async fn found(file: &InvitationFile, config: &ControllerConfig, home: &Path, co
     Ok(())
 }
 
-/// The certificates of an invitation with open keys, installed before the start is checked: other controllers respond
-/// only to a controller with a certificate. A refused start removes them again, if it has created their directory.
-pub(super) struct TrialInstallation {
-    new_directory: Option<PathBuf>,
-}
-
-impl TrialInstallation {
-    pub(super) fn begin(file: &InvitationFile, home: &Path) -> Result<Self, Failure> {
-        let tls = home.join("tls");
-        let trial = Self {
-            new_directory: (!tls.exists()).then(|| tls.clone()),
-        };
-        install(file, file.keys(None), &tls)?;
-        Ok(trial)
-    }
-
-    pub(super) fn keep(mut self) {
-        self.new_directory = None;
-    }
-}
-
-impl Drop for TrialInstallation {
-    fn drop(&mut self) {
-        if let Some(directory) = &self.new_directory {
-            _ = fs::remove_dir_all(directory);
-        }
-    }
-}
-
-/// Tests that all ports are free, and keeps the peer port.
-pub(super) async fn bind_all(config: &ControllerConfig) -> Result<TcpListener, Failure> {
-    let listen = config.listen;
-    let peer_port = bind(listen.peer).await?;
-    for other in [listen.router, listen.admin, listen.http] {
-        bind(other).await?;
-    }
-    Ok(peer_port)
-}
-
 /// The other members would reject a certificate from the future. A host that has just booted may not know the time yet.
 fn check_clock(file: &InvitationFile) -> Result<(), Failure> {
     match describe(&file.certificate).map_err(Failure::of)?.first() {
@@ -220,11 +169,6 @@ fn check_clock(file: &InvitationFile) -> Result<(), Failure> {
     }
 }
 
-async fn bind(address: std::net::SocketAddr) -> Result<TcpListener, Failure> {
-    let bound = TcpListener::bind(address).await;
-    bound.map_err(|why| Failure::from(why).doing(format!("cannot listen on {address}")))
-}
-
 /// The random number by which the cluster recognizes this host, if a response was lost.
 fn host_number(path: &Path) -> io::Result<Vec<u8>> {
     if !path.exists() {
@@ -234,36 +178,6 @@ fn host_number(path: &Path) -> io::Result<Vec<u8>> {
         new.commit().map_err(|why| io::Error::other(format!("{why:?}")))?;
     }
     fs::read(path)
-}
-
-fn install(file: &InvitationFile, keys: Option<Keys>, tls: &Path) -> Result<(), Failure> {
-    let keys = keys.ok_or_else(|| Failure::new("its keys cannot be opened").hint(INVITE_AGAIN))?;
-    make_private(tls)?;
-    for (name, anchors) in [
-        (names::CA_CONTROLLERS, &file.ca_controllers),
-        (names::CA_ROUTERS, &file.ca_routers),
-        (names::CA_ADMINS, &file.ca_admins),
-    ] {
-        write_certificates(&tls.join(name), anchors).map_err(Failure::of)?;
-    }
-    for (key_name, key, name, certificate) in [
-        (
-            names::ROUTER_ISSUER_KEY,
-            keys.router_issuer,
-            names::ROUTER_ISSUER,
-            &file.router_issuer,
-        ),
-        (names::KEY, keys.own, names::CERTIFICATE, &file.certificate),
-    ] {
-        write_pair(
-            &tls.join(key_name),
-            &PrivateKey::from_pem(key),
-            &tls.join(name),
-            certificate,
-        )
-        .map_err(Failure::of)?;
-    }
-    Ok(())
 }
 
 fn settings(file: &InvitationFile, home: &Path) -> Result<Vec<FlagValue>, Failure> {

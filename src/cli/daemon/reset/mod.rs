@@ -1,12 +1,12 @@
 //! `controller reset` and `router reset`: move a stopped daemon's files aside, so that its host can start over.
 
+pub(crate) mod arguments;
 mod moving;
 mod occupant;
 
 use std::path::PathBuf;
 
-use clap::Args;
-
+use self::arguments::ResetFlags;
 use self::occupant::{Kind, Occupant};
 use super::controller::history::record_reset;
 use super::first_start;
@@ -16,21 +16,6 @@ use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-
-/// Flags of `controller reset` and `router reset`.
-#[doc(hidden)]
-#[derive(Debug, Args)]
-pub struct ResetFlags {
-    /// Directory of the daemon [default: below /var/lib/pilothouse; for users in ~/.local/state]
-    #[arg(long, value_name = "DIR", conflicts_with = "config")]
-    home: Option<PathBuf>,
-    /// Configuration file of the daemon
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Do not ask for confirmation
-    #[arg(long, short = 'y')]
-    yes: bool,
-}
 
 pub(crate) fn controller(asked: &ResetFlags, console: Console) -> Result<ExitStatus, Failure> {
     reset(Kind::Controller, asked, console)

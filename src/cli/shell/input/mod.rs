@@ -1,6 +1,7 @@
 //! Input as people type and save it. Pure.
 
 pub(crate) mod addresses;
+pub(crate) mod secret_files;
 pub(crate) mod selector;
 
 use std::time::Duration;

@@ -43,7 +43,7 @@ pub(crate) fn judge(
     let message = format!("the snapshot's cluster still runs: {}", signs.join(", "));
     if despite_answers {
         console.note(&format!(
-            "warning: {message}; stop those controllers, because routers will leave them"
+            "warning: {message}; stop those controllers, because routers that use them do not look for the restored cluster"
         ));
         return Ok(());
     }

@@ -17,8 +17,8 @@ use self::settings::{FORMER, Settings};
 use super::arguments::ClusterRestore;
 use super::host::{self, Port};
 use super::invite::invitation;
-use crate::daemon::controller::unpack::read_invitation;
 use crate::shell::authority_dir::AuthorityDir;
+use crate::shell::input::secret_files::read_invitation;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -203,7 +203,8 @@ fn remaining_steps(asked: &ClusterRestore, out: &Path) -> String {
          3. run there: pilothouse controller run --invitation {invitation} --snapshot {snapshot}{despite}\n  \
          4. repeat the changes that were lost\n  \
          5. add two more hosts with `pilothouse cluster invite HOST --out FILE`; most routers follow only then\n  \
-         6. if all three hosts are new, point the DNS name in the routers' seeds to one of them",
+         6. if all three hosts are new, point the DNS name in the routers' seeds to one of them, or add one to `seeds` in \
+         each router.toml",
         host = asked.host.host()
     )
 }

@@ -133,7 +133,7 @@ impl Settings {
             let former = set_aside::unused_name(&file, FORMER);
             fs::copy(&file, &former)?;
             console.note(&format!(
-                "to return to the other cluster, move that file back, and {} to {}",
+                "to return to the other cluster, delete the invitation, move that file back, and move {} to {}",
                 former.display(),
                 file.display()
             ));

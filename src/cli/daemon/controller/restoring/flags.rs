@@ -28,7 +28,7 @@ impl RestoreFlags {
             .long("despite-answers")
             .action(ArgAction::SetTrue)
             .requires(SNAPSHOT)
-            .help("Restore although controllers of the snapshot's cluster still answer; routers then leave them");
+            .help("Restore although controllers of the snapshot's cluster still answer; what only they have is lost");
         [snapshot, despite_answers]
     }
 }

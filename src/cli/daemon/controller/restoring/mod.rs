@@ -15,8 +15,8 @@ use std::path::Path;
 use serde_json::json;
 
 use super::history::Home;
+use super::installing::{TrialInstallation, bind_all};
 use super::recovering;
-use super::unpack::{TrialInstallation, bind_all};
 use crate::cluster::setup::host;
 use crate::cluster::setup::restore::{answers, cluster_of, losses};
 use crate::daemon::arguments::ControllerFlags;

@@ -309,7 +309,8 @@ fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, F
         (_, Some(path)) => {
             let file = File::open(path).and_then(read);
             file.map_err(|why| {
-                first_start::unreadable(why).doing(format!("cannot read the token in {}", path.display()))
+                crate::shell::input::secret_files::unreadable(why)
+                    .doing(format!("cannot read the token in {}", path.display()))
             })?
         }
         _ => read(std::io::stdin()).map_err(|why| Failure::from(why).doing("cannot read the token from stdin"))?,

@@ -1,0 +1,88 @@
+//! The steps that every kind of invitation needs on its host: writing the certificates, and testing the ports.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use tokio::net::TcpListener;
+
+use super::accept::INVITE_AGAIN;
+use crate::shell::authority_dir::make_private;
+use crate::shell::output::failure::Failure;
+use pilothouse_controller::config::ControllerConfig;
+use pilothouse_tls::authority::{PrivateKey, write_certificates, write_pair};
+use pilothouse_tls::config::file_names as names;
+use pilothouse_tls::invitation::{InvitationFile, Keys};
+
+pub(super) fn install(file: &InvitationFile, keys: Option<Keys>, tls: &Path) -> Result<(), Failure> {
+    let keys = keys.ok_or_else(|| Failure::new("its keys cannot be opened").hint(INVITE_AGAIN))?;
+    make_private(tls)?;
+    for (name, anchors) in [
+        (names::CA_CONTROLLERS, &file.ca_controllers),
+        (names::CA_ROUTERS, &file.ca_routers),
+        (names::CA_ADMINS, &file.ca_admins),
+    ] {
+        write_certificates(&tls.join(name), anchors).map_err(Failure::of)?;
+    }
+    for (key_name, key, name, certificate) in [
+        (
+            names::ROUTER_ISSUER_KEY,
+            keys.router_issuer,
+            names::ROUTER_ISSUER,
+            &file.router_issuer,
+        ),
+        (names::KEY, keys.own, names::CERTIFICATE, &file.certificate),
+    ] {
+        write_pair(
+            &tls.join(key_name),
+            &PrivateKey::from_pem(key),
+            &tls.join(name),
+            certificate,
+        )
+        .map_err(Failure::of)?;
+    }
+    Ok(())
+}
+
+/// The certificates of an invitation with open keys, installed before the start is checked: other controllers respond
+/// only to a controller with a certificate. A refused start removes them again, if it has created their directory.
+pub(super) struct TrialInstallation {
+    new_directory: Option<PathBuf>,
+}
+
+impl TrialInstallation {
+    pub(super) fn begin(file: &InvitationFile, home: &Path) -> Result<Self, Failure> {
+        let tls = home.join("tls");
+        let trial = Self {
+            new_directory: (!tls.exists()).then(|| tls.clone()),
+        };
+        install(file, file.keys(None), &tls)?;
+        Ok(trial)
+    }
+
+    pub(super) fn keep(mut self) {
+        self.new_directory = None;
+    }
+}
+
+impl Drop for TrialInstallation {
+    fn drop(&mut self) {
+        if let Some(directory) = &self.new_directory {
+            _ = fs::remove_dir_all(directory);
+        }
+    }
+}
+
+/// Tests that all ports are free, and keeps the peer port.
+pub(super) async fn bind_all(config: &ControllerConfig) -> Result<TcpListener, Failure> {
+    let listen = config.listen;
+    let peer_port = bind(listen.peer).await?;
+    for other in [listen.router, listen.admin, listen.http] {
+        bind(other).await?;
+    }
+    Ok(peer_port)
+}
+
+async fn bind(address: std::net::SocketAddr) -> Result<TcpListener, Failure> {
+    let bound = TcpListener::bind(address).await;
+    bound.map_err(|why| Failure::from(why).doing(format!("cannot listen on {address}")))
+}

@@ -1,0 +1,20 @@
+//! Arguments of `controller reset` and `router reset`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+/// Flags of `controller reset` and `router reset`.
+#[doc(hidden)]
+#[derive(Debug, Args)]
+pub struct ResetFlags {
+    /// Directory of the daemon [default: below /var/lib/pilothouse; for users in ~/.local/state]
+    #[arg(long, value_name = "DIR", conflicts_with = "config")]
+    pub(super) home: Option<PathBuf>,
+    /// Configuration file of the daemon
+    #[arg(long, value_name = "FILE")]
+    pub(super) config: Option<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(long, short = 'y')]
+    pub(super) yes: bool,
+}

@@ -1,0 +1,28 @@
+//! Reads an invitation, and explains why an invitation or a token cannot be read.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use crate::shell::output::failure::Failure;
+use pilothouse_tls::invitation::{INVITATION_CHARS_MAX, InvitationFile};
+
+pub(crate) fn read_invitation(path: &Path) -> Result<InvitationFile, Failure> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .map_err(unreadable)?
+        .take(INVITATION_CHARS_MAX as u64)
+        .read_to_end(&mut bytes)
+        .map_err(unreadable)?;
+    super::word(&bytes)
+        .parse()
+        .map_err(|why| Failure::new(format!("it {why}")))
+}
+
+/// The failure to read an invitation or a token. In a container, the daemon's user is seldom the file's owner.
+pub(crate) fn unreadable(why: std::io::Error) -> Failure {
+    let user = nix::unistd::geteuid();
+    Failure::from(why).hint(format!(
+        "check the path, and that it is a file that user {user} may read"
+    ))
+}
