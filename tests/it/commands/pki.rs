@@ -206,7 +206,10 @@ fn identity_gets_its_own_key_and_only_the_necessary_trust() {
     assert_eq!(leaf.principal.unwrap().to_string(), "spiffe://example.org/controller/1");
     assert_eq!(
         (leaf.dns, leaf.ips),
-        (vec!["c1.example.org".to_owned()], vec!["127.0.0.1".parse().unwrap()])
+        (
+            vec!["c1.example.org".to_owned(), "localhost".to_owned()],
+            vec!["127.0.0.1".parse().unwrap()]
+        )
     );
 }
 
