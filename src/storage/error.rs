@@ -15,7 +15,7 @@ use pilothouse_domain::ids::{ClusterId, ControllerId, Incarnation};
 
 /// What to do with a damaged directory.
 const REMEDY: &str = "keep this directory; if the other controllers have a leader, remove this controller from the cluster \
-    and let its host join again (`pilothouse controller reset`); if not, `pilothouse controller recover --accept-loss` salvages its data";
+    and add it again after `pilothouse controller reset`; if not, `pilothouse controller recover --accept-loss` salvages its data";
 
 /// Why a data directory cannot be used. Nothing in it was overwritten.
 #[derive(Debug, thiserror::Error)]
@@ -60,8 +60,8 @@ pub enum OpenError {
     NewerFormat { path: PathBuf, found: u32, supported: u32 },
     #[error(
         "the format marker {} is damaged ({reason}): restore it from a backup, and keep this directory; if the other \
-         controllers have a leader, remove this controller from the cluster and let its host join again \
-         (`pilothouse controller reset`)",
+         controllers have a leader, remove this controller from the cluster and add it again after \
+         `pilothouse controller reset`",
         path.display()
     )]
     DamagedMarker { path: PathBuf, reason: String },

@@ -40,7 +40,7 @@ pub(crate) fn accepting_names(program: Command, words: &[OsString], console: Con
     let reach = Reach::from_arg_matches(matches).map_err(Failure::of)?;
     let mut ids = BTreeMap::new();
     wait_for(async {
-        let members = status::ask(&reach).await?.members;
+        let members = status::ask(&reach).await.map_err(not_looked_up)?.members;
         for name in names {
             let id = id_of(&name, &members)?;
             console.note(&format!("{name} is controller {id}"));
@@ -102,6 +102,14 @@ fn names_in(matches: &ArgMatches) -> Vec<String> {
         }
     }
     names
+}
+
+/// Any text but an id has always been wrong usage, so it stays that unless the cluster knows it.
+fn not_looked_up(failure: Failure) -> Failure {
+    let (reason, hint) = failure.into_texts();
+    Failure::usage(reason)
+        .doing("a controller is not given by its id, and its name cannot be looked up")
+        .hint(hint)
 }
 
 fn id_of(text: &str, members: &[MemberStatus]) -> Result<ControllerId, Failure> {

@@ -206,7 +206,9 @@ mod tests {
         let mut next_ids = Vec::new();
         for random in [0, 1, RESTORE_BLOCKS - 1] {
             let id = id_for_restore(&state(), random).unwrap();
-            let restored = recovered_state(without_stale_grants(state()), survivor(id.get(), None, 0)).unwrap();
+            let mut restorer = survivor(9, None, 0);
+            restorer.member.id = id;
+            let restored = recovered_state(without_stale_grants(state()), restorer).unwrap();
             next_ids.push(restored.next_id().get());
             assert!(id_for_restore(&restored, 0) > Some(id));
         }
