@@ -128,7 +128,7 @@ pub(super) fn explain(plan: &Plan, tls: &TlsConfig, console: Console) {
     }
     if matches!(tls, TlsConfig::Files(_)) && plan.from.used_ids.len() > 1 {
         console.note(
-            "routers may keep their old lists until the cluster has a second voter, because they expect two signatures",
+            "routers may keep their old lists until you invite or promote a second voter, because they expect two signatures",
         );
     }
 }
