@@ -127,6 +127,7 @@ impl ListPublisher {
             self.events.resolve(Kind::PublicationWithheld, &Subject::Itself);
             return true;
         }
+        let _span = tracing::debug_span!("list", version = %list.version()).entered();
         match self.codec.prepare(list, held, endorsements) {
             Ok(publication) => {
                 let publication = publication.after(last.as_ref());
@@ -135,6 +136,7 @@ impl ListPublisher {
                 self.metrics.published(list.version());
                 let next = publication.held();
                 let is_news = held.is_none_or(|held| held.digest != next.digest || held.rank != next.rank);
+                self.log_audience(is_news, endorsements.len());
                 self.published.send_replace(Some(Arc::new(publication)));
                 // It may have a lower rank than the list that routers were compared with.
                 self.occupancy.lock().may_be_ahead = true;
@@ -148,6 +150,10 @@ impl ListPublisher {
                 true
             }
             Err(refusal) => {
+                tracing::debug!(
+                    reason = format!("a router would refuse it: {refusal}"),
+                    "withheld the list"
+                );
                 self.metrics.withheld(refusal.code());
                 let message = format!("version {}: {refusal}", list.version());
                 self.events.raise(Event::PublicationWithheld {
@@ -156,6 +162,16 @@ impl ListPublisher {
                 });
                 false
             }
+        }
+    }
+
+    fn log_audience(&self, is_news: bool, signatures: usize) {
+        if is_news {
+            let reason = "it is committed, and a router would accept it";
+            tracing::debug!(signatures, reason, "sending the list to all routers");
+        } else {
+            let reason = "a further signature would help only a router that has refused the list";
+            tracing::debug!(signatures, reason, "not sending the list to all routers again");
         }
     }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use tonic::Status;
+use tracing::Instrument as _;
 
 use super::Routers;
 use super::bans;
@@ -12,6 +13,7 @@ use crate::list_publisher::Subscription;
 use crate::transport::guard::wrong_identity;
 use crate::transport::server::{Call, Replies, connection_task};
 use pilothouse_domain::access::Caller;
+use pilothouse_domain::command::Registration;
 use pilothouse_domain::controller_list::LIST_BYTES_MAX;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::{ProtocolSupport, ProtocolVersion, negotiate};
@@ -60,8 +62,18 @@ impl RouterService {
 
 async fn register(routers: Arc<Routers>, caller: Caller, request: RegisterRequest) -> Result<RegisterResponse, Status> {
     let registration = registration::from_wire(request)?;
+    let span = tracing::debug_span!("registration", router = %registration.router);
+    if let Err(refusal) = admit_registration(&routers, &caller, &registration) {
+        span.in_scope(|| tracing::debug!(reason = refusal.message(), "refused the registration"));
+        return Err(refusal);
+    }
+    let (registered, cluster) = routers.registrar.register(registration).instrument(span).await?;
+    Ok(registration::answer(registered, cluster))
+}
+
+fn admit_registration(routers: &Routers, caller: &Caller, registration: &Registration) -> Result<(), Status> {
     if !caller.may_speak_for_router(&registration.router) {
-        return Err(wrong_identity(&caller, &format!("router {}", registration.router)));
+        return Err(wrong_identity(caller, &format!("router {}", registration.router)));
     }
     if routers.serving.is_removed() {
         return Err(NotServing::NotMember.into());
@@ -73,8 +85,7 @@ async fn register(routers: Arc<Routers>, caller: Caller, request: RegisterReques
             retry_after_ms: why.retry_after_ms,
         }
     })?;
-    let (registered, cluster) = routers.registrar.register(registration).await?;
-    Ok(registration::answer(registered, cluster))
+    Ok(())
 }
 
 /// A watch that has been admitted.

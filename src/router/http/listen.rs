@@ -35,6 +35,7 @@ impl ApiListener {
         let at = self.at.to_string();
         match listen(&self.at).await {
             Ok(incoming) => {
+                tracing::info!(address = %at, "listening for probes, metrics and status");
                 self.events.resolve(Kind::NotListening, &Subject::Address(at));
                 Some(incoming)
             }

@@ -13,6 +13,7 @@ mod judging;
 #[cfg(test)]
 pub(crate) mod model;
 mod saving;
+mod verdict_log;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -226,14 +227,12 @@ impl Keeper {
         if reset && let Some(fresh) = self.decide_without_history(&offer) {
             verdict = fresh;
         }
+        let is_unsigned = matches!(&verdict, Verdict::Adopt(held) if held.rank == Rank::Unsigned);
+        if is_unsigned && self.adoptions.take(&from, Instant::now()).is_err() {
+            verdict = Verdict::Refuse(Refusal::TooOften { from: offer.from });
+        }
+        verdict_log::accepted(&from, &verdict, self.state.held.list.as_ref());
         match verdict {
-            Verdict::Adopt(held)
-                if held.rank == Rank::Unsigned && self.adoptions.take(&from, Instant::now()).is_err() =>
-            {
-                let refusal = Refusal::TooOften { from: offer.from };
-                let late = self.refuse(&from, &refusal);
-                Answer::Nack { refusal, late }
-            }
             Verdict::Adopt(held) => {
                 if reset {
                     self.forget_history(&held, offer.from);
@@ -380,6 +379,7 @@ impl Keeper {
 
     /// Reports a refused offer. Returns whether it was only late.
     fn refuse(&self, from: &SessionPeer, refusal: &Refusal) -> bool {
+        verdict_log::refused(from, refusal);
         let late = self
             .adopted
             .is_some_and(|(version, at)| refusal.is_late(version, at.elapsed()));

@@ -189,6 +189,11 @@ async fn handshake(
         None => return Err(DialError::Ended("the stream ended".into())),
     };
     let peer = peer(&welcome, principal.as_ref(), &reservation)?;
+    tracing::debug!(
+        protocol = peer.protocol.get(),
+        reason = format!("the controller has chosen it from {}", ProtocolRange::SUPPORTED),
+        "negotiated the protocol"
+    );
     let known = context.known();
     let identity = identity_of(&peer, &known);
     // The ids of another cluster's controllers mean nothing here.

@@ -8,6 +8,7 @@
 mod acks;
 mod connect;
 mod connector;
+mod decisions;
 mod diagnosis;
 mod event_reporter;
 mod flaw;

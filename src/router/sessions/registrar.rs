@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::error::Elapsed;
 use tonic::Status;
 use tonic::transport::Channel;
 
 use super::{Context, TEXT_CHARS_MAX};
 use crate::list_store::RegistrationId;
+use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::BootId;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::retry;
@@ -92,16 +94,16 @@ pub fn description(config: &crate::config::RouterConfig) -> RegisterRequest {
 }
 
 /// Registers through this controller. Retries with backoff and returns only on success.
-pub(super) async fn register(context: Arc<Context>, mut client: RouterControlClient<Channel>) {
+pub(super) async fn register(context: Arc<Context>, mut client: RouterControlClient<Channel>, endpoint: Endpoint) {
     let registrar = &context.registrar;
     for attempt in 0.. {
         let mut requested = Duration::ZERO;
         {
             let _turn = registrar.turn.lock().await;
             let answer = tokio::time::timeout(context.timing.register, client.register(registrar.request())).await;
+            log_answer(&endpoint, &answer);
             match answer {
                 Ok(Ok(_)) => {
-                    tracing::debug!("registered");
                     context.telemetry.update(|status| status.registered = true);
                     return;
                 }
@@ -125,6 +127,15 @@ pub(super) async fn register(context: Arc<Context>, mut client: RouterControlCli
         }
         let backoff = retry::delay(context.timing.register_again, attempt, (context.random)());
         tokio::time::sleep(requested.max(backoff)).await;
+    }
+}
+
+fn log_answer<T>(endpoint: &Endpoint, answer: &Result<Result<T, Status>, Elapsed>) {
+    let _span = tracing::debug_span!("registration", %endpoint).entered();
+    match answer {
+        Ok(Ok(_)) => tracing::debug!("registered"),
+        Ok(Err(status)) => tracing::debug!(reason = excerpt(status.message(), TEXT_CHARS_MAX), "not registered"),
+        Err(_) => tracing::debug!(reason = "no response in time", "not registered"),
     }
 }
 

@@ -11,8 +11,10 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use super::connect::{DialError, OpenSession};
+use super::decisions::{log_choice, session_span};
 use super::migration::{PeerStatus, Requirement};
 use super::vetting::open_vetted;
 use super::{Context, log_failure, log_opened};
@@ -169,6 +171,7 @@ async fn find_from(
     let Some(live) = best else {
         return Err(pause_after(&errors, context.timing.retry_after_max, (context.random)()));
     };
+    log_choice(context, &live, current.suggested, errors.len());
     log_opened(context, &live);
     Ok(live)
 }
@@ -273,7 +276,8 @@ impl<'c> Round<'c> {
                 let (candidate, context) = (self.waiting.remove(place), Arc::clone(self.context));
                 self.tiers.push(candidate.tier);
                 self.running.push(Box::pin(async move {
-                    (candidate, open_vetted(&context, reservation).await)
+                    let span = session_span(&candidate.endpoint);
+                    (candidate, open_vetted(&context, reservation).instrument(span).await)
                 }));
             }
             // Other sessions use all remaining candidates.

@@ -8,6 +8,7 @@ mod newcomer;
 mod progress;
 mod promotion;
 pub(crate) mod services;
+mod steps;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,12 +17,13 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tracing::{Instrument as _, Span};
 
 pub(crate) use self::progress::pass_on;
 pub(crate) use self::turns::{Turn, Turns};
 
 use self::catching_up::added_but;
-use self::progress::{ProgressReporter, Report, describe, failed};
+use self::progress::{ProgressReporter, Report, describe};
 use crate::cluster::endorsing::ListSigner;
 use crate::cluster::host_guard::keeps_checks;
 use crate::cluster::leader::{LEADER_WITHIN, LIVE_WITHIN, Leader, Origin, forwarded};
@@ -29,27 +31,19 @@ use crate::events::audit::{Action, Audit, outcome};
 
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::maintenance::{check_links, check_reach, left_behind, membership, tolerance};
-use crate::transport::peers;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::membership_change::{Current, Plan, Request, Step, plan};
+use pilothouse_domain::membership_change::{Current, Plan, Refusal, Request, plan};
 use pilothouse_domain::services::judgement::Drain;
-use pilothouse_domain::state::{ClusterState, LogPosition};
+use pilothouse_domain::state::ClusterState;
 use pilothouse_proto::admin;
-use pilothouse_raft::{ChangeError, Node};
+use pilothouse_raft::Node;
 use pilothouse_rpc::convert::change::RequestedChange;
 use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::list_codec;
 
-/// Longest wait for a restart at new addresses, if the operator asked to wait. No other change runs meanwhile.
-const MOVED_WITHIN: Duration = Duration::from_secs(300);
-/// Longest wait for the signatures of the current list before a member leaves.
-const ENDORSED_WITHIN: Duration = Duration::from_secs(10);
 /// Longest wait for the response of a changed voter, before the failure tolerance is reported without it.
 const COUNTS_WITHIN: Duration = Duration::from_secs(1);
-
-const BOTH_MUST_SIGN: &str = "both voters must sign this change, and one does not store new entries; fix its disk or its \
-    network, or see `pilothouse help recovery`";
 
 /// Changes the membership. Clones share everything.
 #[derive(Clone)]
@@ -80,10 +74,9 @@ impl MembershipChanges {
                 .run(origin, Action::of(&asked), async { Err(AdminError::ChangeInProgress) })
                 .await;
         };
-        self.tasks.spawn(
-            "membership change",
-            self.clone().run(turn, term, asked, wire, origin, report),
-        );
+        let span = change_span(&asked);
+        let change = self.clone().run(turn, term, asked, wire, origin, report);
+        self.tasks.spawn("membership change", change.instrument(span));
         Ok(())
     }
 
@@ -101,7 +94,8 @@ impl MembershipChanges {
         {
             return Ok(plan);
         }
-        let (request, plan) = change.prepare(asked).await?;
+        let span = change_span(&asked);
+        let (request, plan) = change.prepare(asked).instrument(span).await?;
         let (now, present) = (self.leader.node().read(membership), self.leader.present());
         Ok(admin::ChangePlan {
             steps: plan
@@ -127,7 +121,9 @@ impl MembershipChanges {
             voters_min: 0,
             may_strand: false,
         };
-        change.run_steps(change.plan(&request)?).await.map(drop)
+        let span = change_span(&RequestedChange::Change(request.clone()));
+        let plan = span.in_scope(|| change.plan(&request))?;
+        change.run_steps(plan).instrument(span).await.map(drop)
     }
 
     async fn run(
@@ -180,10 +176,27 @@ impl MembershipChanges {
     }
 }
 
-/// Whether the signatures of the current list cannot be collected any more after this step. Routers need them to follow
-/// a cluster that shrinks to one voter.
-fn needs_saved_list(step: &Step) -> bool {
-    matches!(step, Step::RemoveLearner(_)) || matches!(step, Step::SetVoters(voters) if voters.len() == 1)
+fn change_span(asked: &RequestedChange) -> Span {
+    let change = match asked {
+        // A drain and a new controller cause this request too.
+        RequestedChange::Change(Request::SetServices(_)) => "bring the listed servers and drains up to date".to_owned(),
+        _ => Action::of(asked).words,
+    };
+    tracing::debug_span!("membership", change)
+}
+
+/// `live` are the controllers on which the plan may count.
+fn log_plan(planned: &Result<Plan, Refusal>, live: &BTreeSet<ControllerId>) {
+    let live = Vec::from_iter(live.iter().map(|id| id.get()));
+    match planned {
+        Ok(plan) => tracing::debug!(
+            steps = ?Vec::from_iter(plan.steps.iter().map(|step| describe(step, None))),
+            ?live,
+            reason = "each step leaves a live majority, and a list that routers accept",
+            "planned the change"
+        ),
+        Err(refusal) => tracing::debug!(?live, reason = refusal.to_string(), "refused the change"),
+    }
 }
 
 enum End {
@@ -378,96 +391,10 @@ impl MembershipChange<'_> {
                 live: &live,
                 lag_entries: &lag_entries,
             };
-            Ok(plan(&current, request, &judge)?)
+            let planned = plan(&current, request, &judge);
+            log_plan(&planned, &live);
+            Ok(planned?)
         })
-    }
-
-    /// Runs the steps of a plan. If the first step hands leadership over, returns the new leader, which does the rest.
-    async fn run_steps(&self, plan: Plan) -> Result<Option<ControllerId>, AdminError> {
-        let mut precondition = plan.precondition;
-        let absent = self.absent(&plan);
-        for step in &plan.steps {
-            let what = describe(step, absent);
-            self.reporter.report(what.clone()).await;
-            let is_unchanged = precondition == plan.precondition;
-            let failure = |why| match why {
-                ChangeError::NotLeader { .. } if is_unchanged => AdminError::NoLeader,
-                why => failed(&what, &why),
-            };
-            match step {
-                Step::HandOver { to } => {
-                    self.node().transfer_leadership(*to).await.map_err(failure)?;
-                    return Ok(Some(*to));
-                }
-                Step::NotifyRemoved(member) => {
-                    if let Err(status) = peers::notify_removed(self.node(), member).await {
-                        let why = status.message();
-                        self.reporter
-                            .report(format!("could not notify it; it will find out by itself: {why}"))
-                            .await;
-                    }
-                }
-                Step::AwaitApplied(id) if Some(*id) == absent => {}
-                step => {
-                    if let Some(trial) = self.trial_before(step) {
-                        let tried = self.execute(&trial, precondition).await;
-                        precondition = tried.map_err(|why| match why {
-                            ChangeError::Deadline { .. } => AdminError::StepFailed {
-                                step: what.clone(),
-                                reason: BOTH_MUST_SIGN.to_owned(),
-                            },
-                            why => failure(why),
-                        })?;
-                    }
-                    if needs_saved_list(step) {
-                        let endorsed = self.changes.endorsing.until_endorsed(ENDORSED_WITHIN).await;
-                        endorsed.map_err(|reason| AdminError::StepFailed {
-                            step: what.clone(),
-                            reason,
-                        })?;
-                    }
-                    let done = self.execute(step, precondition).await;
-                    precondition = done.map_err(failure)?;
-                }
-            }
-        }
-        Ok(None)
-    }
-
-    /// The step from two voters to one commits without the leaving voter, but its list needs that voter's signature. An
-    /// unchanged membership needs both, and so shows first that the leaving voter can still write and sign.
-    fn trial_before(&self, step: &Step) -> Option<Step> {
-        let voters = self.node().read(membership).voters();
-        let leaves_one = matches!(step, Step::SetVoters(next) if next.len() == 1);
-        (leaves_one && voters.len() == 2 && self.changes.endorsing.endorses()).then_some(Step::SetVoters(voters))
-    }
-
-    /// Repeats the confirmation of new addresses while the operator waits for it.
-    async fn execute(&self, step: &Step, precondition: LogPosition) -> Result<LogPosition, ChangeError> {
-        let deadline = Instant::now() + MOVED_WITHIN;
-        let waits = || self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
-        loop {
-            match new_addresses::execute(self.node(), step, precondition).await {
-                Err(ChangeError::Unconfirmed { id, at, reason }) if waits() && self.node().status().leads() => {
-                    self.reporter
-                        .report(format!("waiting for controller {id} to listen at {at}: {reason}"))
-                        .await;
-                }
-                done => return done,
-            }
-        }
-    }
-
-    /// The leaving controller if it does not respond, so that waiting for it would be in vain.
-    fn absent(&self, plan: &Plan) -> Option<ControllerId> {
-        plan.steps.iter().find_map(|step| match step {
-            Step::RemoveLearner(id) if !self.responds(*id) => Some(*id),
-            _ => None,
-        })
-    }
-
-    fn responds(&self, id: ControllerId) -> bool {
-        self.node().status().live(LIVE_WITHIN).any(|live| live == id)
     }
 }
 

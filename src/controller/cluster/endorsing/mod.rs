@@ -203,8 +203,14 @@ impl ListSigner {
         if is_enough(list, held, &signers) {
             return self.publisher.publish(list, &endorsements);
         }
+        let signed = signers.len();
+        let needed = signers_needed(list);
+        let _span = tracing::debug_span!("list", version = %list.version()).entered();
+        tracing::debug!(
+            reason = format!("it has {signed} of {needed} required signatures"),
+            "holding the list back"
+        );
         if followed.waits_long(list.version()) {
-            let (signed, needed) = (signers.len(), signers_needed(list));
             let message = format!(
                 "version {} has {signed} of {needed} required signatures",
                 list.version()

@@ -1,5 +1,6 @@
 //! What a router answers to offers and heartbeats, and the events that it reports.
 
+use super::decisions::session_span;
 use super::offers::AnswerMatch;
 use super::{Answer, Session, SessionEnded};
 use crate::transport::server::StreamEnded;
@@ -27,6 +28,8 @@ impl Session {
             AnswerMatch::Offer(offered) if unversioned => said.or(Some(offered)),
             _ => said,
         };
+        let _span = session_span(&self.live.router).entered();
+        tracing::debug!(version = version.map(display), "the router accepted the offer");
 
         let is_news = |version: &_| self.live.held().is_none_or(|held| held.version < *version);
         if let Some(version) = version.filter(is_news) {
@@ -69,6 +72,8 @@ impl Session {
             excerpt(&nack.reason, TEXT_CHARS_MAX),
             excerpt(&nack.message, TEXT_CHARS_MAX),
         );
+        let _span = session_span(&self.live.router).entered();
+        tracing::debug!(code = reason, reason = message, "the router refused the offer");
         self.live.hear(|facts| facts.last_refusal.clone_from(&reason));
         // Only a list that is too old can be late, so the flag is ignored for other reasons.
         let late = nack.late && reason.parse() == Ok(RefusalKind::Stale);

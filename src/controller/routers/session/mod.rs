@@ -4,6 +4,7 @@
 //! other one, and when it reads again it gets the newest list instead of a queue of old ones.
 
 mod answers;
+mod decisions;
 mod offers;
 mod opening;
 mod verdicts;
@@ -15,8 +16,9 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep_until;
 use tonic::{Code, Status, Streaming};
 
+use self::decisions::session_span;
 use self::offers::Offers;
-use self::opening::{Opened, open, unreadable};
+use self::opening::{Opened, Refusal, open, unreadable};
 use self::verdicts::SentVerdicts;
 use super::Routers;
 use super::traces::Span;
@@ -58,8 +60,8 @@ pub(crate) async fn run(
     // Boxed, so that its memory is not reserved for the whole session.
     let opened = match Box::pin(open(&service, &caller, &mut incoming)).await {
         Ok(opened) => opened,
-        Err(Ok(refused)) => return send(&mut replies, refused, &service).await.unwrap_or(()),
-        Err(Err(error)) => return replies.fail(error),
+        Err(Refusal::Message(refused)) => return send(&mut replies, *refused, &service).await.unwrap_or(()),
+        Err(Refusal::Error(error)) => return replies.fail(error),
     };
     let Opened {
         cluster,
@@ -93,6 +95,7 @@ pub(crate) async fn run(
     };
     session.service.applications.count_again(&session.live);
     let served = session.serve(&mut incoming).await;
+    session.log_end(&served);
     drop(subscription);
     session.service.applications.count_again(&session.live);
     if let Err(SessionEnded(Some(error))) = served {
@@ -221,6 +224,29 @@ impl Session {
         }
     }
 
+    fn log_end(&self, served: &Result<(), SessionEnded>) {
+        let reason = match served {
+            Ok(()) => "one side has closed it in order",
+            Err(SessionEnded(Some(error))) => error.message(),
+            Err(SessionEnded(None)) => "the router does not take further messages",
+        };
+        let _span = session_span(&self.live.router).entered();
+        tracing::debug!(reason, "the session ended");
+    }
+
+    fn log_offer(&self, list: &Publication, reset_trust: bool) {
+        let _span = session_span(&self.live.router).entered();
+        let reason = match &self.sent {
+            _ if reset_trust => "an operator has reset the router's trust",
+            None => "the session has begun",
+            Some(sent) if sent.answer == Answer::Nack => "the router has refused the last offer",
+            Some(sent) if sent.digest != list.encoding(self.live.protocol).digest => "the list has changed",
+            Some(sent) if sent.rank < list.held().rank => "the list has more signatures now",
+            Some(_) => "the router does not hold it yet",
+        };
+        tracing::debug!(version = %list.held().list.version(), reason, "offered a list");
+    }
+
     fn send(&mut self, kind: Kind) -> impl Future<Output = Result<(), StreamEnded>> {
         send(&mut self.replies, kind, &self.service)
     }
@@ -242,6 +268,8 @@ impl Session {
                 .as_ref()
                 .is_some_and(|sent| sent.digest == newest.held().digest);
             if is_sent || !newest.held().may_replace(&held, self.live.facts().signers.len()) {
+                let _span = session_span(&self.live.router).entered();
+                tracing::debug!(held = %held.version, reason = "the router holds a newer list", "offered no list");
                 return Ok(());
             }
         }
@@ -290,6 +318,7 @@ impl Session {
     }
 
     async fn send_list_as(&mut self, list: &Publication, reset_trust: bool) -> Result<(), StreamEnded> {
+        self.log_offer(list, reset_trust);
         let (encoded, rank) = (list.encoding(self.live.protocol), list.held().rank);
         let (nonce, digest) = (self.offers.make(list.held().list.version()), encoded.digest);
         // Only the first list of a session is not sent to all sessions at once.
@@ -379,7 +408,7 @@ impl Session {
             tokio::time::sleep(spread.mul_f64(share)).await;
         }
         self.send(convert::goodbye(farewell)).await?;
-        tracing::debug!(router = %self.live.router, "sent goodbye to the router");
+        tracing::debug!(router = %self.live.router, reason = ?farewell, "sent goodbye to the router");
         if draining {
             // The router closes the session after it has opened another one.
             let closed = async { while let Ok(Some(_)) = incoming.message().await {} };

@@ -1,19 +1,21 @@
 //! Decides on the first message of a session whether it is accepted.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tonic::{Code, Status, Streaming};
 
+use super::decisions::{log_protocol, session_span};
 use crate::list_publisher::Subscription;
 use crate::routers::Routers;
 use crate::transport::guard::wrong_identity;
 use pilothouse_domain::access::Caller;
-use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::ids::{ClusterId, RouterId};
 use pilothouse_domain::negotiation::negotiate;
 use pilothouse_domain::text::excerpt;
-use pilothouse_proto::router::RouterMessage;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_proto::router::{Hello, RouterMessage};
 use pilothouse_rpc::convert::services::bounded;
 use pilothouse_rpc::convert::session::{self as convert, Opening, PACED, SessionIntervals};
 use pilothouse_rpc::convert::verdicts;
@@ -33,43 +35,76 @@ pub(super) struct Opened {
     pub(super) welcome: Kind,
 }
 
-/// Waits for the first message, negotiates the protocol and adds the session. Errors are reported as messages of the
-/// protocol where it has one.
+/// The last message to a router whose session is not accepted.
+pub(super) enum Refusal {
+    /// The protocol has a message for this case.
+    Message(Box<Kind>),
+    Error(Status),
+}
+
+impl From<Kind> for Refusal {
+    fn from(message: Kind) -> Self {
+        Self::Message(Box::new(message))
+    }
+}
+
+impl Refusal {
+    fn log(&self) {
+        let reason = match self {
+            Self::Message(message) => match &**message {
+                Kind::Refused(refused) => refused.message.as_str(),
+                _ => "",
+            },
+            Self::Error(status) => status.message(),
+        };
+        tracing::debug!(reason, "refused the session");
+    }
+}
+
+/// Waits for the first message, negotiates the protocol and adds the session.
 pub(super) async fn open(
     service: &Routers,
     caller: &Caller,
     incoming: &mut Streaming<RouterMessage>,
-) -> Result<Opened, Result<Kind, Status>> {
-    let timeouts = service.timeouts;
-    let mut hello = match tokio::time::timeout(timeouts.hello, incoming.message()).await {
-        Err(_) => return Err(Ok(convert::hello_missing(timeouts.hello))),
-        Ok(Err(status)) => return Err(Err(unreadable(&status))),
-        Ok(Ok(None)) => {
-            return Err(Ok(convert::invalid(
-                "the stream ended before a hello",
-                "send Hello first",
-            )));
-        }
+) -> Result<Opened, Refusal> {
+    let hello = receive_hello(service.timeouts.hello, incoming)
+        .await
+        .inspect_err(Refusal::log)?;
+    // A malformed id stays out of the span. The refusal quotes it.
+    let _span = RouterId::new(hello.router_id.as_str())
+        .ok()
+        .map(|router| session_span(&router).entered());
+    accept(service, caller, hello).inspect_err(Refusal::log)
+}
+
+async fn receive_hello(timeout: Duration, incoming: &mut Streaming<RouterMessage>) -> Result<Hello, Refusal> {
+    let problem = match tokio::time::timeout(timeout, incoming.message()).await {
         Ok(Ok(Some(RouterMessage {
             kind: Some(FromRouter::Hello(hello)),
-        }))) => hello,
-        Ok(Ok(Some(_))) => {
-            return Err(Ok(convert::invalid(
-                "the first message is not a hello",
-                "send Hello first",
-            )));
-        }
+        }))) => return Ok(hello),
+        Err(_) => return Err(convert::hello_missing(timeout).into()),
+        Ok(Err(status)) => return Err(Refusal::Error(unreadable(&status))),
+        Ok(Ok(None)) => "the stream ended before a hello",
+        Ok(Ok(Some(_))) => "the first message is not a hello",
     };
+    Err(convert::invalid(problem, "send Hello first").into())
+}
+
+fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened, Refusal> {
     let outputs = hello.outputs.take().map(bounded);
     let zone = hello.zone.parse().ok();
     let opening: Opening =
-        convert::opening(hello).map_err(|why| Ok(convert::invalid(&why.to_string(), "correct the hello")))?;
+        convert::opening(hello).map_err(|why| convert::invalid(&why.to_string(), "correct the hello"))?;
     if !caller.may_speak_for_router(&opening.router) {
-        return Err(Err(wrong_identity(caller, &format!("router {}", opening.router))));
+        return Err(Refusal::Error(wrong_identity(
+            caller,
+            &format!("router {}", opening.router),
+        )));
     }
-    let info = service.info().map_err(|why| Ok(convert::not_serving(why)))?;
+    let info = service.info().map_err(convert::not_serving)?;
     let agreed = negotiate(&info.support, &opening.support)
-        .map_err(|why| Ok(convert::incompatible(&why, info.support.protocols)))?;
+        .map_err(|why| convert::incompatible(&why, info.support.protocols))?;
+    log_protocol(agreed.protocol, opening.support.protocols, info.support.protocols);
     let Opening {
         router,
         boot,
@@ -82,10 +117,8 @@ pub(super) async fn open(
     let has_verdicts = agreed.capabilities.contains(verdicts::CAPABILITY);
     // Its first report follows, and until then it must not count as too old for one.
     live.hear(|facts| facts.forwarding = (has_verdicts && facts.outputs.is_some()).then(Arc::default));
-    let subscription = service
-        .subscribe(live.clone())
-        .map_err(|why| Ok(convert::not_serving(why)))?;
-    let intervals = SessionIntervals::of(service.publisher.occupied(), timeouts.heartbeat);
+    let subscription = service.subscribe(live.clone()).map_err(convert::not_serving)?;
+    let intervals = SessionIntervals::of(service.publisher.occupied(), service.timeouts.heartbeat);
     let welcome = convert::welcome(&info, &agreed, service.serving.leader(), intervals);
     let paced = agreed.capabilities.contains(PACED);
     Ok(Opened {

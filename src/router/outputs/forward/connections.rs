@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::{Poll, Waker, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -12,6 +12,7 @@ use slab::Slab;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
+use super::client_address::ClientAddress;
 use super::relay::Relay;
 use super::sockets;
 use super::target::Target;
@@ -51,6 +52,7 @@ pub(super) type Permit = [OwnedSemaphorePermit; 2];
 
 struct Connection {
     relay: Relay,
+    from: ClientAddress,
     task: Task,
     has_keepalive: bool,
     is_closing: bool,
@@ -62,6 +64,13 @@ struct Connection {
 impl Connection {
     fn overdue(&self) -> Option<Retransmissions> {
         sockets::retransmissions(&self.relay.server).filter(|sent| sent.are_overdue())
+    }
+
+    fn log_end(&self, reason: std::fmt::Arguments<'_>) {
+        let _span = self.from.span().entered();
+        let [bytes_sent, bytes_received] = self.relay.moved();
+        let server = &self.relay.link.target.address;
+        tracing::debug!(%server, bytes_sent, bytes_received, reason = reason.to_string(), "the connection ended");
     }
 }
 
@@ -76,17 +85,25 @@ impl Drop for Task {
 
 /// Resets a connection if it is still open and meets the condition. Returns whether it did.
 fn reset_if(slot: &Slot, reason: ResetReason, condition: impl FnOnce(&mut Connection) -> bool) -> bool {
-    let taken = slot.lock().take_if(condition);
-    taken
-        .inspect(|connection| connection.relay.link.target.metrics.resets.count(reason))
-        .is_some()
+    let Some(connection) = slot.lock().take_if(condition) else {
+        return false;
+    };
+    connection.relay.link.target.metrics.resets.count(reason);
+    connection.log_end(format_args!("the router has reset it: {}", <&str>::from(reason)));
+    true
 }
 
 impl Connections {
     /// Adds a connection, and returns the future that passes its bytes until it ends.
-    pub(super) fn add(self: &Arc<Self>, relay: Relay, permit: Option<Permit>) -> impl Future<Output = ()> + use<> {
+    pub(super) fn add(
+        self: &Arc<Self>,
+        relay: Relay,
+        from: ClientAddress,
+        permit: Option<Permit>,
+    ) -> impl Future<Output = ()> + use<> {
         let slot = Arc::new(Mutex::new(Some(Connection {
             relay,
+            from,
             task: Task(Waker::noop().clone()),
             has_keepalive: false,
             is_closing: false,
@@ -98,8 +115,9 @@ impl Connections {
             let mut held = slot.lock();
             if let Some(connection) = &mut *held {
                 connection.task.0.clone_from(cx.waker());
-                if connection.relay.poll(cx).is_pending() {
-                    return Poll::Pending;
+                match ready!(connection.relay.poll(cx)) {
+                    Ok(()) => connection.log_end(format_args!("both sides have closed it")),
+                    Err(error) => connection.log_end(format_args!("{error}")),
                 }
                 connection.task.0 = Waker::noop().clone();
             }

@@ -35,7 +35,10 @@ impl Forwarder {
                 Err(refusal) => Dialed::Refused(refusal),
             },
             () = self.gives_up.cancelled() => Dialed::Interrupted,
-            true = has_left => Dialed::ClientLeft,
+            true = has_left => {
+                tracing::debug!("the client left before a server answered");
+                Dialed::ClientLeft
+            }
         }
     }
 
@@ -57,6 +60,7 @@ impl Forwarder {
         if *self.has_had_verdict.borrow() {
             return;
         }
+        tracing::debug!(reason = "the saved primary may be outdated", "waiting for a controller");
         let mut has_had_verdict = self.has_had_verdict.subscribe();
         tokio::select! {
             _ = has_had_verdict.wait_for(|has_had| *has_had) => {}
@@ -86,9 +90,12 @@ impl Forwarder {
     async fn connect_to_first(&self) -> Result<(TcpStream, Link), Refusal> {
         let vacant_until = *self.vacancy.borrow();
         if let Some(until) = vacant_until {
+            if Instant::now() < until {
+                tracing::debug!(reason = "no primary passes its health check", "waiting for a primary");
+            }
             let _ = timeout_at(until, self.vacancy.subscribe().wait_for(Option::is_none)).await;
         }
-        let order = self.targets.lock().order();
+        let order = self.targets.lock().order(&self.config.service);
         let mut refusal = Refusal::Unreachable;
         for group in order.chunk_by(|(_, round), (_, next)| round == next) {
             let attempts = (0..group.len()).map(|index| Target::connect(group[index].0.clone()));

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::client_address::ClientAddress;
 use super::refusals::Refusal;
 use super::relay::Relay;
 use super::{ForwardMetrics, Forwarder, PAUSE_TIMEOUT, Shared, preflight, sockets};
@@ -131,7 +132,10 @@ impl Forwarders {
         }
         for (forwarder, client) in waiting {
             match sockets::adopt(client) {
-                Ok(client) => forwarder.admit(client),
+                Ok(client) => {
+                    let from = ClientAddress::of(&client);
+                    forwarder.admit(client, from);
+                }
                 Err(_) => forwarder.refusals.add(Refusal::Handover),
             }
         }
@@ -173,7 +177,10 @@ impl Forwarders {
                     (Some(listener), _, Some(heir)) => heir.inherit_listener(descriptors.pop(), &listener),
                     (Some(_), _, None) => {}
                     (None, Some(connection), _) => match owner.resume(connection, descriptors) {
-                        Some(relay) => drop(tokio::spawn(owner.connections.add(relay, owner.permit()))),
+                        Some(relay) => {
+                            let from = ClientAddress::of(&relay.client);
+                            tokio::spawn(owner.connections.add(relay, from, owner.permit()));
+                        }
                         None => owner.refusals.add(Refusal::Handover),
                     },
                     (None, None, Some(heir)) => waiting.extend(descriptors.pop().map(|client| (heir.clone(), client))),

@@ -14,9 +14,10 @@
 //! | `strays` | connections that the primary's name has led to another server |
 //! | `trace` | tells a lost host from a lost link |
 //! | `sockets` | options and probes |
-//! | `refusals`, `resets`, `metrics` | what the operator sees |
+//! | `refusals`, `resets`, `metrics`, `client_address` | what the operator sees |
 
 mod affinity;
+mod client_address;
 mod connections;
 mod dead_host;
 mod dialing;
@@ -47,7 +48,9 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
+use tracing::Instrument as _;
 
+use self::client_address::ClientAddress;
 use self::connections::{Connections, Permit};
 use self::dialing::Dialed;
 pub(crate) use self::forwarders::Forwarders;
@@ -262,7 +265,11 @@ impl Forwarder {
         if !listed.iter().all(|target| target.is_alias()) {
             listed.retain(|target| !target.is_alias());
         }
-        port.update(&listed.iter().flat_map(|target| target.known()).collect::<Vec<_>>())
+        port.update(&listed.iter().flat_map(|target| target.known()).collect::<Vec<_>>())?;
+        if port.has_begun_to_listen() {
+            tracing::info!(address = %self.config.listen, service = %self.config.service, "listening for clients");
+        }
+        Ok(())
     }
 
     /// Fails with a message for the operator if the list lacks the service.
@@ -325,7 +332,7 @@ impl Forwarder {
         };
         loop {
             match listener.accept().await {
-                Ok((client, _)) => self.admit(client),
+                Ok((client, from)) => self.admit(client, ClientAddress::new(from)),
                 Err(error) => {
                     if descriptors::is_exhausted(&error) {
                         self.refusals.add(Refusal::Descriptors);
@@ -343,7 +350,7 @@ impl Forwarder {
         Some([own, shared])
     }
 
-    fn admit(self: &Arc<Self>, client: TcpStream) {
+    fn admit(self: &Arc<Self>, client: TcpStream, from: ClientAddress) {
         let mut permit = self.permit();
         if permit.is_none() && self.connections.evict() {
             permit = self.permit();
@@ -351,23 +358,38 @@ impl Forwarder {
         match permit {
             Some(permit) => drop(tokio::spawn(self.clone().serve(
                 client,
+                from,
                 permit,
                 self.connecting.token(),
             ))),
-            None => self.refusals.add(Refusal::Limit),
+            None => self.refuse(from, Refusal::Limit),
         }
     }
 
-    async fn serve(self: Arc<Self>, client: TcpStream, permit: Permit, connecting: TaskTrackerToken) {
+    fn refuse(&self, from: ClientAddress, refusal: Refusal) {
+        let _span = from.span().entered();
+        tracing::debug!(service = %self.config.service, reason = refusal.reason(), "refused the client");
+        self.refusals.add(refusal);
+    }
+
+    async fn serve(
+        self: Arc<Self>,
+        client: TcpStream,
+        from: ClientAddress,
+        permit: Permit,
+        connecting: TaskTrackerToken,
+    ) {
         // The attempt is boxed, so that an idle connection does not keep its memory.
-        let (server, link) = match Box::pin(self.connect_for(&client)).await {
+        let (server, link) = match Box::pin(self.connect_for(&client).instrument(from.span())).await {
             Dialed::Connected(server, link) => (server, link),
-            Dialed::Refused(refusal) => return self.refusals.add(refusal),
+            Dialed::Refused(refusal) => return self.refuse(from, refusal),
             Dialed::ClientLeft => return,
             Dialed::Interrupted => return self.unserved.lock().push(client),
         };
         let target = link.target.clone();
-        let relaying = self.connections.add(Relay::new(client, server, link), Some(permit));
+        let relaying = self
+            .connections
+            .add(Relay::new(client, server, link), from, Some(permit));
         // The primary may have changed while this client connected.
         if self.targets.lock().is_bypassed(&target) {
             self.connections.reset(&target, ResetReason::NotPrimary);

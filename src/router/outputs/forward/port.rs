@@ -14,6 +14,8 @@ pub(super) struct Port {
     listener: Option<TcpListener>,
     /// The application and the forwarder have listened at the same time, so the application does not bind all addresses.
     is_shared: bool,
+    /// The listener was bound or inherited since the last call of `has_begun_to_listen`.
+    is_new: bool,
 }
 
 impl Port {
@@ -23,11 +25,17 @@ impl Port {
             keepalive,
             listener: None,
             is_shared: false,
+            is_new: false,
         }
     }
 
     pub(super) const fn listener(&self) -> Option<&TcpListener> {
         self.listener.as_ref()
+    }
+
+    /// Returns true once for each listener.
+    pub(super) fn has_begun_to_listen(&mut self) -> bool {
+        std::mem::take(&mut self.is_new)
     }
 
     /// Gives up the listener, with whether the port is shared.
@@ -40,6 +48,7 @@ impl Port {
         let _ = sockets::keep_alive(&listener, self.keepalive);
         self.listener = TcpListener::from_std(listener.into()).ok();
         self.is_shared = is_shared;
+        self.is_new = true;
     }
 
     /// Listens, unless one of the service's addresses needs the port. Fails with a message for the operator.
@@ -57,6 +66,7 @@ impl Port {
         if self.listener.is_none() {
             let listener = sockets::listen(self.at, self.keepalive);
             self.listener = Some(listener.map_err(|error| format!("cannot listen: {error}{}", remedy(&error)))?);
+            self.is_new = true;
         }
         self.is_shared = !own.is_empty() && (self.is_shared || is_running());
         Ok(())

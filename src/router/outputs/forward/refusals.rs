@@ -23,6 +23,18 @@ pub(super) enum Refusal {
     Ports,
 }
 
+impl Refusal {
+    pub(super) const fn reason(self) -> &'static str {
+        match self {
+            Self::Unreachable => "no server has accepted the connection",
+            Self::Handover => "the handover has failed",
+            Self::Limit => "the limit of connections is reached",
+            Self::Descriptors => "the limit of open files is reached",
+            Self::Ports => "this host has no free port",
+        }
+    }
+}
+
 pub(super) struct Refusals {
     listen: SocketAddr,
     metrics: ForwardMetrics,

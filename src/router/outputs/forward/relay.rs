@@ -44,7 +44,7 @@ struct Pipe {
 
 /// A client and its server. Dropping the relay resets both sides, unless both have ended in order.
 pub(super) struct Relay {
-    client: TcpStream,
+    pub(super) client: TcpStream,
     pub(super) server: TcpStream,
     pub(super) link: Link,
     up: Pipe,
@@ -133,7 +133,8 @@ impl Relay {
         }
     }
 
-    const fn moved(&self) -> [u64; 2] {
+    /// The bytes that the client has sent, and those that the server has sent.
+    pub(super) const fn moved(&self) -> [u64; 2] {
         [self.up.read_bytes, self.down.read_bytes]
     }
 

@@ -123,9 +123,14 @@ impl Target {
     /// Connects for a client.
     pub(super) async fn connect(self: Arc<Self>) -> Result<(TcpStream, Link), Refusal> {
         let error = match self.first(sockets::connect).await {
-            Ok((server, peer)) => return Ok((server, self.link(peer))),
+            Ok((server, peer)) => {
+                // The server sees the client under the address `from`.
+                tracing::debug!(server = %self.address, from = server.local_addr().ok().map(display), "connected");
+                return Ok((server, self.link(peer)));
+            }
             Err(error) => error,
         };
+        tracing::debug!(server = %self.address, reason = error.to_string(), "cannot connect");
         // A shortage on this host says nothing about the address.
         if descriptors::is_exhausted(&error) {
             return Err(Refusal::Descriptors);

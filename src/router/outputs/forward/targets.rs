@@ -203,13 +203,21 @@ impl Targets {
     }
 
     /// The addresses in the order in which the next connection tries them, each with its round.
-    pub(super) fn order(&mut self) -> Vec<(Arc<Target>, usize)> {
+    pub(super) fn order(&mut self, service: &ServiceName) -> Vec<(Arc<Target>, usize)> {
         self.turn = self.turn.wrapping_add(1);
-        let order = self
-            .mode
-            .order(&self.candidates(), self.zone.as_ref(), self.turn)
-            .into_iter();
+        let candidates = self.candidates();
+        let order = self.mode.order(&candidates, self.zone.as_ref(), self.turn);
+        match order.first() {
+            Some(&(first, _)) => tracing::debug!(
+                %service,
+                server = %candidates[first].backend.address,
+                reason = self.mode.explain(&candidates, self.zone.as_ref(), first),
+                "chose a server"
+            ),
+            None => tracing::debug!(%service, reason = "the list has no such service", "cannot choose a server"),
+        }
         order
+            .into_iter()
             .map(|(index, round)| (self.entries[index].target.clone(), round))
             .collect()
     }

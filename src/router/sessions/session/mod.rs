@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::connect::{OpenSession, report_if_unreadable};
+use super::decisions::session_span;
 use super::diagnosis::diagnosis;
 use super::event_reporter::ReportedConditions;
 use super::flaw::{Flaw, PublishedList, digest_in};
@@ -120,7 +121,8 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
         live,
     };
     if !session.is_foreign() {
-        session.registration = Box::pin(register(context.clone(), session.live.client.clone()));
+        let endpoint = session.live.reservation.endpoint().clone();
+        session.registration = Box::pin(register(context.clone(), session.live.client.clone(), endpoint));
     }
     let began = Instant::now();
     let mut end = session.run().await;
@@ -377,6 +379,7 @@ impl Session {
     /// Handles a stream error. If a message was undecodable, the keeper reports it to the operator.
     async fn handle_stream_error(&mut self, status: &Status) -> Option<End> {
         report_if_unreadable(&self.context, &self.live.peer, status).await;
+        let _span = session_span(self.live.reservation.endpoint()).entered();
         tracing::debug!(code = ?status.code(), error = status.message(), "the stream broke");
         self.handle_loss("the stream broke")
     }

@@ -3,6 +3,7 @@
 use tokio::time::Instant;
 
 use super::{End, Session};
+use crate::sessions::decisions::log_search;
 use crate::sessions::flaw::{Flaw, PublishedList};
 use crate::sessions::migration::Requirement;
 use crate::sessions::reach::is_listed;
@@ -85,6 +86,7 @@ impl Session {
         {
             return;
         }
+        log_search(&self.live, wanted);
         self.wanted.send_replace(wanted);
         // A search for the own zone may have run for days, and its long pauses must not delay an urgent one.
         if self.searching_for == Some(Requirement::Near) && !std::mem::replace(&mut self.hurried, true) {

@@ -1,6 +1,7 @@
 //! How a forwarder uses verdicts. They order the addresses of the list, and never add or remove one (P14).
 
 mod failure;
+mod reasons;
 
 use std::time::Duration;
 

@@ -183,3 +183,64 @@ fn a_failing_server_keeps_its_connections_for_the_grace() {
         assert_eq!(first_reset, expected, "{status:?}, {silence_s}, {none_passes_s:?}");
     }
 }
+
+#[test]
+fn explanation_gives_each_avoided_server_a_drawback_that_it_has() {
+    for_all(|candidates| {
+        let (first, _) = Mode::Balanced.order(candidates, None, 0)[0];
+        let reason = Mode::Balanced.explain(candidates, None, first);
+        assert!(!reason.contains(&address(first).to_string()), "{reason}");
+        assert_eq!(
+            reason.contains("all servers in the router's list fail"),
+            candidates.iter().all(|one| one.verdict == Some(Failing))
+        );
+        for (place, candidate) in candidates.iter().enumerate() {
+            let Some((_, rest)) = reason.split_once(&format!("{} ", address(place))) else {
+                assert_eq!(candidate.verdict, candidates[first].verdict, "{reason}");
+                assert_eq!(candidate.backend.drained, candidates[first].backend.drained, "{reason}");
+                continue;
+            };
+            let is_true = match rest.split(';').next().unwrap() {
+                "fails its health check" => candidate.verdict == Some(Failing),
+                "accepts no connections" => candidate.health == Health::Down,
+                "is drained" => candidate.backend.drained,
+                "has not been checked yet" => candidate.verdict.is_none(),
+                "does not answer its clients" => candidate.health == Health::Mute,
+                _ => false,
+            };
+            assert!(is_true, "{reason}: {candidates:?}");
+        }
+    });
+}
+
+#[test]
+fn explanation_names_the_primary_the_zone_and_stickiness() {
+    let zone: Zone = "east".parse().unwrap();
+    let mut backends = [0, 1, 2].map(|place| backend(place, false));
+    backends[0].zone = Some(zone.clone());
+    backends[1].zone = Some(zone.clone());
+    let candidates = [0, 1, 2].map(|place| Candidate {
+        affinity: place as u64,
+        backend: &backends[place],
+        health: Health::Up,
+        verdict: Some(Passing),
+    });
+    assert_eq!(
+        Mode::Primary(Some(address(1))).explain(&candidates, None, 1),
+        "it is the primary"
+    );
+    let failing = [Candidate {
+        verdict: Some(Failing),
+        ..candidates[0]
+    }];
+    let reason = Mode::Primary(Some(address(0))).explain(&failing, None, 0);
+    assert!(reason.contains("fails its health check"), "{reason}");
+    assert_eq!(
+        Mode::Primary(None).explain(&candidates[..1], None, 0),
+        "no primary is known; it is the only server in the router's list"
+    );
+    assert_eq!(
+        Mode::Balanced.explain(&candidates, Some(&zone), 0),
+        "it is the best server; h1:1 is not this router's sticky server; h2:1 is in another zone"
+    );
+}

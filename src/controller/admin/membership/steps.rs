@@ -1,0 +1,120 @@
+//! Runs the steps of a planned change of membership, one after the other.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::progress::{describe, failed};
+use super::{MembershipChange, new_addresses};
+use crate::cluster::leader::LIVE_WITHIN;
+use crate::cluster::maintenance::membership;
+use crate::transport::peers;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::{Plan, Step};
+use pilothouse_domain::state::LogPosition;
+use pilothouse_raft::ChangeError;
+use pilothouse_rpc::errors::AdminError;
+
+/// Longest wait for a restart at new addresses, if the operator asked to wait. No other change runs meanwhile.
+const MOVED_WITHIN: Duration = Duration::from_secs(300);
+/// Longest wait for the signatures of the current list before a member leaves.
+const ENDORSED_WITHIN: Duration = Duration::from_secs(10);
+
+const BOTH_MUST_SIGN: &str = "both voters must sign this change, and one does not store new entries; fix its disk or its \
+    network, or see `pilothouse help recovery`";
+
+impl MembershipChange<'_> {
+    /// Runs the steps of a plan. If the first step hands leadership over, returns the new leader, which does the rest.
+    pub(super) async fn run_steps(&self, plan: Plan) -> Result<Option<ControllerId>, AdminError> {
+        let mut precondition = plan.precondition;
+        let absent = self.absent(&plan);
+        for step in &plan.steps {
+            let what = describe(step, absent);
+            self.reporter.report(what.clone()).await;
+            let is_unchanged = precondition == plan.precondition;
+            let failure = |why| match why {
+                ChangeError::NotLeader { .. } if is_unchanged => AdminError::NoLeader,
+                why => failed(&what, &why),
+            };
+            match step {
+                Step::HandOver { to } => {
+                    self.node().transfer_leadership(*to).await.map_err(failure)?;
+                    return Ok(Some(*to));
+                }
+                Step::NotifyRemoved(member) => {
+                    if let Err(status) = peers::notify_removed(self.node(), member).await {
+                        let why = status.message();
+                        self.reporter
+                            .report(format!("could not notify it; it will find out by itself: {why}"))
+                            .await;
+                    }
+                }
+                Step::AwaitApplied(id) if Some(*id) == absent => {}
+                step => {
+                    if let Some(trial) = self.trial_before(step) {
+                        let tried = self.execute(&trial, precondition).await;
+                        precondition = tried.map_err(|why| match why {
+                            ChangeError::Deadline { .. } => AdminError::StepFailed {
+                                step: what.clone(),
+                                reason: BOTH_MUST_SIGN.to_owned(),
+                            },
+                            why => failure(why),
+                        })?;
+                    }
+                    if needs_saved_list(step) {
+                        let endorsed = self.changes.endorsing.until_endorsed(ENDORSED_WITHIN).await;
+                        endorsed.map_err(|reason| AdminError::StepFailed {
+                            step: what.clone(),
+                            reason,
+                        })?;
+                    }
+                    let done = self.execute(step, precondition).await;
+                    precondition = done.map_err(failure)?;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The step from two voters to one commits without the leaving voter, but its list needs that voter's signature. An
+    /// unchanged membership needs both, and so shows first that the leaving voter can still write and sign.
+    fn trial_before(&self, step: &Step) -> Option<Step> {
+        let voters = self.node().read(membership).voters();
+        let leaves_one = matches!(step, Step::SetVoters(next) if next.len() == 1);
+        (leaves_one && voters.len() == 2 && self.changes.endorsing.endorses()).then_some(Step::SetVoters(voters))
+    }
+
+    /// Repeats the confirmation of new addresses while the operator waits for it.
+    async fn execute(&self, step: &Step, precondition: LogPosition) -> Result<LogPosition, ChangeError> {
+        let deadline = Instant::now() + MOVED_WITHIN;
+        let waits = || self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
+        loop {
+            match new_addresses::execute(self.node(), step, precondition).await {
+                Err(ChangeError::Unconfirmed { id, at, reason }) if waits() && self.node().status().leads() => {
+                    self.reporter
+                        .report(format!("waiting for controller {id} to listen at {at}: {reason}"))
+                        .await;
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// The leaving controller if it does not respond, so that waiting for it would be in vain.
+    pub(super) fn absent(&self, plan: &Plan) -> Option<ControllerId> {
+        plan.steps.iter().find_map(|step| match step {
+            Step::RemoveLearner(id) if !self.responds(*id) => Some(*id),
+            _ => None,
+        })
+    }
+
+    fn responds(&self, id: ControllerId) -> bool {
+        self.node().status().live(LIVE_WITHIN).any(|live| live == id)
+    }
+}
+
+/// Whether the signatures of the current list cannot be collected any more after this step. Routers need them to follow
+/// a cluster that shrinks to one voter.
+fn needs_saved_list(step: &Step) -> bool {
+    matches!(step, Step::RemoveLearner(_)) || matches!(step, Step::SetVoters(voters) if voters.len() == 1)
+}
