@@ -5,9 +5,11 @@ use std::ffi::OsString;
 use clap::FromArgMatches as _;
 use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
+use tracing::Level;
 
 use crate::arguments::{Arguments, Command};
 use crate::cluster::naming;
+use crate::shell::host_daemons;
 use crate::shell::if_needed::{IF_NEEDED, IfDone};
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
@@ -58,7 +60,10 @@ fn report(failure: &Failure, console: Console) -> ExitStatus {
         let tone = if label == "error:" { Tone::Bad } else { Tone::Strong };
         console.err_paint(tone, label)
     });
-    console.note(text.trim_end());
+    console.note_at(Level::ERROR, text.trim_end());
+    if let Some(hint) = host_daemons::hint_after_denial(&text) {
+        console.note(&format!("{} {hint}", console.err_paint(Tone::Strong, "hint:")));
+    }
     failure.status()
 }
 

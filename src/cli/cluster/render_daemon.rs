@@ -17,6 +17,9 @@ use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_proto::admin::Inspection;
 use pilothouse_rpc::convert::verdicts;
 
+/// A router that was restarted without its flag looks healthy otherwise.
+const NO_OUTPUT: &str = "none; --forward is not saved, so give it at every start, or put the forwarder into a file";
+
 /// An address or member, with its response or the reason why there is none.
 pub type InspectionResult = (String, Result<Inspection, String>);
 
@@ -103,6 +106,9 @@ pub fn router(own: &Value, style: Style) -> String {
         ),
     ];
     lines.extend(each("outputs").flat_map(|one| output(one, &primaries)));
+    if own["outputs"].as_array().is_some_and(Vec::is_empty) {
+        lines.push(("output", NO_OUTPUT.to_owned()));
+    }
     with_problems(
         style,
         lines,

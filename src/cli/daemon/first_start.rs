@@ -10,6 +10,7 @@ use crate::shell::process::signals;
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_ops::service_manager::ServiceManager;
 use tokio::time::{Duration, Instant};
+use tracing::Level;
 
 const RETRY: Backoff = Backoff {
     base: Duration::from_millis(500),
@@ -56,7 +57,7 @@ pub(crate) async fn patiently<T>(
             }
             if Instant::now() >= note_at {
                 let (reason, hint) = failure.into_texts();
-                console.note(&format!("waiting for the cluster: {reason}\nhint: {hint}"));
+                console.note_at(Level::WARN, &format!("waiting for the cluster: {reason}\nhint: {hint}"));
                 note_at = Instant::now() + NOTED_EVERY;
             }
             tokio::time::sleep(delay(RETRY, failures, rand::random())).await;

@@ -7,6 +7,7 @@ pub(crate) mod controller;
 mod defaults;
 pub(crate) mod enrolment_arguments;
 pub(crate) mod first_start;
+mod fleet_file;
 pub(crate) mod health;
 pub(crate) mod process;
 pub(crate) mod reset;

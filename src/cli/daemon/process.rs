@@ -1,11 +1,15 @@
 //! Starts a daemon: sets up logging, the runtime, signal handlers and notifications to the service manager.
 
 use std::future::Future;
+use std::path::Path;
 
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use super::change::listening::{self, Reloadable, Sources};
+use crate::shell::config_layers::variables;
+use crate::shell::configured::Daemon;
+use crate::shell::host_daemons::{self, SYSTEM_SETTINGS};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -16,13 +20,32 @@ use pilothouse_ops::service_manager::ServiceManager;
 use pilothouse_ops::{ReadySignal, descriptors, log_queue};
 
 /// Names the short way to a daemon that has no configuration file.
-pub(crate) fn without_settings(failure: Failure, file: Option<std::path::PathBuf>, flag: &str) -> Failure {
-    match file {
-        Some(_) => failure,
-        None => failure.hint(format!(
-            "start it with {flag} (`pilothouse help controllers`, `pilothouse help fleet`), or with --config FILE"
-        )),
+pub(crate) fn without_settings<T: Daemon>(failure: Failure, sources: &Sources, flag: &str) -> Failure {
+    if sources.file.is_some() {
+        return failure;
     }
+    let is_described = !sources.flags.is_empty() || variables().is_ok_and(|variables| !variables.is_empty());
+    failure
+        .hint(format!(
+            "start it with {flag} (`pilothouse help controllers`, `pilothouse help fleet`), or with --config FILE"
+        ))
+        .or_advice(host_daemons::instead_of_run(T::ROLE, flag).filter(|_| !is_described))
+}
+
+fn log_start(role: &str, config: Option<&Path>) {
+    let config = config.and_then(|file| std::path::absolute(file).ok());
+    // A configuration that was written by hand may lie anywhere, and then the daemon has no home.
+    let home = config
+        .as_deref()
+        .and_then(Path::parent)
+        .filter(|home| home.join("tls").is_dir());
+    let home = home.filter(|home| *home != Path::new(SYSTEM_SETTINGS));
+    tracing::info!(
+        version = %env!("CARGO_PKG_VERSION"),
+        home = home.map(debug),
+        config = config.as_deref().map(debug),
+        "starting the {role}"
+    );
 }
 
 /// Runs a daemon until it returns. A signal cancels the token that it receives. It must send the [`ReadySignal`] once
@@ -38,6 +61,7 @@ where
     F: Future<Output = Result<(), Failure>>,
 {
     logging::start(log.format, &log.level, console.err_colour())?;
+    log_start(T::ROLE, sources.file.as_deref());
     if let Err(error) = descriptors::raise_limit() {
         tracing::warn!(%error, "cannot raise the limit of open files; the current limit stays in effect");
     }

@@ -40,9 +40,9 @@ pub enum DebugCommand {
         #[command(flatten)]
         reach: Reach,
     },
-    /// Change the log filter of controllers until they restart
+    /// Change the log filter of controllers until they restart or reload
     LogLevel {
-        /// A level, also by module, as in info,pilothouse::raft=debug
+        /// A level, also by subject or module, as in info,session=debug; `pilothouse help troubleshooting` lists the subjects
         filter: String,
         /// Only on the controller with this id, name or host [default: on all]
         #[arg(long, value_name = "ID")]

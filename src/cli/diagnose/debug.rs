@@ -44,6 +44,9 @@ async fn log_level(
     console: Console,
 ) -> Result<ExitStatus, Failure> {
     logging::parse(filter)?;
+    for warning in logging::unknown_subjects(filter) {
+        console.note(&format!("warning: {warning}"));
+    }
     let ids = match only {
         Some(id) => vec![id.get()],
         None => status::ask(reach)

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::config_layers::{FlagValue, Layers, MergedConfig, Origin, Origins, RawConfig, load, variables};
+use super::host_daemons;
 use super::moved_home::MovedHome;
 use super::output::failure::Failure;
 use pilothouse_ops::config::{InvalidConfig, Problem};
@@ -10,6 +11,7 @@ use pilothouse_ops::config::{InvalidConfig, Problem};
 /// The raw configuration of a daemon, which can be validated.
 pub(crate) trait Daemon: RawConfig {
     type Config;
+    const ROLE: &str;
 
     fn resolve(self) -> Result<Self::Config, InvalidConfig>;
 }
@@ -46,7 +48,12 @@ fn find_move<T>(layers: &Layers, loaded: &MergedConfig<T>) -> Option<MovedHome> 
 }
 
 pub(crate) fn configured<T: Daemon>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<T::Config, Failure> {
-    validated(layered::<T>(file, flags)?)
+    let has_no_source = file.is_none() && flags.is_empty() && variables()?.is_empty();
+    let config = validated(layered::<T>(file, flags)?);
+    if has_no_source {
+        return config.map_err(|failure| failure.or_advice(host_daemons::without_settings(&[T::ROLE])));
+    }
+    config
 }
 
 pub(crate) fn validated<T: Daemon>(loaded: MergedConfig<T>) -> Result<T::Config, Failure> {

@@ -7,6 +7,7 @@ use clap::Arg;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use nix::unistd::{AccessFlags, access};
 
+use super::host_daemons::{SYSTEM_SETTINGS, SYSTEM_STATE};
 use super::output::text::shell_word;
 use super::{first_process, user_home};
 
@@ -55,7 +56,7 @@ fn usual(role: &str) -> PathBuf {
     match of_unit.iter().find(|path| path.ends_with(role)).or(of_unit.first()) {
         Some(path) => path.clone(),
         None if nix::unistd::geteuid().is_root() && var_os("XDG_STATE_HOME").is_none() => {
-            Path::new("/var/lib/pilothouse").join(role)
+            Path::new(SYSTEM_STATE).join(role)
         }
         None => of_user(role),
     }
@@ -129,7 +130,7 @@ pub(crate) fn written_config(role: &str) -> Option<PathBuf> {
 /// The configuration of this host's daemon: the one that it has written, the package's, or the container's.
 pub(crate) fn config(role: &str) -> Option<PathBuf> {
     written_config(role)
-        .or_else(|| existing(config_in(Path::new("/etc/pilothouse"), role)))
+        .or_else(|| existing(config_in(Path::new(SYSTEM_SETTINGS), role)))
         .or_else(|| existing(first_process::path_of(role, "--config")?))
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod configured;
 mod first_process;
 pub(crate) mod flags;
 pub(crate) mod homes;
+pub(crate) mod host_daemons;
 pub(crate) mod if_needed;
 pub(crate) mod input;
 pub(crate) mod lifetimes;

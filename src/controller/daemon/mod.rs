@@ -29,6 +29,7 @@ use pilothouse_ops::alerts::{AlertMetrics, AlertSender, AlertSource, POST_TIMEOU
 use pilothouse_ops::change::{self, Change, Changed, Changes};
 use pilothouse_ops::config::AlertsConfig;
 use pilothouse_ops::events::Events;
+use pilothouse_ops::service_manager::with_first_problem;
 use pilothouse_ops::{HttpService, Liveness, ReadySignal, ServiceStatus, log_queue};
 use pilothouse_raft::{Node, Seams, StartError};
 use pilothouse_rpc::list_codec::{self, Codec};
@@ -140,6 +141,7 @@ impl RunningController {
             alive: Some(liveness.check()),
             ..HttpService::default()
         };
+        listeners.log();
         let ports = Ports::start(&controller, listeners, surface, parts.session_timeouts, operators);
         tracing::info!(name = %config.name, data_dir = %config.data_dir.display(), "controller started");
         Ok(Self {
@@ -211,7 +213,9 @@ impl RunningController {
     #[must_use]
     pub fn service_status(&self) -> ServiceStatus {
         let (serving, publisher) = (self.controller.serving.clone(), self.controller.publisher.clone());
-        let status = Arc::new(move || crate::health::status_line::line(&serving, &publisher));
+        let events = self.events().clone();
+        let status =
+            Arc::new(move || with_first_problem(crate::health::status_line::line(&serving, &publisher), &events));
         ServiceStatus {
             alive: self.liveness.check(),
             status,

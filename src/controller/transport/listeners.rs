@@ -59,6 +59,25 @@ impl Listeners {
         })
     }
 
+    #[cfg(not(test))]
+    pub(crate) fn log(&self) {
+        let ports = [
+            (&self.peer, "other controllers"),
+            (&self.router, "routers"),
+            (&self.admin, "operators"),
+            (&self.http, "probes and metrics"),
+        ];
+        for (listener, users) in ports {
+            tracing::info!(
+                address = listener.local_addr().ok().map(display),
+                "listening for {users}"
+            );
+        }
+        if let Some(socket) = &self.socket {
+            tracing::info!(address = %format_args!("unix:{}", socket.path.display()), "listening for operators on this host");
+        }
+    }
+
     /// The addresses to advertise: the configured ones, or the bound address of a port without any.
     ///
     /// # Errors

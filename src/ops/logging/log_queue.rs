@@ -20,6 +20,8 @@ static LOG: OnceLock<LogQueue> = OnceLock::new();
 #[derive(Debug, Clone)]
 pub struct LogQueue {
     shared: Arc<Shared>,
+    /// What stderr gets before each line.
+    prefix: &'static str,
 }
 
 #[derive(Debug, Default)]
@@ -50,8 +52,18 @@ impl LogQueue {
         Ok(LOG.get_or_init(|| queue).clone())
     }
 
+    /// A clone that writes this before each line. The lines of [`tail`] have no prefix.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_prefix(&self, prefix: &'static str) -> Self {
+        Self { prefix, ..self.clone() }
+    }
+
     fn to(output: impl Write + Send + 'static) -> io::Result<Self> {
-        let queue = Self { shared: Arc::default() };
+        let queue = Self {
+            shared: Arc::default(),
+            prefix: "",
+        };
         let shared = Arc::clone(&queue.shared);
         std::thread::Builder::new()
             .name("log".into())
@@ -133,7 +145,11 @@ impl Write for LogQueue {
         let mut waiting = self.shared.lock();
         waiting.keep(line);
         if waiting.text.len() + line.len() <= WAITING_BYTES_MAX {
-            waiting.text.extend_from_slice(line);
+            // A message may have line breaks of its own.
+            for part in line.split_inclusive(|byte| *byte == b'\n') {
+                waiting.text.extend_from_slice(self.prefix.as_bytes());
+                waiting.text.extend_from_slice(part);
+            }
             self.shared.changed.notify_all();
         } else {
             waiting.dropped += 1;

@@ -34,6 +34,7 @@ use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::{RouterId, Zone};
 use pilothouse_domain::principal::Role;
 use pilothouse_ops::events::Events;
+use pilothouse_ops::service_manager::with_first_problem;
 use pilothouse_ops::{Liveness, ServiceStatus};
 use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
 
@@ -261,9 +262,13 @@ impl Agent {
     #[must_use]
     pub fn service_status(&self) -> ServiceStatus {
         let status = self.status();
+        let events = self.events().clone();
         ServiceStatus {
             alive: self.liveness.check(),
-            status: Arc::new(move || status_line::line(&status.borrow())),
+            status: Arc::new(move || {
+                let line = status_line::line(&status.borrow());
+                with_first_problem(line, &events)
+            }),
         }
     }
 

@@ -103,7 +103,7 @@ pub struct ClusterRestore {
 #[derive(Debug, Clone, Default, Args)]
 #[non_exhaustive]
 pub struct RouterPurpose {
-    /// Forward a local port to a service (repeatable)
+    /// Forward a local port to a service (repeatable; `router run` does not save it)
     #[arg(long, value_name = "SERVICE=ADDRESS:PORT", value_parser = pair)]
     pub forward: Vec<(String, String)>,
     /// Label of the router (repeatable)

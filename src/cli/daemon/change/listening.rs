@@ -17,9 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::socket::{self, Reply};
 use super::{RELOAD, UPGRADE, shared_file, supervisor};
+use crate::daemon::fleet_file;
 use crate::shell::config_layers::{FlagValue, hidden_keys};
 use crate::shell::configured::{Daemon, layered, validated};
+use crate::shell::homes;
 use crate::shell::output::failure::Failure;
+use crate::shell::process::logging;
 use pilothouse_ops::change::{Change, Changed, Changes, Outcome};
 use pilothouse_ops::service_manager::ServiceManager;
 use pilothouse_ops::{log_filter, log_queue};
@@ -31,8 +34,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A daemon whose configuration can change while it runs.
 pub(crate) trait Reloadable: Daemon<Config: Send + 'static> + Serialize + Send + 'static {
-    const ROLE: &str;
-
     fn log_level(config: &Self::Config) -> &str;
 
     /// Fails if a file or a port that the configuration names is unusable.
@@ -189,7 +190,7 @@ impl<T: Reloadable> Listening<T> {
             hidden: hidden_keys(&loaded),
             config: validated(loaded)?,
         };
-        crate::shell::process::logging::parse(T::log_level(&reading.config))?;
+        logging::parse(T::log_level(&reading.config))?;
         tokio::runtime::Handle::current().block_on(T::try_out(&reading.config))?;
         Ok(reading)
     }
@@ -214,6 +215,8 @@ impl<T: Reloadable> Listening<T> {
         let level = T::log_level(&config).to_owned();
         let mut changed = self.pass(Change::Reload(config)).await?;
         changed.warnings.extend(hidden);
+        changed.warnings.extend(logging::unknown_subjects(&level));
+        changed.warnings.extend(unread_files::<T>(&files));
         let before = log_filter::replace(&level).map_err(Failure::new)?;
         let mut needs_restart = differences("", &self.first, &written);
         needs_restart.retain(|key| T::needs_restart(key));
@@ -248,6 +251,11 @@ impl<T: Reloadable> Listening<T> {
             .map_err(|_| Failure::new("it is stopping"))?
             .map_err(Failure::new)
     }
+}
+
+/// A warning if a router ignores the package's shared file.
+fn unread_files<T: Reloadable>(files: &[PathBuf]) -> Option<String> {
+    (T::ROLE == homes::ROUTER).then(|| fleet_file::warn_if_unread(files))?
 }
 
 fn reply_for(changed: Changed) -> Reply {

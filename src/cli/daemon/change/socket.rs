@@ -114,6 +114,7 @@ pub(super) async fn accept(listener: &UnixListener) -> io::Result<(String, UnixS
         {
             let refusal = Reply {
                 error: Some("only root and the daemon's own user may change it".to_owned()),
+                hint: "repeat the command with `sudo`".to_owned(),
                 ..Reply::default()
             };
             reply(&mut stream, &refusal).await;

@@ -16,6 +16,7 @@ use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::json;
+use crate::shell::{homes, host_daemons};
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_router::config::RouterFile;
 
@@ -23,12 +24,15 @@ pub(crate) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
     let ConfigCommand::Show(mut show) = command;
     // With --role alone, it shows the defaults.
     if show.config.is_none() && show.role.is_none() {
-        show.config = crate::shell::homes::any_config();
+        show.config = homes::any_config();
     }
     let role = match show.role {
         Some(role) => role,
         // Loading a missing file as either role names it.
         None if show.config.as_ref().is_some_and(|file| !file.exists()) => Role::Router,
+        None if show.config.is_none() => detect_role(None).map_err(|failure| {
+            failure.or_advice(host_daemons::without_settings(&[homes::CONTROLLER, homes::ROUTER]))
+        })?,
         None => detect_role(show.config.as_deref())?,
     };
     let settings = match role {

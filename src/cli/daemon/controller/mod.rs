@@ -94,7 +94,8 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
         identity: String::new(),
     };
     let read = sources.read::<ControllerFile>();
-    let (written, config) = read.map_err(|why| process::without_settings(why, flags.file(), "--invitation FILE"))?;
+    let (written, config) =
+        read.map_err(|why| process::without_settings::<ControllerFile>(why, &sources, "--invitation FILE"))?;
     let moved = moved_home::<ControllerFile>(flags.file(), flags.values());
     let condition = moved.map(MovedHome::at_start).transpose()?;
     let log = config.log.clone();
@@ -354,6 +355,7 @@ impl RawConfig for ControllerFile {
 
 impl Daemon for ControllerFile {
     type Config = ControllerConfig;
+    const ROLE: &str = homes::CONTROLLER;
 
     fn resolve(self) -> Result<ControllerConfig, InvalidConfig> {
         self.validate()
@@ -361,8 +363,6 @@ impl Daemon for ControllerFile {
 }
 
 impl Reloadable for ControllerFile {
-    const ROLE: &str = homes::CONTROLLER;
-
     fn log_level(config: &ControllerConfig) -> &str {
         &config.log.level
     }

@@ -12,6 +12,7 @@ use self::arguments::Health;
 use crate::shell::config_layers::{Layers, load, variables};
 use crate::shell::configured::{layered, validated};
 use crate::shell::homes::{self, OtherDaemon};
+use crate::shell::host_daemons;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -200,7 +201,7 @@ fn configured(file: Option<&Path>) -> Result<HttpListener, Failure> {
         return Err(Failure::usage("no daemon is given").hint(
             "give the configuration of the daemon with --config FILE, or its address with --url; in its container, the \
              PILOTHOUSE_… variables are enough",
-        ));
+        ).or_advice(host_daemons::without_settings(&[homes::CONTROLLER, homes::ROUTER])));
     }
     let layers = Layers {
         file: file.map(Path::to_owned),

@@ -10,12 +10,12 @@ use self::arguments::ResetFlags;
 use self::occupant::{Kind, Occupant};
 use super::controller::history::record_reset;
 use super::first_start;
-use crate::shell::homes;
 use crate::shell::new_config::absolute;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
+use crate::shell::{homes, host_daemons};
 
 pub(crate) fn controller(asked: &ResetFlags, console: Console) -> Result<ExitStatus, Failure> {
     reset(Kind::Controller, asked, console)
@@ -37,6 +37,9 @@ fn reset(kind: Kind, asked: &ResetFlags, console: Console) -> Result<ExitStatus,
         console.note(&format!(
             "{home} has no {role}, so nothing was changed; a {role} of another user, or with another --home, is not affected"
         ));
+        if let Some(hint) = host_daemons::hint_for_ordinary_user(role) {
+            console.note(&format!("hint: {hint}"));
+        }
         return Ok(ExitStatus::Done);
     }
     let _first_starts = first_start::lock(&occupant.home)

@@ -140,7 +140,8 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
         identity: String::new(),
     };
     let read = sources.read::<RouterFile>();
-    let (written, config) = read.map_err(|why| process::without_settings(why, flags.file(), "--token-file FILE"))?;
+    let (written, config) =
+        read.map_err(|why| process::without_settings::<RouterFile>(why, &sources, "--token-file FILE"))?;
     sources.identity = enroll::locations::identity(&config).unwrap_or_default();
     let log = config.log.clone();
     let daemon = |ready, stop, changes| async move {
@@ -416,6 +417,7 @@ impl RawConfig for RouterFile {
 
 impl Daemon for RouterFile {
     type Config = RouterConfig;
+    const ROLE: &str = homes::ROUTER;
 
     fn resolve(self) -> Result<RouterConfig, InvalidConfig> {
         self.validate()
@@ -423,8 +425,6 @@ impl Daemon for RouterFile {
 }
 
 impl Reloadable for RouterFile {
-    const ROLE: &str = homes::ROUTER;
-
     fn log_level(config: &RouterConfig) -> &str {
         &config.log.level
     }

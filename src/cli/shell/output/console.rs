@@ -7,7 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use tracing::Level;
 
+use super::journal;
+
+/// Every warning of a command begins with this.
+const WARNING_LABEL: &str = "warning:";
 const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Global, because stdout is.
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
@@ -121,6 +126,25 @@ impl Console {
     /// Writes a line to stderr, and wraps it on a terminal. Failures are ignored, because there is no other place to
     /// report them.
     pub fn note(&self, line: &str) {
+        let level = if line.starts_with(WARNING_LABEL) {
+            Level::WARN
+        } else {
+            Level::INFO
+        };
+        self.note_at(level, line);
+    }
+
+    /// Like [`Self::note`]. The level matters only if stderr leads to the journal.
+    pub(crate) fn note_at(&self, level: Level, line: &str) {
+        if level < Level::INFO && journal::is_stderr() {
+            let prefix = journal::prefix(level);
+            let _ = writeln!(
+                io::stderr().lock(),
+                "{prefix}{}",
+                line.replace('\n', &format!("\n{prefix}"))
+            );
+            return;
+        }
         let wrapped = terminal_columns(io::stderr()).map(|columns| super::wrap::note(line, columns));
         let _ = writeln!(io::stderr().lock(), "{}", wrapped.as_deref().unwrap_or(line));
     }

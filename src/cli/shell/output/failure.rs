@@ -6,6 +6,7 @@ use tonic::Code;
 
 use super::exit::ExitStatus;
 use crate::shell::config_layers::LoadError;
+use crate::shell::host_daemons::{self, Advice};
 use pilothouse_domain::access::Denial;
 use pilothouse_rpc::client::ClientError;
 use pilothouse_rpc::status::message_and_hint;
@@ -42,6 +43,17 @@ impl Failure {
         Self {
             hint: Some(hint.into()),
             ..self
+        }
+    }
+
+    /// Replaces the message and the hint, if there is advice. The exit status stays.
+    pub(crate) fn or_advice(self, advice: Option<Advice>) -> Self {
+        match advice {
+            Some(Advice { problem, hint }) => Self {
+                status: self.status,
+                ..Self::new(problem).hint(hint)
+            },
+            None => self,
         }
     }
 
@@ -158,7 +170,7 @@ impl From<ClientError> for Failure {
             ClientError::NoTarget => Self::new("no controller is given").hint(
                 "give its admin port with --endpoint https://HOST:PORT or PILOTHOUSE_ENDPOINT, or a file with --config; \
                  if you have no cluster yet, try `pilothouse demo`, or create one with `pilothouse cluster init`",
-            ),
+            ).or_advice(host_daemons::without_controller()),
             ClientError::Unreachable { tried } => {
                 let tried: Vec<_> = tried.iter().map(|(target, why)| format!("{target} ({why})")).collect();
                 Self::new(format!("no controller responded: {}", tried.join(", ")))

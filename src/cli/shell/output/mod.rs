@@ -5,6 +5,7 @@ pub(crate) mod confirm;
 pub mod console;
 pub mod exit;
 pub mod failure;
+pub(crate) mod journal;
 pub mod progress;
 pub(crate) mod report;
 pub(crate) mod staleness;

@@ -6,6 +6,7 @@ use super::exit::ExitStatus;
 use super::failure::Failure;
 use super::text::json;
 use crate::shell::flags::{Output, OutputFlag};
+use crate::shell::host_daemons;
 
 /// Fails if a check failed. Warnings do not count.
 pub(crate) fn report(findings: &Findings, format: Option<OutputFlag>, console: Console) -> Result<ExitStatus, Failure> {
@@ -16,11 +17,14 @@ pub(crate) fn report(findings: &Findings, format: Option<OutputFlag>, console: C
         }) => json(findings),
         _ => findings.text(console.style()),
     })?;
+    let sudo = findings
+        .failures()
+        .find_map(|line| host_daemons::hint_after_denial(&line.finding));
     match findings.failures().count() {
         0 => Ok(ExitStatus::Done),
         failed => Err(
             Failure::new(format!("{failed} of {} checks found a problem", findings.checks.len()))
-                .hint("begin with the lines that say `fail`; nothing was changed"),
+                .hint(sudo.unwrap_or("begin with the lines that say `fail`; nothing was changed")),
         ),
     }
 }

@@ -4,11 +4,13 @@ use std::io::IsTerminal;
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::shell::output::failure::Failure;
+use crate::shell::output::journal;
 use pilothouse_ops::config::LogFormat;
 use pilothouse_ops::library_log_throttle::LibraryLogThrottle;
 use pilothouse_ops::log_filter;
@@ -18,16 +20,34 @@ pub const FILTER_BYTES_MAX: usize = 1024;
 
 /// Verbose libraries, with the level that applies unless the filter names them. For example, openraft logs every
 /// heartbeat that a member misses, ten times a second; our peer channel logs it once.
-const VERBOSE_LIBRARIES: [(&str, &str); 7] = [
-    ("openraft", "error"),
+const VERBOSE_LIBRARIES: [(&str, LevelFilter); 7] = [
+    ("openraft", LevelFilter::ERROR),
     // Its API logs errors that the caller gets anyway, as for a request that arrives while the member stops.
-    ("openraft::raft", "off"),
-    ("sled", "warn"),
-    ("h2", "warn"),
-    ("hyper", "warn"),
-    ("hyper_util", "warn"),
-    ("tower", "warn"),
+    ("openraft::raft", LevelFilter::OFF),
+    ("sled", LevelFilter::WARN),
+    ("h2", LevelFilter::WARN),
+    ("hyper", LevelFilter::WARN),
+    ("hyper_util", LevelFilter::WARN),
+    ("tower", LevelFilter::WARN),
 ];
+
+/// The subjects that an operator can name in a filter, each with a module that logs it. `troubleshooting.md` lists them.
+const SUBJECTS: [(&str, &str); 10] = [
+    ("forward", "router::outputs::forward"),
+    ("session", "router::sessions"),
+    ("session", "controller::routers::session"),
+    ("registration", "router::sessions::registrar"),
+    ("registration", "controller::routers::registrar"),
+    ("registration", "controller::routers::service"),
+    ("list", "router::keeper"),
+    ("list", "controller::list_publisher"),
+    ("list", "controller::cluster::endorsing"),
+    ("membership", "controller::admin::membership"),
+];
+
+const KNOWN_SUBJECTS: &str = "the subjects are forward, session, registration, list and membership";
+/// Further crates that log, and whose names look like subjects.
+const OTHER_TARGETS: [&str; 6] = ["pilothouse", "axum", "hickory", "mio", "rustls", "tonic"];
 
 /// Starts logging. Called once per process.
 ///
@@ -45,7 +65,7 @@ pub fn start(format: LogFormat, filter: &str, colour: bool) -> Result<(), Failur
         .with(filtered)
         .with(LibraryLogThrottle::default());
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(move || queue.clone())
+        .with_writer(Stderr(queue))
         // Drop lines that cannot be written. tracing would report the failure to the same closed stderr and panic, so a
         // router that logs to a pipe would end with the reader of the pipe.
         .log_internal_errors(false);
@@ -60,6 +80,25 @@ pub fn start(format: LogFormat, filter: &str, colour: bool) -> Result<(), Failur
     started.map_err(|why| Failure::new(format!("cannot start the log: {why}")))
 }
 
+/// Writes the lines of the log, with their priorities if they go to the journal.
+struct Stderr(LogQueue);
+
+impl MakeWriter<'_> for Stderr {
+    type Writer = LogQueue;
+
+    fn make_writer(&self) -> LogQueue {
+        self.0.clone()
+    }
+
+    fn make_writer_for(&self, line: &tracing::Metadata<'_>) -> LogQueue {
+        if journal::is_stderr() {
+            self.0.with_prefix(journal::prefix(*line.level()))
+        } else {
+            self.0.clone()
+        }
+    }
+}
+
 /// Parses a level, or a list as in `info,pilothouse::raft=debug`.
 ///
 /// # Errors
@@ -70,7 +109,10 @@ pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
             "log.level = {:?}: {why}",
             pilothouse_domain::text::excerpt(filter, 200)
         ))
-        .hint("use error, warn, info, debug, trace or off, also by module: \"info,pilothouse::raft=debug\"")
+        .hint(format!(
+            "use error, warn, info, debug, trace or off, also by module: \"info,pilothouse::raft=debug\", or by subject: \
+             \"info,forward=debug\"; {KNOWN_SUBJECTS}"
+        ))
     };
     if filter.len() > FILTER_BYTES_MAX {
         return Err(bad(format!("it is longer than {FILTER_BYTES_MAX} bytes")));
@@ -84,7 +126,32 @@ pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
     }
     // Operators name modules as the library does, but the targets of log lines are crates.
     let filter = with_moved_modules(&filter.replace("pilothouse::", "pilothouse_"));
-    EnvFilter::try_new(with_libraries_quiet(&filter)).map_err(|why| bad(why.to_string()))
+    EnvFilter::try_new(with_libraries_quiet(&with_subjects(&filter))).map_err(|why| bad(why.to_string()))
+}
+
+/// A warning for each word of a valid filter that is probably a mistyped subject. Such a word selects nothing.
+pub(crate) fn unknown_subjects(filter: &str) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (name, _) in filter.split(',').filter_map(|part| part.split_once('=')) {
+        let is_word = name.chars().all(|letter| letter.is_ascii_alphabetic());
+        let is_subject = SUBJECTS.iter().any(|(subject, _)| *subject == name);
+        let is_library = VERBOSE_LIBRARIES.iter().any(|(library, _)| *library == name);
+        if is_word && !is_subject && !is_library && !OTHER_TARGETS.contains(&name) {
+            warnings.push(format!("the log has no subject {name}; {KNOWN_SUBJECTS}"));
+        }
+    }
+    warnings
+}
+
+/// Repeats each directive for a subject, as in `forward=debug`, for the modules of that subject.
+fn with_subjects(filter: &str) -> String {
+    let mut whole = filter.to_owned();
+    for (name, level) in filter.split(',').filter_map(|part| part.trim().split_once('=')) {
+        for (_, module) in SUBJECTS.iter().filter(|(subject, _)| *subject == name) {
+            whole.push_str(&format!(",pilothouse_{module}={level}"));
+        }
+    }
+    whole
 }
 
 /// The path in an earlier release, and today's, of each module that logs and has moved.
@@ -114,19 +181,17 @@ fn with_moved_modules(filter: &str) -> String {
     wide + &exact + filter
 }
 
-/// Adds directives for verbose libraries, unless the filter names them or is less verbose anyway.
+/// Adds directives for verbose libraries, unless the filter names them or is no more verbose than their level.
 fn with_libraries_quiet(filter: &str) -> String {
     let base = filter
         .split(',')
         .filter_map(|part| part.trim().parse::<LevelFilter>().ok())
         .next_back();
     let mut whole = filter.to_owned();
-    if base.is_some_and(|base| base > LevelFilter::WARN) {
-        for (library, level) in VERBOSE_LIBRARIES
-            .iter()
-            .filter(|(target, _)| !filter.contains(target.split(':').next().unwrap_or(target)))
-        {
-            whole.push_str(&format!(",{library}={level}"));
+    for (target, level) in VERBOSE_LIBRARIES {
+        let library = target.split(':').next().unwrap_or(target);
+        if base.is_some_and(|base| base > level) && !filter.contains(library) {
+            whole.push_str(&format!(",{target}={level}"));
         }
     }
     whole
@@ -141,8 +206,45 @@ mod tests {
         assert!(with_libraries_quiet("info").starts_with("info,openraft=error,openraft::raft"));
         assert!(!with_libraries_quiet("debug,openraft=debug").contains("openraft=error"));
         assert!(!with_libraries_quiet("info,openraft=debug").contains("=off"));
-        for filter in ["error", "warn", "off", "pilothouse=debug"] {
+        for filter in ["off", "pilothouse=debug"] {
             assert_eq!(with_libraries_quiet(filter), filter);
+        }
+    }
+
+    #[test]
+    fn a_quieter_level_shows_no_line_that_info_hides() {
+        for level in ["info", "warn", "error"] {
+            tracing::subscriber::with_default(tracing_subscriber::registry().with(parse(level).unwrap()), || {
+                use tracing::{Level, enabled};
+                assert!(!enabled!(target: "openraft::replication", Level::WARN), "{level}");
+                assert!(!enabled!(target: "openraft::raft", Level::ERROR), "{level}");
+                assert!(enabled!(target: "openraft::core", Level::ERROR), "{level}");
+                assert_eq!(enabled!(target: "sled", Level::WARN), level != "error");
+            });
+        }
+    }
+
+    #[test]
+    fn warns_of_a_mistyped_subject_but_not_of_modules_and_libraries() {
+        assert_eq!(unknown_subjects("info,sesion=debug,list=debug").len(), 1);
+        let known =
+            "warn,session=debug,pilothouse=info,pilothouse::raft=debug,openraft=info,h2=trace,[forward{a=1}]=debug";
+        assert_eq!(unknown_subjects(known), [""; 0]);
+        assert!(SUBJECTS.iter().all(|(subject, _)| KNOWN_SUBJECTS.contains(subject)));
+    }
+
+    #[test]
+    fn a_subject_selects_its_modules_and_no_others() {
+        let filter = parse("info,forward=debug").unwrap();
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
+            use tracing::{Level, enabled};
+            assert!(enabled!(target: "pilothouse_router::outputs::forward::dialing", Level::DEBUG));
+            assert!(!enabled!(target: "pilothouse_router::sessions", Level::DEBUG));
+        });
+        for (subject, module) in SUBJECTS {
+            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(module.replace("::", "/"));
+            let exists = path.is_dir() || path.with_extension("rs").is_file();
+            assert!(exists, "{module} of the subject {subject} has moved");
         }
     }
 

@@ -8,6 +8,7 @@
 //! One task on the daemon's main runtime sends all notifications. If that runtime is stuck, they end and the service
 //! manager restarts the process.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
@@ -24,12 +25,18 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
+use crate::events::{Events, Severity};
 use crate::{Check, LogThrottle};
+use pilothouse_domain::text::excerpt;
 
 /// Time that a starting daemon asks for, in microseconds. It asks again well before it ends.
 const START_EXTENSION_US: u32 = 30_000_000;
 /// Time for a first start to reach its cluster, so that `systemctl start` usually returns with an enrolled daemon.
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest pause between two signs of life. A host that stalls survives the watchdog's timeout less this time.
+const WATCHDOG_INTERVAL_MAX: Duration = Duration::from_secs(15);
+/// Most characters of a problem in the status line.
+const PROBLEM_CHARS_MAX: usize = 200;
 /// How long the end of the process may wait for the last notification.
 const LAST_NOTIFICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -67,6 +74,24 @@ impl fmt::Debug for ServiceStatus {
         f.debug_struct("ServiceStatus")
             .field("alive", &self.alive)
             .finish_non_exhaustive()
+    }
+}
+
+/// Adds the gravest active problem to a status line. Of equally grave problems, it names the oldest.
+#[doc(hidden)]
+#[must_use]
+pub fn with_first_problem(line: String, events: &Events) -> String {
+    let mut problems = events.active_conditions();
+    problems.retain(|condition| condition.event.severity() > Severity::Info);
+    let first = problems
+        .iter()
+        .min_by_key(|problem| (Reverse(problem.event.severity()), problem.at));
+    let Some(first) = first else { return line };
+    // This also removes line breaks, each of which would begin another notification.
+    let message = excerpt(&first.event.to_string(), PROBLEM_CHARS_MAX);
+    match problems.len() {
+        1 => format!("{line}; problem: {message}"),
+        count => format!("{line}; first of {count} problems: {message}"),
     }
 }
 
@@ -217,15 +242,20 @@ impl ServiceManager {
             return std::future::pending().await;
         };
         let mut ticks = ticks(watchdog_interval(within));
+        let mut was_alive = true;
         loop {
             ticks.tick().await;
-            match (status.alive.run)() {
+            let alive = (status.alive.run)();
+            match &alive {
                 Ok(()) => self.send(&[NotifyState::Watchdog]).await,
+                // After a stall of the whole host, the check fails once, because nothing has been polled yet.
+                Err(_) if was_alive => {}
                 Err(reason) => tracing::error!(
                     reason,
                     "the daemon is stuck, so the service manager gets no sign of life and restarts it"
                 ),
             }
+            was_alive = alive.is_ok();
         }
     }
 
@@ -253,9 +283,9 @@ fn connect(path: &Path) -> io::Result<UnixDatagram> {
     UnixDatagram::from_std(socket)
 }
 
-/// Half the watchdog timeout, so that one notification may be late.
+/// At most half the watchdog timeout, so that one notification may be late.
 fn watchdog_interval(within: Duration) -> Duration {
-    within / 2
+    WATCHDOG_INTERVAL_MAX.min(within / 2)
 }
 
 fn ticks(every: Duration) -> Interval {

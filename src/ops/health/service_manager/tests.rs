@@ -147,6 +147,43 @@ async fn a_starting_daemon_asks_for_more_time_up_to_a_limit() {
 #[test]
 fn sends_watchdog_notifications_twice_per_timeout() {
     assert_eq!(watchdog_interval(Duration::from_secs(30)), Duration::from_secs(15));
+    assert_eq!(watchdog_interval(Duration::from_secs(4)), Duration::from_secs(2));
+}
+
+#[test]
+fn a_long_watchdog_timeout_does_not_lengthen_the_pauses() {
+    assert_eq!(watchdog_interval(Duration::from_secs(180)), WATCHDOG_INTERVAL_MAX);
+}
+
+#[test]
+fn status_line_names_the_gravest_problem_in_one_bounded_line() {
+    use crate::events::{Event, Kind, Subject};
+    let events = Events::default();
+    let line = || with_first_problem("leader".to_owned(), &events);
+    assert_eq!(line(), "leader");
+
+    let warning = Event::FellBack {
+        to: "previous",
+        message: "a mild one".to_owned(),
+    };
+    let error = Event::NotSaved {
+        message: format!("a grave one\nMAINPID=1{}", "x".repeat(1_000)),
+    };
+    assert!(warning.severity() < error.severity());
+    events.raise(warning.clone());
+    assert_eq!(line(), format!("leader; problem: {warning}"));
+    events.raise(error);
+    let both = line();
+    assert!(both.starts_with("leader; first of 2 problems: "), "{both}");
+    assert!(
+        both.contains("a grave one MAINPID") && both.len() < 2 * PROBLEM_CHARS_MAX,
+        "{both}"
+    );
+
+    for kind in [Kind::FellBack, Kind::NotSaved] {
+        events.resolve(kind, &Subject::Itself);
+    }
+    assert_eq!(line(), "leader");
 }
 
 #[tokio::test(start_paused = true)]

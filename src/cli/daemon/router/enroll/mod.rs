@@ -20,7 +20,7 @@ use self::second::Attempt;
 pub(crate) use self::settings::{before_run, foreign_token};
 use crate::daemon::arguments::RouterFlags;
 use crate::daemon::enrolment_arguments::{RouterEnroll, SecretText};
-use crate::daemon::first_start;
+use crate::daemon::{first_start, fleet_file};
 use crate::shell::config_layers::quoted;
 use crate::shell::new_config::{refuse_existing, toml_lines, write_new};
 use crate::shell::output::console::Console;
@@ -102,7 +102,7 @@ async fn write_files(
     // Find configuration errors before the token is used up.
     router_file(&token, &places, &[]).validate().map_err(Failure::of)?;
     let values = settings::values(asked, &places.data_dir)?;
-    let more = toml_lines(&values);
+    let more = toml_lines(&values) + &fleet_file::include_lines();
     let first_cluster = match start {
         Start::Command => FirstCluster::of_command(&places.data_dir, asked.config.clone(), values),
         Start::Daemon(flags) => FirstCluster::of_daemon(&places.data_dir, flags.values())?,

@@ -1,0 +1,108 @@
+//! Notices that a command has failed on the host of a system's daemon, such as one from the Debian package.
+//!
+//! It only chooses the words of an error. Which files a command or a daemon uses is decided in `homes`.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use nix::errno::Errno;
+use nix::unistd::geteuid;
+
+/// Where the package's daemons, and those of root, have their homes.
+pub(crate) const SYSTEM_STATE: &str = "/var/lib/pilothouse";
+/// Where the package expects what the operator writes.
+pub(crate) const SYSTEM_SETTINGS: &str = "/etc/pilothouse";
+
+const SUDO: &str = "repeat the command with `sudo`";
+
+/// What to print instead of the advice for a host without daemons.
+pub(crate) struct Advice {
+    pub(crate) problem: String,
+    pub(crate) hint: String,
+}
+
+/// Whether the system has a daemon of this role, as far as this user can see. It need not run, or have started yet.
+fn has(role: &str) -> bool {
+    let traces = [
+        format!("{SYSTEM_STATE}/{role}"),
+        format!("{SYSTEM_SETTINGS}/{role}.toml"),
+        format!("/etc/default/pilothouse-{role}"),
+    ];
+    traces.iter().any(|path| Path::new(path).exists())
+}
+
+/// Whether this user cannot even see which daemons the system has.
+fn are_hidden() -> bool {
+    let inside = Path::new(SYSTEM_STATE).join(".").try_exists();
+    inside.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+}
+
+/// For a command that has found no settings of a daemon with one of these roles. `None` if the system has no such daemon.
+pub(crate) fn without_settings(roles: &[&str]) -> Option<Advice> {
+    let role = match roles.iter().find(|role| has(role)) {
+        Some(role) => role,
+        None if are_hidden() => "daemon",
+        None => return None,
+    };
+    if !geteuid().is_root() {
+        return Some(Advice {
+            problem: format!("this command needs the files of this host's {role}, which only root may use"),
+            hint: SUDO.to_owned(),
+        });
+    }
+    Some(Advice {
+        problem: format!("this host's {role} does not run, or has not finished its first start"),
+        hint: format!(
+            "`systemctl status pilothouse-{role}` shows why; if the {role} has another home, name it with --config"
+        ),
+    })
+}
+
+/// For `run` without settings. It must not be repeated with `sudo`, or the service's files would then belong to root.
+pub(crate) fn instead_of_run(role: &str, flag: &str) -> Option<Advice> {
+    (!geteuid().is_root() && has(role)).then(|| Advice {
+        problem: format!("this user has no {role}, but the system has one"),
+        hint: format!(
+            "if that {role} is a service, start it with `sudo systemctl start pilothouse-{role}`; for a further {role} of \
+             your own, add {flag}"
+        ),
+    })
+}
+
+/// For a command that knows no controller to ask.
+pub(crate) fn without_controller() -> Option<Advice> {
+    if let Some(advice) = without_settings(&["controller"]) {
+        return Some(advice);
+    }
+    let own_router = if !geteuid().is_root() {
+        "use `sudo` to ask this host's router, as in `sudo pilothouse status`"
+    } else if Path::new(SYSTEM_STATE).join("router/router.toml").exists() {
+        "`pilothouse status` and `pilothouse router check` show this host's router"
+    } else {
+        "`systemctl status pilothouse-router` shows this host's router"
+    };
+    has("router").then(|| Advice {
+        problem: "no controller is given, and this host has only a router".to_owned(),
+        hint: format!(
+            "{own_router}; run commands for the cluster on the operator's machine, or on a controller's host"
+        ),
+    })
+}
+
+/// Whether the system has a daemon, so that a cluster exists or is being set up.
+fn has_any() -> bool {
+    has("controller") || has("router") || are_hidden()
+}
+
+/// A further hint for a command that has looked only at the daemon of an ordinary user.
+pub(crate) fn hint_for_ordinary_user(role: &str) -> Option<String> {
+    let is_overlooked = !geteuid().is_root() && (has(role) || are_hidden());
+    is_overlooked.then(|| format!("for this host's {role}, {SUDO}"))
+}
+
+/// A further hint for an error that quotes a denied access. Most errors have become text before they are printed.
+pub(crate) fn hint_after_denial(error: &str) -> Option<&'static str> {
+    let is_denied = error.contains(&io::Error::from(Errno::EACCES).to_string());
+    (is_denied && !geteuid().is_root() && has_any())
+        .then_some("for the files of this host's daemons, repeat the command with `sudo`")
+}
