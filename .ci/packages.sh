@@ -10,7 +10,6 @@ has_containers || { echo "==> FAILED: no Docker daemon responds: testing package
 binary=$1
 architecture=$(dpkg --print-architecture)
 
-CARGO_DEB=3.8.0
 SUITE=bookworm
 # Highest exposure level of a unit in `systemd-analyze security`, in tenths.
 EXPOSURE_MAX=20
@@ -71,8 +70,7 @@ tools() {
 }
 tools >"$work/tools.log" 2>&1 &
 rooting=$!
-cargo deb --version >/dev/null 2>&1 \
-    || cargo install --quiet --locked --debug --no-default-features "cargo-deb@$CARGO_DEB"
+need_cargo_deb
 wait "$rooting" || { cat "$work/tools.log" >&2; fail "cannot create a root file system to test the package in"; }
 say "tools and a minimal $SUITE with systemd"
 
@@ -145,7 +143,7 @@ for unit in controller router; do
         || fail "$unit did not report that it is ready"
 done
 until_so "the controller leads" status_is controller 'leader, list 1.1, 1 voter, * session*'
-until_so "the router holds the list" status_is router 'list 1.1 from controller 1, 1 session'
+until_so "the router holds the list" status_is router 'list 1.1 from controller 1, 1 session*'
 inside systemctl status --no-pager --lines 0 pilothouse-controller pilothouse-router
 inside pilothouse cluster status >/dev/null || fail "root cannot use the operators' socket"
 inside setpriv --reuid 65534 --regid 65534 --clear-groups pilothouse cluster status >/dev/null 2>&1 \
@@ -156,6 +154,10 @@ until_so "the router's command runs as the router" inside grep -qx pilothouse-ro
 until_so "the journal shows the command's error" inside bash -c '
     output=$(journalctl -u pilothouse-router)
     [[ $output == *"Read-only file system"* && $output == *"output.on_change does not show"* ]]'
+until_so "systemctl status names the failing command" status_is router '*1 session; problem: *on_change*'
+[[ $(inside journalctl --priority warning --unit pilothouse-router) == *"output.on_change does not show"* ]] \
+    || fail "the journal does not take a warning for one"
+[[ $(inside journalctl --priority warning --unit pilothouse-router) != *" INFO "* ]] || fail "the journal takes information for a warning"
 until_so "the router can replace its certificate" inside test -e /etc/pilothouse/tls/router/written
 say "both daemons run and report their status"
 
@@ -165,7 +167,7 @@ for unit in controller router; do
 done
 [[ $(inside journalctl -u pilothouse-controller -u pilothouse-router | grep -c 'Watchdog timeout') == 2 ]] \
     || fail "the watchdog did not restart them"
-until_so "the router holds the list again" status_is router 'list 1.1 from controller 1, 1 session'
+until_so "the router holds the list again" status_is router 'list 1.1 from controller 1, 1 session*'
 say "the watchdog restarted both after they were suspended"
 
 pids=$(property controller MainPID)-$(property router MainPID)
@@ -174,7 +176,7 @@ inside dpkg --install "/root/debs/pilothouse_${version}-2_$architecture.deb" >"$
 grep -q "still runs version ${version}-1" "$work/upgrade.log" \
     || fail "the upgrade does not report which version still runs"
 inside systemctl restart pilothouse-controller pilothouse-router
-until_so "the router holds the list after the upgrade" status_is router 'list 1.1 from controller 1, 1 session'
+until_so "the router holds the list after the upgrade" status_is router 'list 1.1 from controller 1, 1 session*'
 say "an upgrade restarts no daemon, and both work after a restart"
 
 began=$SECONDS
@@ -240,7 +242,7 @@ inside bash -e -c "
     pilothouse cluster services set api 127.0.0.1:7004
     pilothouse token create --role router --prefix edge- --uses 300 >token
     rm -r /root/.config/pilothouse
-    $(grep -A 2 '^install -o pilothouse-router' docker/README.md)
+    $(sed -n '/^<!-- ci: router-package -->$/,/^```$/p' docker/README.md | sed '1,2d; $d')
 " >"$work/readme.log" 2>&1 || { cat "$work/readme.log"; fail "the README's router does not start"; }
 both_work() {
     until_so "the forwarder leads to the controller's HTTP port" inside bash -c '[[ $(pilothouse router list) == *127.0.0.1:7004* ]] && : </dev/tcp/127.0.0.1/6443'
@@ -255,6 +257,20 @@ at_home() {
 both_work
 at_home
 say "the README's lines start both daemons in their own directories"
+
+inside sed -i s/6443/6444/ /etc/pilothouse/fleet.toml
+inside systemctl reload pilothouse-router
+inside bash -c ': </dev/tcp/127.0.0.1/6444' || fail "a reload does not apply the README's file"
+say "systemctl reload applies a changed forwarder"
+
+# From here on, the router has its forwarder as a flag, and includes no file.
+inside bash -e -c '
+    rm /etc/pilothouse/fleet.toml
+    sed -i /^include/d /var/lib/pilothouse/router/router.toml
+    sed -i "s/\$/ --forward api=127.0.0.1:6443/" /etc/default/pilothouse-router
+    systemctl restart pilothouse-router
+'
+both_work
 
 # The guide's rollout. Its ssh and scp lead to this host.
 rollout=$(awk '/ci: rollout/ { getline; inside = 1; next } /^```/ { inside = 0 } inside' src/guide/changes.md)

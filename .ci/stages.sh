@@ -16,6 +16,7 @@ exec </dev/null
 export CI=true CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=never RUST_BACKTRACE=1 PYTHONDONTWRITEBYTECODE=1
 
 INSTALL_SECONDS_MAX=3600
+CARGO_DEB=3.8.0
 TIMINGS=()
 NOT_RUN=()
 BEGAN=$SECONDS
@@ -135,6 +136,10 @@ need_python_routers() {
     "$environment/bin/pip" install --quiet --disable-pip-version-check --only-binary :all: --requirement tests/python/requirements.txt
     # shellcheck disable=SC2034 # the callers use it
     PYTHON_WITH_GRPC=$environment/bin/python
+}
+
+need_cargo_deb() {
+    cargo deb --version >/dev/null 2>&1 || cargo install --quiet --locked --debug --no-default-features "cargo-deb@$CARGO_DEB"
 }
 
 # Installs the packages that the page of the Go example names. Without apt, its build says what is missing.

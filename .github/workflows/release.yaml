@@ -41,7 +41,7 @@ jobs:
           "$BINARY" demo --tour
       - name: Build the archive, the package and the image
         run: |
-          cargo install --locked --no-default-features "cargo-deb@$(sed -n 's/^CARGO_DEB=//p' .ci/packages.sh)"
+          cargo install --locked --no-default-features "cargo-deb@$(sed -n 's/^CARGO_DEB=//p' .ci/stages.sh)"
           docker/packages/archive.sh target/packages
           docker/packages/deb.sh "$BINARY" target/packages
           rm target/packages/SHA256SUMS
