@@ -132,6 +132,7 @@ impl Draining<'_> {
                 Err(failure) if wait.is_overdue(began.elapsed()) => return Err(failure),
                 // A controller may fail during the wait, and the next request then finds another.
                 Err(failure) => {
+                    wait.record_failed_look();
                     pause(&progress, failure).await;
                     continue;
                 }

@@ -16,6 +16,9 @@ pub const OPERATOR_TIMEOUT: Duration = Duration::from_secs(300);
 pub const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time that connections get if a router cannot count them, and by default in a replacement.
 pub const GRACE: Duration = Duration::from_secs(30);
+/// A host counts as dead once it has looked so for this long. A controller on a healthy host also looks down for a few
+/// seconds: when it restarts or stalls, or when a new leader has not heard from it yet.
+const DEAD_AFTER: Duration = Duration::from_secs(10);
 
 /// The command that waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,6 +76,8 @@ pub struct DrainWait {
     timeout: Option<Duration>,
     followed_at: Option<Duration>,
     primary_since: Option<Duration>,
+    /// Since when every look has found the replaced controller down, and none of its servers passing.
+    lifeless_since: Option<Duration>,
 }
 
 impl DrainWait {
@@ -84,6 +89,7 @@ impl DrainWait {
             timeout,
             followed_at: None,
             primary_since: None,
+            lifeless_since: None,
         }
     }
 
@@ -100,7 +106,17 @@ impl DrainWait {
         self.exceeds(default, now)
     }
 
+    /// A time without a leader says nothing about the replaced host, so it does not count toward `DEAD_AFTER`.
+    pub const fn record_failed_look(&mut self) {
+        self.lifeless_since = None;
+    }
+
     pub fn next_step(&mut self, seen: &Observation, now: Duration) -> Step {
+        if seen.is_controller_down && !seen.any_passes {
+            self.lifeless_since.get_or_insert(now);
+        } else {
+            self.lifeless_since = None;
+        }
         if seen.is_undrained {
             return Step::Fail(Obstacle::Undrained);
         }
@@ -130,7 +146,7 @@ impl DrainWait {
     fn for_connections(&mut self, seen: &Observation, now: Duration) -> Step {
         let followed_at = *self.followed_at.get_or_insert(now);
         let followed_for = now.saturating_sub(followed_at);
-        let is_host_dead = seen.is_controller_down && !seen.any_passes;
+        let is_host_dead = self.lifeless_since.is_some_and(|since| now >= since + DEAD_AFTER);
         match self.purpose {
             Purpose::IdleServer if seen.has_connections || (seen.has_uncounted && followed_for < GRACE) => {
                 wait_unless(self.is_overdue(now), Obstacle::Connections)

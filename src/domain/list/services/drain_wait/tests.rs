@@ -33,6 +33,10 @@ fn last_step(mut wait: DrainWait, looks: &str) -> Step {
     for look in looks.split(", ") {
         assert!(matches!(step, Wait(_)), "{looks} has ended early");
         let (second, words) = look.split_once(':').unwrap();
+        if words == " failed" {
+            wait.record_failed_look();
+            continue;
+        }
         step = wait.next_step(&observation(words), Duration::from_secs(second.parse().unwrap()));
     }
     step
@@ -75,13 +79,29 @@ fn each_command_has_its_own_patience() {
         (REPLACEMENT, "0: primary, 299: primary, 300: primary", Fail(Primary)),
         (REPLACEMENT, "0: routers, 5: open, 44: uncounted, 45: open", Cut),
         (REPLACEMENT, "0: open, 1:", Done),
-        (REPLACEMENT, "0: open down passes, 1: open down", Done),
     ] {
         assert_eq!(
             last_step(DrainWait::new(purpose, false, None), looks),
             expected,
             "{purpose:?}, {looks}"
         );
+    }
+}
+
+#[test]
+fn only_a_host_that_stays_dead_ends_the_grace_early() {
+    for (looks, expected) in [
+        ("0: open down", Wait(Connections)),
+        ("0: open down, 9: open down, 10: open down", Done),
+        ("0: routers down, 10: open down", Done),
+        ("0: open down passes, 1: open down, 10: open down, 11: open down", Done),
+        ("0: open down, 5: open, 6: open down, 15: open down", Wait(Connections)),
+        ("0: open down passes, 39: open down passes, 40: open down passes", Cut),
+        ("0: open down, 1: failed, 15: open down", Wait(Connections)),
+        ("0: down", Done),
+    ] {
+        let wait = DrainWait::new(REPLACEMENT, false, None);
+        assert_eq!(last_step(wait, looks), expected, "{looks}");
     }
 }
 
