@@ -71,7 +71,12 @@ impl Demo {
         while !expected.is_empty() {
             let left = end.saturating_duration_since(Instant::now());
             let line = self.lines.recv_timeout(left).unwrap_or_else(|why| {
-                panic!("{why}: {expected:?} were not said, but:\n{}", said.join("\n"));
+                // The summary of a failed run shows only the beginning of this message, so the demo's error comes first.
+                let error = said.iter().find(|line: &&String| line.starts_with("error:"));
+                panic!(
+                    "{error:?}; {why}: {expected:?} were not said, but:\n{}",
+                    said.join("\n")
+                );
             });
             expected.retain(|text| !line.contains(text));
             said.push(line);

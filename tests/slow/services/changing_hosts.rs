@@ -34,8 +34,9 @@ async fn a_replacement_waits_until_the_new_application_works() {
         drop(download);
     };
     let patient = format!("{replace} --grace 10m");
-    let (replaced, ()) = tokio::join!(cli(&fleet, &patient), client);
-    replaced.is(0, "");
+    // A failed command is reported at once. Otherwise the client would fail first, and hide the reason.
+    let operator = async { cli(&fleet, &patient).await.is(0, "") };
+    tokio::join!(operator, client);
     published(&fleet, 3).await;
 }
 
