@@ -4,10 +4,22 @@
 use std::sync::{Condvar, LazyLock, Mutex};
 
 const TESTS_PER_CPU: usize = 4;
+/// The scenarios of `tests/slow` run more processes for longer, and two of them already keep a CPU busy. With more, a run
+/// is hardly shorter, and on a slow machine it is longer.
+const SLOW_TESTS_PER_CPU: usize = 2;
 
-static FREE: LazyLock<Mutex<usize>> =
-    LazyLock::new(|| Mutex::new(TESTS_PER_CPU * std::thread::available_parallelism().map_or(1, usize::from)));
+static FREE: LazyLock<Mutex<usize>> = LazyLock::new(|| Mutex::new(turns_at_once()));
 static RETURNED: Condvar = Condvar::new();
+
+fn turns_at_once() -> usize {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let program = std::env::current_exe().unwrap();
+    if program.file_name().unwrap().to_string_lossy().starts_with("slow-") {
+        cpus * SLOW_TESTS_PER_CPU
+    } else {
+        cpus * TESTS_PER_CPU
+    }
+}
 
 struct Turn;
 
