@@ -30,7 +30,7 @@ struct Demo {
 
 impl Demo {
     fn start(arguments: &[&str], temporary: &Path) -> Self {
-        support::turns::take();
+        support::turns::take_cpu();
         let (reader, writer) = std::io::pipe().unwrap();
         let process = command(binary().as_ref())
             .arg("demo")

@@ -26,7 +26,7 @@ struct Terminal {
 
 impl Terminal {
     fn run(arguments: &[&str]) -> Self {
-        support::turns::take();
+        support::turns::take_cpu();
         let folder = TempDir::new_in("/tmp").unwrap();
         let (screen, terminal) = support::terminal::open();
         let mut demo = command(binary().as_ref());
