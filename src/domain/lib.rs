@@ -7,7 +7,7 @@
 //! Nothing here uses async, clocks, files, sockets, randomness, sled, openraft or protobuf. The callers pass in the
 //! time, the received bytes and the random numbers.
 //!
-//! Each table is a folder, and uses only those above it.
+//! Each table below describes one folder, which uses only the folders above it.
 //!
 //! `identity`: who is who.
 //!

@@ -1,16 +1,19 @@
-//! When a controller with many sessions sends routers on, and to which other controllers.
+//! Decides when a controller with many sessions redirects routers, and to which other controllers.
 //!
-//! Each controller decides by itself. They see the same numbers, and each fills only its share of the others' room.
+//! Each controller decides by itself. All controllers see the same numbers, and each fills only its share of the room
+//! that the others have.
 
 use crate::identity::ids::{ControllerId, Zone};
 
-/// Share of its capacity, in percent, from which a controller sends routers on. `limit_near` is reported later.
+/// A controller redirects routers once it uses this percentage of its capacity. The condition `limit_near` begins at a
+/// higher percentage.
 const CROWDED_PERCENT: u128 = 70;
-/// Share from which it also sends them to other zones, and while a member is down.
+/// From this percentage on, it also redirects routers to other zones, and also while a member is down.
 const NEARLY_FULL_PERCENT: u128 = 95;
-/// A controller keeps sessions of up to this share of its capacity above the mean, so that they come to rest.
+/// A controller keeps its sessions if they exceed the mean by no more than this percentage of its capacity. Otherwise
+/// the sessions would never come to rest.
 const TOLERATED_PERCENT: u128 = 5;
-/// Most sessions that a controller sends on at a time: the handshakes of about a second.
+/// The most sessions that a controller redirects at a time. Their handshakes take about a second.
 pub const SENT_ON_MAX: u64 = 1_000;
 
 /// The sessions of a controller that serves routers.
@@ -24,20 +27,19 @@ pub struct Load {
 }
 
 impl Load {
-    /// `capacity` is the most sessions that it accepts.
+    /// `capacity` is the most sessions that the controller accepts.
     #[must_use]
     pub fn new(id: ControllerId, zone: Option<Zone>, sessions: u64, capacity: u64) -> Self {
         // The numbers come from other controllers, and may be anything.
-        let [sessions, capacity] = [sessions, capacity].map(|number| number.min(u32::MAX.into()).into());
         Self {
             id,
             zone,
-            sessions,
-            capacity,
+            sessions: sessions.min(u32::MAX.into()).into(),
+            capacity: capacity.min(u32::MAX.into()).into(),
         }
     }
 
-    /// Whether it should look for other controllers with room.
+    /// Whether the controller should look for other controllers with room.
     #[must_use]
     pub const fn is_crowded(&self) -> bool {
         self.reaches(CROWDED_PERCENT)
@@ -46,16 +48,22 @@ impl Load {
     const fn reaches(&self, percent: u128) -> bool {
         self.sessions * 100 >= self.capacity * percent
     }
+
+    /// The sessions that this controller would have if all controllers were equally full.
+    fn fair_share(&self, all_sessions: u128, all_capacity: u128) -> u128 {
+        self.capacity * all_sessions / all_capacity.max(1)
+    }
 }
 
-/// How many sessions `own` sends to each of the `others`. While a member is down, its routers are still moving.
+/// Returns how many sessions `own` redirects to each of the `others`. While a member is down, only a nearly full
+/// controller redirects any, because that member's routers are still moving.
 #[must_use]
 pub fn sent_on(own: &Load, others: &[Load], is_one_down: bool) -> Vec<(ControllerId, u64)> {
     let is_urgent = own.reaches(NEARLY_FULL_PERCENT);
-    if !own.is_crowded() || is_one_down && !is_urgent {
+    if !own.is_crowded() || (is_one_down && !is_urgent) {
         return Vec::new();
     }
-    // Routers return to their zone.
+    // The own zone comes first, because routers that are sent elsewhere return to their zone.
     let near = towards_mean(own, others.iter().filter(|other| other.zone == own.zone).collect());
     if near.is_empty() && is_urgent {
         return towards_mean(own, others.iter().collect());
@@ -63,19 +71,31 @@ pub fn sent_on(own: &Load, others: &[Load], is_one_down: bool) -> Vec<(Controlle
     near
 }
 
+/// Divides the sessions that `own` has above its fair share among the `others`, in proportion to their room.
 fn towards_mean(own: &Load, others: Vec<&Load>) -> Vec<(ControllerId, u64)> {
-    let total = |part: fn(&Load) -> u128| part(own) + others.iter().copied().map(part).sum::<u128>();
-    let (sessions, capacity) = (total(|load| load.sessions), total(|load| load.capacity).max(1));
-    let fair = |load: &Load| load.capacity * sessions / capacity;
-    let room = |load: &Load| fair(load).saturating_sub(load.sessions);
-    let excess = own.sessions.saturating_sub(fair(own));
+    let all_sessions = own.sessions + others.iter().map(|load| load.sessions).sum::<u128>();
+    let all_capacity = own.capacity + others.iter().map(|load| load.capacity).sum::<u128>();
+    let excess = own.sessions.saturating_sub(own.fair_share(all_sessions, all_capacity));
     if excess * 100 <= own.capacity * TOLERATED_PERCENT {
         return Vec::new();
     }
-    let all_room = others.iter().copied().map(room).sum::<u128>().max(1);
-    let share = |load: &Load| excess.min(all_room).min(SENT_ON_MAX.into()) * room(load) / all_room;
-    let shares = others.iter().map(|load| (load.id, share(load) as u64));
-    shares.filter(|(_, sessions)| *sessions > 0).collect()
+    let rooms: Vec<u128> = others
+        .iter()
+        .map(|load| {
+            load.fair_share(all_sessions, all_capacity)
+                .saturating_sub(load.sessions)
+        })
+        .collect();
+    let all_room = rooms.iter().sum::<u128>().max(1);
+    let redirected = excess.min(all_room).min(SENT_ON_MAX.into());
+    let mut shares = Vec::new();
+    for (load, room) in others.iter().zip(rooms) {
+        let share = (redirected * room / all_room) as u64;
+        if share > 0 {
+            shares.push((load.id, share));
+        }
+    }
+    shares
 }
 
 #[cfg(test)]

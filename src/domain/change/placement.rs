@@ -11,15 +11,15 @@ use crate::list::membership::{Membership, shortfall};
 /// A session that ended within this time still shows which controller its router can reach. It is longer than a router
 /// with one session takes to ask a second controller.
 pub const RECENTLY_SEEN: Duration = Duration::from_secs(15 * 60);
-/// Controllers are balanced if their numbers of sessions differ by at most this share, in percent, or by one.
+/// Controllers are balanced if their numbers of sessions differ by at most this percentage of the mean, or by one.
 const BALANCED_PERCENT: u64 = 10;
-/// Share of a limit, in percent, from which it is reported.
+/// A number that reaches this percentage of its limit is reported.
 const NEAR_PERCENT: u64 = 80;
-/// A reported limit stays so down to this share, so that a fluctuating number raises one alert.
+/// The report stays until the number falls below this percentage, so that a fluctuating number raises only one alert.
 const NEAR_UNTIL_PERCENT: u64 = 75;
 
-/// Whether a router that has `reached` these controllers would have none left without `leaving`. Only the `serving`
-/// ones count: members that are up and not drained.
+/// Whether a router that has `reached` these controllers would have no controller left without `leaving`. Only the
+/// `serving` controllers count, which are the members that are up and not drained.
 #[must_use]
 pub fn strands(reached: &BTreeSet<ControllerId>, leaving: ControllerId, serving: &BTreeSet<ControllerId>) -> bool {
     reached.contains(&leaving) && reached.intersection(serving).all(|id| *id == leaving)
@@ -48,9 +48,11 @@ pub struct LeaderPreference {
 }
 
 impl LeaderPreference {
-    /// The voter that should lead instead. `own` is the leader's priority, or `None` if it must leave. `fit` has the
-    /// priorities of the other voters that are live, caught up and not drained. One must stay so for the time `steady`,
-    /// or a controller that keeps crashing would take the leadership with it each time.
+    /// Returns the voter that should lead instead of the leader.
+    ///
+    /// `own` is the leader's priority, or `None` if the leader must leave. `fit` has the priorities of the other voters
+    /// that are live, caught up and not drained. A successor must have been fit for the time `steady`. Otherwise a
+    /// controller that keeps crashing would take the leadership with it each time.
     pub fn successor(
         &mut self,
         own: Option<u32>,
@@ -61,7 +63,7 @@ impl LeaderPreference {
         self.successor_by(own, fit, now, |_| steady)
     }
 
-    /// The same, with its own time `steady` for each voter.
+    /// Works like [`Self::successor`], with a separate time `steady` for each voter.
     pub fn successor_by(
         &mut self,
         own: Option<u32>,
@@ -73,12 +75,11 @@ impl LeaderPreference {
             .keys()
             .map(|id| (*id, self.fit_since.get(id).copied().unwrap_or(now)))
             .collect();
-        let is_better =
-            |id: &ControllerId| own.is_none_or(|own| fit[id] > own && now >= self.fit_since[id] + steady(*id));
-        fit.keys()
-            .copied()
-            .filter(is_better)
-            .max_by_key(|id| (fit[id], Reverse(*id)))
+        let candidates = fit.keys().copied().filter(|id| match own {
+            Some(own) => fit[id] > own && now >= self.fit_since[id] + steady(*id),
+            None => true,
+        });
+        candidates.max_by_key(|id| (fit[id], Reverse(*id)))
     }
 }
 
@@ -88,7 +89,9 @@ const SHORT_REIGN: Duration = Duration::from_secs(60);
 /// Remembers which voters keep losing the leadership soon after they get it.
 #[derive(Debug, Default)]
 pub struct Reigns {
+    /// The current leader, and since when it leads.
     current: Option<(ControllerId, Duration)>,
+    /// For each voter, the number of its last leaderships in a row that were short.
     short: BTreeMap<ControllerId, u32>,
 }
 
@@ -121,7 +124,7 @@ impl Reigns {
 pub struct Move {
     /// The controller with the most sessions.
     pub from: ControllerId,
-    /// The one with the fewest.
+    /// The controller with the fewest sessions.
     pub to: ControllerId,
     /// Number of sessions to move; at least one.
     pub sessions: u64,
@@ -138,24 +141,27 @@ pub fn next_move(sessions: &BTreeMap<ControllerId, u64>) -> Option<Move> {
     (most - fewest > tolerated).then_some(Move { from, to, sessions })
 }
 
-/// Given the sessions and the capacity of each controller: all sessions, and the capacity without the largest
-/// controller, if that is too little. A single controller has no others that could take over.
+/// Checks whether the other controllers could take over the sessions if the largest controller failed. A single
+/// controller is not checked.
+///
+/// `controllers` has the sessions and the capacity of each controller. If capacity is lacking, the result is the number
+/// of all sessions and the capacity that would be left.
 #[must_use]
 pub fn lacking_capacity(controllers: &[(u64, u64)]) -> Option<(u64, u64)> {
-    let capacities = || controllers.iter().map(|(_, capacity)| *capacity);
+    let capacities = controllers.iter().map(|(_, capacity)| *capacity);
     let sessions = sum(controllers.iter().map(|(sessions, _)| *sessions));
-    let left = sum(capacities()) - capacities().max()?;
+    let left = sum(capacities.clone()) - capacities.max()?;
     (controllers.len() > 1 && sessions > left).then_some((sessions, left))
 }
 
-/// Whether a number is close to its limit, given whether it was at the last check.
+/// Whether a number is close to its limit. `was_near` is the result of the last check.
 #[must_use]
 pub const fn is_near_limit(was_near: bool, used: u64, limit: u64) -> bool {
     let percent = if was_near { NEAR_UNTIL_PERCENT } else { NEAR_PERCENT };
     used.saturating_mul(100) >= limit.saturating_mul(percent)
 }
 
-/// The numbers come from other controllers, and may be anything.
+/// Adds numbers without an overflow, because they come from other controllers and may be anything.
 fn sum(numbers: impl Iterator<Item = u64>) -> u64 {
     numbers.fold(0, u64::saturating_add)
 }

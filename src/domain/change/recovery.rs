@@ -45,7 +45,8 @@ pub enum NotRecoverable {
     NoRoom,
 }
 
-/// The state with which the survivor continues alone. It keeps routers, bans, tokens and its own services.
+/// Returns the state with which the survivor continues alone. It keeps the routers, bans and tokens, and the survivor's
+/// own services.
 pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<ClusterState, NotRecoverable> {
     let Survivor {
         member,
@@ -60,19 +61,19 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
         .membership
         .as_ref()
         .and_then(|applied| applied.membership.member(member.id));
-    let same = known.is_some_and(|known| Some(known.incarnation) == before);
-    if state.used_ids.contains(&member.id) && !same {
+    let is_same_directory = known.is_some_and(|known| Some(known.incarnation) == before);
+    if state.used_ids.contains(&member.id) && !is_same_directory {
         return Err(NotRecoverable::IdUsed {
             id: member.id,
             next: state.next_id(),
         });
     }
-    let later = identity.epoch.get().checked_add(1).ok_or(NotRecoverable::NoRoom)?;
-    let epoch = Epoch::new(later.max(u32::try_from(now_s).unwrap_or(0))).ok_or(NotRecoverable::NoRoom)?;
-    let next = |number: u64| number.checked_add(1).ok_or(NotRecoverable::NoRoom);
+    // The time serves as the epoch, so that a later recovery from an older snapshot still gets a later epoch.
+    let next_epoch = identity.epoch.get().checked_add(1).ok_or(NotRecoverable::NoRoom)?;
+    let epoch = Epoch::new(next_epoch.max(u32::try_from(now_s).unwrap_or(0))).ok_or(NotRecoverable::NoRoom)?;
     let position = LogPosition {
-        term: next(applied.term)?,
-        index: next(applied.index)?,
+        term: applied.term.checked_add(1).ok_or(NotRecoverable::NoRoom)?,
+        index: applied.index.checked_add(1).ok_or(NotRecoverable::NoRoom)?,
     };
     let mut state = state;
     state.identity = Some(ClusterIdentity {
@@ -96,9 +97,11 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
 /// Fewest ids that are skipped after a state that may be old.
 const SKIPPED_IDS_MIN: u64 = 50;
 
-/// Prepares a state that may be old, such as that of a snapshot. It cannot know which tokens were used or revoked since,
-/// so it drops all. Nor can it know which ids were used since, so the next one follows a gap: 101 for a small cluster.
-/// Routers that were gone may have returned since, so their silence counts anew.
+/// Prepares a state that may be old, such as that of a snapshot.
+///
+/// It is unknown which tokens were used or revoked since, so all tokens are dropped. It is also unknown which ids were
+/// used since, so the next id follows a gap, and is 101 for a small cluster. Routers that were gone may have returned,
+/// so their silence counts anew.
 #[must_use]
 pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
     state.tokens = Default::default();

@@ -51,44 +51,59 @@ pub enum MemberChange {
     },
 }
 
-/// The changes of a membership entry, ordered by id. During a joint change, the voters of both sets are voters.
+/// Returns the changes that a membership entry makes, with the removals first. During a joint change, the voters of
+/// both sets are voters.
 #[must_use]
 pub fn member_changes(before: &Membership, after: &Membership, index: u64) -> Vec<StateChange> {
-    let change = |member: &Member, how| {
-        let what = Changed::Member {
-            controller: member.id,
-            name: member.name.clone(),
-            how,
-        };
-        StateChange { index, what }
-    };
-    let removed = before.members().filter(|member| after.member(member.id).is_none());
-    let removed = removed.map(|member| change(member, MemberChange::Removed));
-    let others = after.members().flat_map(|member| {
+    let mut changes = Vec::new();
+    for member in before.members() {
+        if after.member(member.id).is_none() {
+            changes.push(state_change(index, member, MemberChange::Removed));
+        }
+    }
+    for member in after.members() {
         let Some(known) = before.member(member.id) else {
-            return vec![change(member, MemberChange::Added)];
+            changes.push(state_change(index, member, MemberChange::Added));
+            continue;
         };
-        let votes = [before, after].map(|membership| membership.voters().contains(&member.id));
-        let voting = match votes {
-            [false, true] => Some(MemberChange::Promoted),
-            [true, false] => Some(MemberChange::Demoted),
-            _ => None,
-        };
-        let moved = (&known.peer, &known.router, &known.admin) != (&member.peer, &member.router, &member.admin);
-        let moved = moved.then(|| MemberChange::Readdressed { at: addresses(member) });
-        voting.into_iter().chain(moved).map(|how| change(member, how)).collect()
-    });
-    removed.chain(others).collect()
+        let was_voter = before.voters().contains(&member.id);
+        let is_voter = after.voters().contains(&member.id);
+        if is_voter && !was_voter {
+            changes.push(state_change(index, member, MemberChange::Promoted));
+        } else if was_voter && !is_voter {
+            changes.push(state_change(index, member, MemberChange::Demoted));
+        }
+        if known.peer != member.peer || known.router != member.router || known.admin != member.admin {
+            changes.push(state_change(
+                index,
+                member,
+                MemberChange::Readdressed { at: addresses(member) },
+            ));
+        }
+    }
+    changes
+}
+
+fn state_change(index: u64, member: &Member, how: MemberChange) -> StateChange {
+    let what = Changed::Member {
+        controller: member.id,
+        name: member.name.clone(),
+        how,
+    };
+    StateChange { index, what }
 }
 
 fn addresses(member: &Member) -> String {
-    let listed = |endpoints: &[Endpoint]| endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(" ");
     format!(
         "peer {}, router {}, admin {}",
-        listed(&member.peer),
-        listed(&member.router),
-        listed(&member.admin)
+        joined(&member.peer),
+        joined(&member.router),
+        joined(&member.admin)
     )
+}
+
+fn joined(endpoints: &[Endpoint]) -> String {
+    endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

@@ -137,49 +137,47 @@ pub fn blockers(
     let Some(applied) = &state.membership else {
         return Vec::new();
     };
-    let joint = applied.membership.is_joint().then_some(Blocker::JointChange);
-    let of_member = |controller| {
-        let observation = seen.get(&controller).filter(|observation| observation.runs.is_some());
-        let Some(MemberObservation {
-            runs: Some(runs),
-            agreement,
-        }) = observation
-        else {
-            return Some(Blocker::Down { controller });
-        };
-        let version = || runs.software_version.clone();
-        if !runs.reads(level.raised_by()) {
-            let (min, max) = (runs.level_min, runs.level_max);
-            return Some(Blocker::CannotRead {
-                controller,
-                version: version(),
-                min,
-                max,
-            });
-        }
-        if !state
-            .announcements
-            .get(&controller)
-            .is_some_and(|announced| announced.is_same_build(runs))
-        {
-            return Some(Blocker::NotAnnounced {
-                controller,
-                version: version(),
-            });
-        }
-        match agreement {
-            Agreement::Equal { .. } => None,
-            Agreement::Differs { index } => Some(Blocker::StateDiffers {
-                controller,
-                index: *index,
-            }),
-            Agreement::Unknown => Some(Blocker::NotCompared { controller }),
-        }
+    let mut blockers = Vec::new();
+    if applied.membership.is_joint() {
+        blockers.push(Blocker::JointChange);
+    }
+    for member in applied.membership.members() {
+        blockers.extend(blocker_of_member(state, level, member.id, seen.get(&member.id)));
+    }
+    blockers
+}
+
+fn blocker_of_member(
+    state: &ClusterState,
+    level: FeatureLevel,
+    controller: ControllerId,
+    observation: Option<&MemberObservation>,
+) -> Option<Blocker> {
+    let Some(MemberObservation {
+        runs: Some(build),
+        agreement,
+    }) = observation
+    else {
+        return Some(Blocker::Down { controller });
     };
-    joint
-        .into_iter()
-        .chain(applied.membership.members().filter_map(|member| of_member(member.id)))
-        .collect()
+    let version = build.software_version.clone();
+    if !build.reads(level.raised_by()) {
+        return Some(Blocker::CannotRead {
+            controller,
+            version,
+            min: build.level_min,
+            max: build.level_max,
+        });
+    }
+    let announced = state.announcements.get(&controller);
+    if !announced.is_some_and(|announced| announced.is_same_build(build)) {
+        return Some(Blocker::NotAnnounced { controller, version });
+    }
+    match *agreement {
+        Agreement::Equal { .. } => None,
+        Agreement::Differs { index } => Some(Blocker::StateDiffers { controller, index }),
+        Agreement::Unknown => Some(Blocker::NotCompared { controller }),
+    }
 }
 
 /// The level that an upgrade aims at: the newest that any member's build can write.

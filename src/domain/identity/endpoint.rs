@@ -1,6 +1,6 @@
 //! The address of a service: `http://HOST:PORT` (plain text) or `https://HOST:PORT`.
 //!
-//! An [`Endpoint`] is always well-formed, but nothing may listen there.
+//! An [`Endpoint`] is always well-formed. That does not mean that anything listens there.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -194,8 +194,11 @@ impl FromStr for Endpoint {
         let (host, port) = rest.rsplit_once(':').ok_or(InvalidEndpoint::Port)?;
         let absolute = Absolute(host.ends_with('.'));
         let host = canonical_host(host)?;
-        let digits = !port.is_empty() && port.bytes().all(|b| b.is_ascii_digit());
-        let port = port.parse().ok().filter(|_| digits).ok_or(InvalidEndpoint::Port)?;
+        // `parse` alone would accept a plus sign.
+        if !port.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(InvalidEndpoint::Port);
+        }
+        let port = port.parse().map_err(|_| InvalidEndpoint::Port)?;
         Ok(Self {
             scheme,
             host,
@@ -236,8 +239,10 @@ fn canonical_host(host: &str) -> Result<String, InvalidEndpoint> {
             Err(_) => Err(InvalidEndpoint::HostCharacter { character: '[' }),
         };
     }
-    let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    match host.chars().find(|c| !allowed(*c)) {
+    match host
+        .chars()
+        .find(|c| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '-' | '_'))
+    {
         Some(character) => Err(InvalidEndpoint::HostCharacter { character }),
         None => named_host(host.strip_suffix('.').unwrap_or(host)),
     }
@@ -252,8 +257,8 @@ fn named_host(host: &str) -> Result<String, InvalidEndpoint> {
             Ok(address.to_string())
         };
     }
-    let odd = |label: &&str| label.is_empty() || label.starts_with('-') || label.ends_with('-');
-    if let Some(label) = host.split('.').find(odd) {
+    let mut labels = host.split('.');
+    if let Some(label) = labels.find(|label| label.is_empty() || label.starts_with('-') || label.ends_with('-')) {
         return Err(InvalidEndpoint::HostLabel {
             label: label.to_owned(),
         });

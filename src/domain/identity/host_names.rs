@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use super::endpoint::Endpoint;
 use super::ids::NAME_BYTES_MAX;
 
-/// The host as the operator wrote it, and its port unless that is the usual one.
+/// Makes a controller's name from its peer address. The name is the host as the operator wrote it, followed by the port
+/// unless that is the usual one.
 #[doc(hidden)]
 #[must_use]
 pub fn name(peer: &Endpoint) -> String {
@@ -69,14 +70,14 @@ impl NamedMember {
     }
 }
 
-/// The members that an operator may mean with a name or a host. A command needs exactly one.
+/// Returns the members that an operator may mean with a name or a host. A command needs exactly one member.
 #[doc(hidden)]
 #[must_use]
 pub fn meant_by<'a>(text: &str, members: &'a [NamedMember]) -> Vec<&'a NamedMember> {
     let mut meant = Vec::new();
     for member in members {
         let has_name = member.name.eq_ignore_ascii_case(text);
-        // Further controllers on this member's host have their port in their names.
+        // An exact match wins, because further controllers on this member's host have their port in their names.
         if member.name == text && member.is_at(text) {
             return vec![member];
         }

@@ -88,11 +88,14 @@ impl FromStr for ControllerId {
     type Err = InvalidId;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let digits = text.bytes().all(|b| b.is_ascii_digit());
-        let id = text.parse().ok().filter(|_| digits).and_then(Self::new);
-        id.ok_or_else(|| InvalidId::NotAControllerId {
-            text: excerpt(text, NAME_BYTES_MAX),
-        })
+        // `parse` alone would accept a plus sign.
+        let has_only_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+        match text.parse().ok().and_then(Self::new) {
+            Some(id) if has_only_digits => Ok(id),
+            _ => Err(InvalidId::NotAControllerId {
+                text: excerpt(text, NAME_BYTES_MAX),
+            }),
+        }
     }
 }
 
@@ -279,8 +282,10 @@ fn check_name(kind: &'static str, text: &str) -> Result<(), InvalidId> {
             length: text.len(),
         });
     }
-    let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    match text.chars().find(|c| !allowed(*c)) {
+    match text
+        .chars()
+        .find(|c| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-'))
+    {
         Some(character) => Err(InvalidId::Character { kind, character }),
         None => Ok(()),
     }

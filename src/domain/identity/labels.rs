@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-/// Values by name, sorted by name. A slice, because a map takes 600 bytes even for one label, and the newest
-/// log entries, with thousands of registrations, stay in memory.
+/// The names and values of a router's labels, sorted by name. They are a slice, because a map takes 600 bytes even for
+/// one label. That matters because the newest log entries, with thousands of registrations, stay in memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Labels(Box<[(Box<str>, Box<str>)]>);
 

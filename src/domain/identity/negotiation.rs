@@ -1,4 +1,4 @@
-//! Negotiates the protocol version of a session: the newest one that both sides support.
+//! Negotiates the protocol version of a session, which is the newest version that both sides support.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -74,7 +74,7 @@ impl ProtocolRange {
         min: ProtocolVersion::FLAT,
         max: ProtocolVersion::STRUCTURED,
     };
-    /// The range of a router that does not state any version, because it is older than this field.
+    /// The range of a router that states no version, because its build predates the field for it.
     pub const UNVERSIONED: Self = Self {
         min: ProtocolVersion::FLAT,
         max: ProtocolVersion::FLAT,
@@ -86,8 +86,8 @@ impl ProtocolRange {
         (min <= max).then_some(Self { min, max })
     }
 
-    /// Decodes a range. If both numbers are 0, the router is older than this field; if one is 0, the range has one
-    /// version.
+    /// Decodes a range. If both numbers are 0, the router's build predates these fields. If only one number is 0, the
+    /// range has one version.
     #[must_use]
     pub fn from_wire(min: u32, max: u32) -> Option<Self> {
         match (ProtocolVersion::new(min), ProtocolVersion::new(max)) {
@@ -209,7 +209,8 @@ fn listed(names: &BTreeSet<String>) -> String {
     names.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// Selects the newest common version and the common features.
+/// Selects the newest common version and the common features. `ours` is the controller's side, and `theirs` is the
+/// router's side.
 ///
 /// # Errors
 /// Returns [`Incompatible`] with what both sides support.

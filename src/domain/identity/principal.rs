@@ -27,9 +27,11 @@ impl TrustDomain {
     /// Returns [`InvalidPrincipal::TrustDomain`] if it does not match.
     pub fn new(text: impl Into<String>) -> Result<Self, InvalidPrincipal> {
         let text = text.into();
-        let allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '.' | '-' | '_');
-        let sound = !text.is_empty() && text.len() <= TRUST_DOMAIN_BYTES_MAX && text.chars().all(allowed);
-        if sound {
+        let has_valid_length = !text.is_empty() && text.len() <= TRUST_DOMAIN_BYTES_MAX;
+        let has_valid_characters = text
+            .chars()
+            .all(|c| matches!(c, 'a'..='z' | '0'..='9' | '.' | '-' | '_'));
+        if has_valid_length && has_valid_characters {
             Ok(Self(text))
         } else {
             Err(InvalidPrincipal::TrustDomain)
@@ -104,7 +106,8 @@ pub enum Role {
     Router(RouterId),
     /// An operator.
     Admin(AdminId),
-    /// An operator who may only read. Viewers have the issuer, the names and the bans of admins.
+    /// An operator who may only read. A viewer has the same issuer, the same kind of name and the same bans as an
+    /// admin.
     Viewer(AdminId),
 }
 

@@ -1,13 +1,14 @@
-//! Parts of messages and logs: counts, and texts that a client, a peer or a file sent.
+//! Formats the parts of messages and log lines, such as counts, time spans, and texts that came from a client, a peer
+//! or a file.
 
 /// The beginning of a text, on one line: at most `chars_max` characters, of which the last is `…` if the text is longer.
 /// Control characters become spaces, so that no text can forge a line of a log.
 #[must_use]
 pub fn excerpt(text: &str, chars_max: usize) -> String {
-    let cut = text.chars().nth(chars_max).is_some();
-    let kept = chars_max.saturating_sub(usize::from(cut));
+    let is_cut = text.chars().nth(chars_max).is_some();
+    let kept = chars_max.saturating_sub(usize::from(is_cut));
     let line = text.chars().take(kept).map(|c| if is_unprintable(c) { ' ' } else { c });
-    line.chain(cut.then_some('…')).collect()
+    line.chain(is_cut.then_some('…')).collect()
 }
 
 /// A count with its noun, as in `1 seed` and `2 seeds`.
@@ -17,8 +18,8 @@ pub fn counted(count: impl ToString, noun: &str) -> String {
     format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
-/// Some routers as the subject of a sentence, with the verb that fits: `router a is`, or `5 routers (a, b, c, …) are`.
-/// `examples` are ids with commas between them.
+/// Names some routers as the subject of a sentence, with the verb that fits. The result reads `router a is`, or `5
+/// routers (a, b, c, …) are`. `examples` are ids with commas between them.
 #[doc(hidden)]
 #[must_use]
 pub fn routers_that(count: impl ToString, examples: &str, singular: &str, plural: &str) -> String {

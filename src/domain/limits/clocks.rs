@@ -44,13 +44,15 @@ impl Reading {
 /// This controller's own clock, which may have jumped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct OwnClock {
+    /// The offset that is being followed.
     held_ms: Option<i64>,
+    /// When the clock was first seen to have jumped away from that offset.
     jumped_at_ms: Option<u64>,
 }
 
 impl OwnClock {
     /// Records the clock's offset at a time of the monotonic clock, and returns the offset to follow. After a jump of
-    /// more than [`FOLLOWED_MS_MAX`], that is the offset before the jump for [`JUMP_FOLLOWED_AFTER_MS`].
+    /// more than [`FOLLOWED_MS_MAX`], it keeps returning the earlier offset for [`JUMP_FOLLOWED_AFTER_MS`].
     pub fn look(&mut self, offset_ms: i64, now_ms: u64) -> i64 {
         let held_ms = self.held_ms.unwrap_or(offset_ms);
         let was_set = shown_ms(held_ms, now_ms) >= CLOCK_SET_MS;
@@ -77,8 +79,8 @@ pub fn shown_ms(offset_ms: i64, now_ms: u64) -> u64 {
     now_ms.saturating_add_signed(offset_ms)
 }
 
-/// The offset of the time that a leader writes. `own_ms` is its own clock, `held_ms` is the same without a recent jump,
-/// and `others_ms` are the known clocks of the other members.
+/// Returns the offset of the time that a leader writes. `own_ms` is the offset of its own clock, and `held_ms` is that
+/// offset without a recent jump. `others_ms` are the known offsets of the other members.
 ///
 /// - With two or more others, the leader follows its own clock within [`FOLLOWED_MS_MAX`] of the median of all clocks.
 /// - With one other, it is unknown which clock is right. Time that was written too far ahead stays ahead, while time
@@ -103,24 +105,32 @@ pub fn followed_ms(own_ms: i64, held_ms: i64, others_ms: &[i64]) -> i64 {
 /// Clocks are compared with their median. If only two clocks are known and differ, both are returned.
 #[must_use]
 pub fn clocks_off(clocks: &BTreeMap<ControllerId, Reading>) -> Vec<(ControllerId, i64)> {
-    let reference_ms = |member: ControllerId| match clocks.len() {
-        2 => clocks
-            .iter()
-            .find(|(other, _)| **other != member)
-            .map(|(_, reading)| reading.offset_ms),
-        _ => median(clocks.values().map(|reading| reading.offset_ms)),
-    };
     let slack_ms = clocks
         .values()
         .map(|reading| reading.uncertainty_ms)
         .max()
         .unwrap_or_default();
-    let off = |(member, reading): (&ControllerId, &Reading)| {
-        let by_ms = reading.offset_ms.saturating_sub(reference_ms(*member)?);
+    let mut wrong_clocks = Vec::new();
+    for (member, reading) in clocks {
+        let Some(reference_ms) = reference_offset_ms(clocks, *member) else {
+            continue;
+        };
+        let by_ms = reading.offset_ms.saturating_sub(reference_ms);
         let certain_ms = by_ms.unsigned_abs().saturating_sub(slack_ms);
-        (certain_ms > CLOCK_OFF_MS.unsigned_abs()).then_some((*member, by_ms))
-    };
-    clocks.iter().filter_map(off).collect()
+        if certain_ms > CLOCK_OFF_MS.unsigned_abs() {
+            wrong_clocks.push((*member, by_ms));
+        }
+    }
+    wrong_clocks
+}
+
+/// The offset with which a member's clock is compared. Of two clocks, each is compared with the other.
+fn reference_offset_ms(clocks: &BTreeMap<ControllerId, Reading>, member: ControllerId) -> Option<i64> {
+    if clocks.len() == 2 {
+        let (_, other) = clocks.iter().find(|(id, _)| **id != member)?;
+        return Some(other.offset_ms);
+    }
+    median(clocks.values().map(|reading| reading.offset_ms))
 }
 
 #[cfg(test)]

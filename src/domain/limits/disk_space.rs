@@ -12,7 +12,7 @@ use crate::list::membership::{Membership, shortfall};
 const MIB: u64 = 1024 * 1024;
 /// A member with less free space than this has no room for new registrations.
 pub const REFUSED_BELOW_BYTES: u64 = 128 * 1024 * 1024;
-/// It has room again with this much free space.
+/// Such a member has room again with this much free space.
 pub const ACCEPTED_FROM_BYTES: u64 = 192 * 1024 * 1024;
 
 /// A controller warns below this much free space, early enough to free some before registrations are rejected.
@@ -35,7 +35,8 @@ pub struct Shortage {
     pub free_mib: u64,
 }
 
-/// The member with the least free space if that is too little. `before` tells whether there was a shortage already.
+/// Returns the member with the least free space, if that space is too little. `before` says whether there was a
+/// shortage already.
 #[must_use]
 pub fn shortage(before: bool, free_bytes: impl IntoIterator<Item = (ControllerId, u64)>) -> Option<Shortage> {
     let needed = if before {
@@ -50,7 +51,7 @@ pub fn shortage(before: bool, free_bytes: impl IntoIterator<Item = (ControllerId
     })
 }
 
-/// The voter with the least free space, if the `live` voters that are not short of it are no majority.
+/// Returns the voter with the least free space, if the `live` voters with enough space are no majority.
 #[must_use]
 pub fn of_majority(membership: &Membership, live: &BTreeSet<ControllerId>, short: &[Shortage]) -> Option<Shortage> {
     let with_room = live - &short.iter().map(|short| short.controller).collect();

@@ -18,7 +18,8 @@ pub struct Rate {
 }
 
 impl Rate {
-    fn depth_ms(self) -> u64 {
+    /// How long an empty bucket takes to become full.
+    fn refill_time_ms(self) -> u64 {
         self.every_ms.saturating_mul(self.burst.into())
     }
 }
@@ -43,7 +44,7 @@ impl Bucket {
     /// Returns [`RateLimited`] if none is left; the bucket does not change then.
     pub fn take(&mut self, rate: Rate, now_ms: u64) -> Result<(), RateLimited> {
         let full_at_ms = self.full_at_ms.max(now_ms).saturating_add(rate.every_ms);
-        let latest_ms = now_ms.saturating_add(rate.depth_ms());
+        let latest_ms = now_ms.saturating_add(rate.refill_time_ms());
         if full_at_ms > latest_ms {
             return Err(RateLimited {
                 retry_after_ms: full_at_ms - latest_ms,
@@ -108,8 +109,8 @@ impl<K: Eq + Hash + Clone> KeyedLimiter<K> {
         self.buckets.len()
     }
 
-    /// Removes all full buckets, which are like none, and others until an eighth of the places is free: not only one,
-    /// because this looks at each bucket.
+    /// Removes all full buckets, which are the same as missing ones. Then it removes the fullest of the others, until
+    /// an eighth of the places is free. It frees that many at once because it has to look at each bucket.
     fn evict(&mut self, now_ms: u64) {
         self.buckets.retain(|_, bucket| bucket.full_at_ms > now_ms);
         let excess = self
@@ -120,17 +121,19 @@ impl<K: Eq + Hash + Clone> KeyedLimiter<K> {
             return;
         }
         let mut times: Vec<u64> = self.buckets.values().map(|bucket| bucket.full_at_ms).collect();
-        let (earlier, last, _) = times.select_nth_unstable(excess - 1);
-        let last = *last;
-        let mut ties = excess - earlier.iter().filter(|time| **time < last).count();
-        self.buckets.retain(|_, bucket| match bucket.full_at_ms.cmp(&last) {
-            Ordering::Less => false,
-            Ordering::Equal if ties > 0 => {
-                ties -= 1;
-                false
-            }
-            _ => true,
-        });
+        let (earlier, cutoff_ms, _) = times.select_nth_unstable(excess - 1);
+        let cutoff_ms = *cutoff_ms;
+        // Of the buckets that are full exactly at the cutoff, only as many are removed as are still needed.
+        let mut ties = excess - earlier.iter().filter(|time| **time < cutoff_ms).count();
+        self.buckets
+            .retain(|_, bucket| match bucket.full_at_ms.cmp(&cutoff_ms) {
+                Ordering::Less => false,
+                Ordering::Equal if ties > 0 => {
+                    ties -= 1;
+                    false
+                }
+                _ => true,
+            });
     }
 }
 

@@ -1,4 +1,4 @@
-//! When a certificate is renewed, whether its successor is put to use, and which time a router goes by.
+//! Decides when a certificate is renewed, whether the new certificate is put to use, and which time a router assumes.
 //!
 //! SPIRE's agents renew halfway through the lifetime. Here renewals are also spread over a tenth of the lifetime,
 //! because a fleet is often enrolled within an hour. The caller passes in time and random numbers.
@@ -13,7 +13,8 @@ const PAUSE_LEAST: Duration = Duration::from_secs(1);
 /// Longest pause between two renewals of a router whose clock is ahead.
 const CLOCK_AHEAD_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A clock that is off by no more than this many seconds counts as right: certificates are back-dated by as much.
+/// A clock that is off by no more than this many seconds counts as right, because certificates are back-dated by as
+/// much.
 const CLOCK_TOLERANCE_S: u64 = 5 * 60;
 
 /// When to renew a certificate, in seconds since 1970: after 40 to 50 percent of its lifetime. The caller draws
@@ -21,8 +22,8 @@ const CLOCK_TOLERANCE_S: u64 = 5 * 60;
 #[must_use]
 pub fn due(not_before: i64, not_after: i64, random: u32) -> i64 {
     let lifetime = i128::from(not_after.saturating_sub(not_before).max(0));
-    let into = lifetime * 4 / 10 + lifetime / 10 * i128::from(random) / i128::from(u32::MAX);
-    not_before.saturating_add(i64::try_from(into).unwrap_or(i64::MAX))
+    let due_after_s = lifetime * 4 / 10 + lifetime / 10 * i128::from(random) / i128::from(u32::MAX);
+    not_before.saturating_add(i64::try_from(due_after_s).unwrap_or(i64::MAX))
 }
 
 /// Whether an operator must act on a failed renewal: less than a third of the lifetime or less than a week is left.
@@ -43,30 +44,34 @@ pub fn pause_max(usual: Duration, not_after: i64, now: i64) -> Duration {
     }
 }
 
-/// The pause after a renewal if, at `now`, a quarter of the new certificate's lifetime seems to be over already. The
-/// clock is then ahead, and every further certificate would soon be due as well.
+/// Returns a pause if, right after a renewal, a quarter of the new certificate's lifetime seems to be over already. The
+/// router's clock is then ahead, and every further certificate would soon be due as well.
 #[must_use]
 pub fn pause_if_clock_is_ahead(issued: i64, not_after: i64, now: i64) -> Option<Duration> {
     let is_ahead = now.saturating_sub(issued) > not_after.saturating_sub(issued) / 4;
     is_ahead.then(|| pause_max(CLOCK_AHEAD_PAUSE, not_after, issued))
 }
 
-/// Whether a new certificate replaces the present one, given how many controllers accept it and how many reject only
-/// the new one. One controller can neither prevent that, nor pass its own certificate off, unless `one_suffices`.
+/// Whether a new certificate replaces the present one. `accepted` controllers accept the new certificate, and
+/// `rejected` controllers reject it although they accept the present one.
+///
+/// A single controller can neither prevent the replacement nor bring it about, unless `one_suffices`.
 #[must_use]
 pub const fn passes_trial(accepted: usize, rejected: usize, one_suffices: bool) -> bool {
     accepted > rejected && (accepted > 1 || one_suffices)
 }
 
-/// The seconds to add to the own clock, from how far the clocks of different controllers are ahead of it; `None` if
-/// they do not settle that. One controller cannot set the time, unless `one_suffices`.
+/// Returns the seconds that a router adds to its own clock. `ahead_s` says how far the clock of each controller is
+/// ahead of the router's clock.
+///
+/// The result is `None` unless two controllers agree. A single controller cannot set the time, unless `one_suffices`.
 #[must_use]
 pub fn clock_correction(ahead_s: &[i64], one_suffices: bool) -> Option<i64> {
     let mut sorted = ahead_s.to_vec();
     sorted.sort_unstable();
     let agreed = match sorted[..] {
         [only] if one_suffices => only,
-        _ => sorted.windows(2).find(|two| !clocks_differ(two[0], two[1]))?[0],
+        _ => sorted.windows(2).find(|pair| !clocks_differ(pair[0], pair[1]))?[0],
     };
     Some(if clocks_differ(agreed, 0) { agreed } else { 0 })
 }

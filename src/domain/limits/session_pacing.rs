@@ -7,15 +7,15 @@
 pub const HEARTBEAT_MS_MIN: u32 = 1_000;
 /// Longest heartbeat interval, in milliseconds.
 pub const HEARTBEAT_MS_MAX: u32 = 10_000;
-/// Time between the moments at which the heartbeats of many sessions arrive together, in milliseconds.
+/// The heartbeats of many sessions are timed to arrive together, once in this many milliseconds.
 const HEARTBEAT_ROUND_MS: u32 = 200;
-/// Reconnects per second that a controller asks for. Each takes a core a millisecond, including TLS handshake and
-/// registration, so two cores keep a third of their time for other work.
+/// The reconnects per second that a controller asks for. Each reconnect takes a core a millisecond, including the TLS
+/// handshake and the registration. So two cores keep a third of their time for other work.
 pub const RETURNING_PER_SECOND: u32 = 1_250;
 /// Longest period over which reconnects are spread, in milliseconds.
 pub const RECONNECT_SPREAD_MS_MAX: u32 = 10_000;
-/// Sessions to which a busy controller sends a new list in one millisecond: half as many as an idle one. If this is too
-/// high, the first acknowledgements delay the last lists.
+/// To how many sessions a busy controller sends a new list in one millisecond. An idle controller manages twice as
+/// many. If this number is too high, the first acknowledgements delay the last lists.
 const LISTS_PER_MS: u32 = 20;
 /// Longest time that a router holds an acknowledgement back, in milliseconds.
 pub const ACK_AFTER_MS_MAX: u32 = 500;
@@ -28,9 +28,9 @@ pub fn heartbeat_ms(sessions: usize) -> u32 {
         .clamp(HEARTBEAT_MS_MIN, HEARTBEAT_MS_MAX)
 }
 
-/// The interval to announce in the answer to a heartbeat, in milliseconds: `interval_ms`, shortened by less than 0.2 s so
-/// that the next one arrives together with about 200 others. To wake up costs a controller several times as much as to
-/// answer. It never becomes shorter than [`HEARTBEAT_MS_MIN`] in this way.
+/// Returns the interval to announce in the answer to a heartbeat, in milliseconds. It is `interval_ms`, shortened by
+/// less than 0.2 s so that the next heartbeat arrives together with about 200 others. Waking up costs a controller
+/// several times as much as answering. The result is never shortened below [`HEARTBEAT_MS_MIN`].
 #[must_use]
 pub fn aligned_heartbeat_ms(interval_ms: u32, now_ms: u64) -> u32 {
     if interval_ms < HEARTBEAT_MS_MIN + HEARTBEAT_ROUND_MS {
@@ -47,8 +47,8 @@ pub fn reconnect_spread_ms(sessions: usize) -> u32 {
     (sessions.saturating_mul(1_000) / RETURNING_PER_SECOND).min(RECONNECT_SPREAD_MS_MAX)
 }
 
-/// How long routers hold back the acknowledgement of a new list, in milliseconds: until the last one has it. To read an
-/// acknowledgement costs a controller about as much as to send the list.
+/// How long routers hold back the acknowledgement of a new list, in milliseconds. They wait until the last router has
+/// the list, because reading an acknowledgement costs a controller about as much as sending the list.
 #[must_use]
 pub fn ack_after_ms(sessions: usize) -> u32 {
     (u32::try_from(sessions).unwrap_or(u32::MAX) / LISTS_PER_MS).min(ACK_AFTER_MS_MAX)

@@ -18,15 +18,16 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Longest typical round trip between two members that these timeouts are made for: half of the heartbeat interval.
-    /// With a longer one writes go on, but elections may take several rounds.
+    /// The longest typical round trip between two members that these timeouts are made for. It is half of the heartbeat
+    /// interval. With a longer round trip, writes go on, but elections may take several rounds.
     #[must_use]
     pub const fn round_trip_ms_max(self) -> u64 {
         self.heartbeat_ms / 2
     }
 
-    /// The timeouts as members announce them to each other. Those of [`Profile::Local`] were longer up to version 0.3,
-    /// and such a controller rejects one that announces others. Both work together.
+    /// The timeouts as members announce them to each other. Up to version 0.3, [`Profile::Local`] had longer timeouts,
+    /// and a controller of that version rejects a peer that announces different ones. So the old values are still
+    /// announced. Both sets of timeouts work together.
     #[must_use]
     pub fn announced(self) -> Self {
         let until_0_3 = Self {
@@ -132,8 +133,10 @@ pub fn median<T: Ord + Copy>(measured: impl IntoIterator<Item = T>) -> Option<T>
 /// condition would be reported again at every measurement.
 #[must_use]
 pub fn steady(reported: Option<i64>, measured: i64) -> i64 {
-    let close = |before: &i64| before.abs_diff(measured) <= before.unsigned_abs() / 4;
-    reported.filter(close).unwrap_or(measured)
+    match reported {
+        Some(reported) if reported.abs_diff(measured) <= reported.unsigned_abs() / 4 => reported,
+        _ => measured,
+    }
 }
 
 /// A duration in whole milliseconds, at most `u64::MAX`.

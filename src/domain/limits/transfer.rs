@@ -16,12 +16,12 @@ pub struct Transfer {
 impl fmt::Display for Transfer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let percent = self.received_bytes.saturating_mul(100) / self.total_bytes.max(1);
-        let tenths = self.bytes_per_second.saturating_mul(8) / 100_000;
+        let tenths_of_mbit = self.bytes_per_second.saturating_mul(8) / 100_000;
         write!(
             f,
             "receives a snapshot: {percent} %, {}.{} Mbit/s",
-            tenths / 10,
-            tenths % 10
+            tenths_of_mbit / 10,
+            tenths_of_mbit % 10
         )
     }
 }

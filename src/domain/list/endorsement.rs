@@ -81,8 +81,11 @@ pub fn rank(list: &ControllerList, held: Option<(&ControllerList, Rank)>, signer
     }
     let voters = list.voters();
     let held = held.map(|(held, rank)| (held.voters(), rank));
-    let counts = |id: &&ControllerId| voters.contains(id) || held.as_ref().is_some_and(|(held, _)| held.contains(id));
-    if signers.iter().filter(counts).count() >= SIGNERS_MIN {
+    let mut counted = voters.clone();
+    if let Some((held_voters, _)) = &held {
+        counted.extend(held_voters);
+    }
+    if signers.intersection(&counted).count() >= SIGNERS_MIN {
         return Rank::Majority;
     }
     match held {
@@ -112,10 +115,9 @@ pub fn is_enough(
 /// Fewest voters that must sign a list: a majority of its largest voter set.
 #[must_use]
 pub fn signers_needed(list: &ControllerList) -> usize {
-    let majority = |set: &BTreeSet<ControllerId>| set.len() / 2 + 1;
     list.voter_sets()
         .iter()
-        .map(majority)
+        .map(|set| set.len() / 2 + 1)
         .max()
         .unwrap_or_default()
         .max(SIGNERS_MIN)
@@ -125,10 +127,11 @@ pub fn signers_needed(list: &ControllerList) -> usize {
 /// expires.
 #[must_use]
 pub fn signers_sent(list: &ControllerList, signers: &BTreeSet<ControllerId>) -> BTreeSet<ControllerId> {
-    let of_set = |set: &BTreeSet<ControllerId>| -> Vec<_> {
-        set.intersection(signers).copied().take(set.len() / 2 + 2).collect()
-    };
-    let mut sent: BTreeSet<_> = list.voter_sets().iter().flat_map(of_set).collect();
+    let mut sent = BTreeSet::new();
+    for set in list.voter_sets() {
+        let majority = set.len() / 2 + 1;
+        sent.extend(set.intersection(signers).take(majority + 1));
+    }
     let others: Vec<_> = signers.difference(&sent).copied().collect();
     sent.extend(others.into_iter().take((SIGNERS_MIN + 1).saturating_sub(sent.len())));
     sent

@@ -10,7 +10,7 @@ const SAME_CONTACT_MS: u64 = 5_000;
 #[derive(Debug, Clone, Copy)]
 pub struct ContactWindow {
     now_ms: u64,
-    /// Every session within this time is known.
+    /// For this long, the controllers together know of every session.
     complete_ms: u64,
     /// Whether the leader has had the chance to clear the stored times of routers that are back.
     trusts_stored: bool,
@@ -22,9 +22,9 @@ pub struct ContactWindow {
 pub struct LastSeen {
     /// Time since the last message that any controller remembers.
     pub heard_ms: Option<u64>,
-    /// When its registration last changed, since 1970.
+    /// When the router's registration last changed, in milliseconds since 1970.
     pub registered_at_ms: u64,
-    /// The stored time since which it is gone, since 1970; 0 if there is none.
+    /// The stored time since which the router is gone, in milliseconds since 1970. It is 0 if none is stored.
     pub gone_since_ms: u64,
 }
 
@@ -41,8 +41,9 @@ pub struct Silence {
 }
 
 impl ContactWindow {
-    /// `members_ms` says for how long each member knows its own sessions, and has `None` for one that does not report.
-    /// `no_removal_ms` is the time since a member was removed, which has taken its memory with it.
+    /// `members_ms` says for how long each member knows its own sessions, and has `None` for a member that does not
+    /// report. `no_removal_ms` is the time since a member was last removed, which has taken its memory of sessions with
+    /// it.
     #[must_use]
     pub fn new(now_ms: u64, members_ms: &[Option<u64>], no_removal_ms: u64, lost_after_ms: u64) -> Self {
         let all_report = members_ms.iter().all(Option::is_some);
@@ -57,13 +58,14 @@ impl ContactWindow {
         }
     }
 
-    /// Every session within this time is known.
+    /// For how long the controllers together know of every session.
     #[must_use]
     pub const fn complete_ms(&self) -> u64 {
         self.complete_ms
     }
 
-    /// The later of the stored time and the last contact that a controller remembers.
+    /// Returns a router's silence. It counts from the stored time or from the last contact that a controller remembers,
+    /// whichever is later.
     #[must_use]
     pub fn silence(&self, router: LastSeen) -> Silence {
         let contact_ms = self.contact_ms(router);
@@ -78,7 +80,8 @@ impl ContactWindow {
         }
     }
 
-    /// The time to store for a router, or 0 to clear it; `None` if the stored one is right.
+    /// Returns the time to store for a router, or 0 to clear the stored time. Returns `None` if the stored time is
+    /// right.
     #[must_use]
     pub fn next_mark(&self, router: LastSeen) -> Option<u64> {
         let is_marked = router.gone_since_ms > 0;
@@ -97,6 +100,7 @@ impl ContactWindow {
         is_marked.then_some(0)
     }
 
+    /// The time since the router was last heard or last registered.
     fn contact_ms(&self, router: LastSeen) -> u64 {
         let registered_ms = self.now_ms.saturating_sub(router.registered_at_ms);
         router.heard_ms.unwrap_or(u64::MAX).min(registered_ms)

@@ -63,7 +63,7 @@ impl Caller {
         }
     }
 
-    /// Whether it came over TLS without a valid certificate.
+    /// Whether the caller came over TLS without a valid certificate.
     #[must_use]
     pub const fn is_stranger(&self) -> bool {
         matches!(self, Self::Anonymous | Self::Lapsed(_))
@@ -229,7 +229,7 @@ pub enum Denial {
     #[error("this RPC requires a client certificate")]
     NoCertificate,
     /// The certificate has the wrong role.
-    #[error("this RPC is for {} certificates", needed(*.0))]
+    #[error("this RPC is for {} certificates", role_name(*.0))]
     WrongRole(Access),
     /// The controller was removed from the cluster.
     #[error("this controller was removed from the cluster, so its certificate is no longer accepted")]
@@ -243,7 +243,7 @@ pub enum Denial {
     /// The controller has not joined the cluster yet.
     #[error("this controller is not a member of the cluster yet")]
     NotAMember,
-    /// The certificate is good for its renewal alone.
+    /// The certificate is only good for its own renewal.
     #[error("this certificate has expired, or its CA was replaced")]
     Lapsed,
 }
@@ -277,7 +277,7 @@ impl Denial {
     }
 }
 
-const fn needed(access: Access) -> &'static str {
+const fn role_name(access: Access) -> &'static str {
     match access {
         Access::Router => "router",
         Access::Controller | Access::Member => "controller",

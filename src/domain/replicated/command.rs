@@ -92,7 +92,8 @@ pub enum Change {
     Invite(TokenId, Box<Invitation>),
     /// Replaces the definitions of all services.
     Define(Arc<Definitions>),
-    /// Stores since when registered routers are gone, in milliseconds since 1970. A time of 0 means that one is back.
+    /// Stores since when registered routers are gone, in milliseconds since 1970. A time of 0 means that the router is
+    /// back.
     MarkGone(BTreeMap<RouterId, u64>),
 }
 
@@ -328,7 +329,7 @@ impl fmt::Display for Change {
         match self {
             Self::Found { identity, level } => write!(f, "found cluster {} at level {level}", identity.cluster),
             Self::Register(routers) => write!(f, "register {} routers", routers.len()),
-            Self::Define(all) => write!(f, "define {} services", all.services.len()),
+            Self::Define(definitions) => write!(f, "define {} services", definitions.services.len()),
             Self::MarkGone(routers) => write!(f, "mark {} routers as gone or back", routers.len()),
             Self::Forget(router) => write!(f, "forget router {router}"),
             Self::Announce(announcement) => {

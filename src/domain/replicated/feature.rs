@@ -96,13 +96,11 @@ impl Announcement {
     /// Whether both announce the same build, even if from different starts.
     #[must_use]
     pub fn is_same_build(&self, other: &Self) -> bool {
-        Self {
-            start: None,
+        let with_other_start = Self {
+            start: other.start,
             ..self.clone()
-        } == Self {
-            start: None,
-            ..other.clone()
-        }
+        };
+        with_other_start == *other
     }
 
     /// Whether the build can read what a cluster of this level writes.

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::token::{Redemption, RedemptionKind, Sha256, TokenRefusal, same};
+use super::token::{Redemption, RedemptionKind, Sha256, TokenRefusal, equal_in_constant_time};
 use crate::identity::endpoint::Endpoint;
 use crate::identity::ids::ControllerId;
 
@@ -14,7 +14,7 @@ pub const INVITATIONS_MAX: usize = 64;
 /// Shortest time between the use of an invitation and its end, in which the controller must start.
 const JOINS_WITHIN_MS: u64 = 60 * 60 * 1000;
 
-/// What opens the key in an invitation file. Its `Debug` output hides the bytes.
+/// The secret that opens the key in an invitation file. Its `Debug` output hides the bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Opener(pub [u8; 32]);
 
@@ -22,7 +22,7 @@ pub struct Opener(pub [u8; 32]);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Invitation {
-    /// The id in its certificate. No other invitation gets it, even if this one is never used.
+    /// The id in the new controller's certificate. No other invitation gets this id, even if this one is never used.
     pub controller: ControllerId,
     /// Where the controller will listen for its peers.
     pub peer: Endpoint,
@@ -34,7 +34,7 @@ pub struct Invitation {
     pub expires_ms: u64,
     /// Whether the controller is still to be promoted. That ends with its first vote.
     pub is_promoted: bool,
-    /// Hash of the random number of the host that has used it.
+    /// The hash of the random number of the host that has used the invitation.
     pub used_by: Option<Sha256>,
 }
 
@@ -65,11 +65,14 @@ impl Invitation {
         }
     }
 
-    /// Checks whether a host may use it at this time. The same host may ask again, because a response may get lost.
+    /// Checks whether a host may use the invitation at this time. The same host may ask again, because a response may
+    /// get lost.
     pub fn judge(&self, redemption: &Redemption, now_ms: u64) -> Result<RedemptionKind, TokenRefusal> {
         match self.used_by {
-            _ if !same(&self.secret_sha256, &redemption.secret_sha256) => Err(TokenRefusal::WrongSecret),
-            Some(host) if !same(&host, &redemption.key_sha256) => Err(TokenRefusal::Used),
+            _ if !equal_in_constant_time(&self.secret_sha256, &redemption.secret_sha256) => {
+                Err(TokenRefusal::WrongSecret)
+            }
+            Some(host) if !equal_in_constant_time(&host, &redemption.key_sha256) => Err(TokenRefusal::Used),
             _ if self.expires_ms <= now_ms => Err(TokenRefusal::Expired),
             Some(_) => Ok(RedemptionKind::Again),
             None => Ok(RedemptionKind::First),
@@ -82,15 +85,18 @@ impl Invitation {
     }
 
     pub(crate) const fn revoke(&mut self) {
-        (self.expires_ms, self.is_promoted, self.opener) = (0, false, Opener([0; 32]));
+        self.expires_ms = 0;
+        self.is_promoted = false;
+        self.opener = Opener([0; 32]);
     }
 }
 
-/// Those of the `ready` learners that are promoted now. An even number of voters tolerates no more failures than the odd
-/// one below it.
+/// Returns those of the `ready` learners that are promoted now. The result leaves an odd number of voters, because an
+/// even number tolerates no more failures than the odd number below it.
 #[must_use]
 pub fn promoted(voters: usize, ready: &[ControllerId]) -> &[ControllerId] {
-    ready.get(..1 + voters % 2).unwrap_or_default()
+    let needed = if voters.is_multiple_of(2) { 1 } else { 2 };
+    ready.get(..needed).unwrap_or_default()
 }
 
 /// Whether controllers with these peer addresses collide, if each also takes the next three ports.

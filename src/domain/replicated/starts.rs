@@ -57,9 +57,11 @@ impl Lineage {
         }
     }
 
-    /// Whether this start has all data that the directory held at the start `seen`, because it is the same start or a
-    /// later one of the same directory. A start that is too late to list `seen` is accepted: the controller met no
-    /// other for that long.
+    /// Whether this start has all data that the directory held at the start `seen`. That is so if it is the same start,
+    /// or a later start of the same directory.
+    ///
+    /// A start that is too late to list `seen` is accepted. The controller has then restarted that often without
+    /// meeting a peer.
     #[must_use]
     pub fn continues(&self, seen: Start) -> bool {
         if self.start.number <= seen.number {
@@ -90,7 +92,9 @@ impl AcknowledgedLog {
     /// `index`.
     #[must_use]
     pub fn has_lost(&self, term: u64, index: u64) -> bool {
-        let in_this_term = self.latest.is_some_and(|(led, last)| led == term && last >= index);
+        let in_this_term = self
+            .latest
+            .is_some_and(|(latest_term, last)| latest_term == term && last >= index);
         in_this_term || self.committed.is_some_and(|committed| committed >= index)
     }
 }

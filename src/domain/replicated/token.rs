@@ -39,7 +39,7 @@ pub struct Token {
     pub subject: RouterId,
     /// Lifetime in milliseconds of applied time.
     pub ttl_ms: u64,
-    /// Makes it a token for this many new routers whose ids begin with `subject`.
+    /// If this is set, the token is for this many new routers, whose ids must begin with `subject`.
     pub uses: Option<NonZeroU32>,
 }
 
@@ -255,7 +255,7 @@ impl TokenRecord {
     #[doc(hidden)]
     #[must_use]
     pub fn has_secret(&self, secret_sha256: &Sha256) -> bool {
-        same(&self.secret_sha256, secret_sha256)
+        equal_in_constant_time(&self.secret_sha256, secret_sha256)
     }
 
     /// Checks whether the token can be redeemed at this time. The secret is checked first, so that the result reveals
@@ -267,17 +267,17 @@ impl TokenRecord {
         if self.role != RoleKind::Router {
             return Err(TokenRefusal::WrongRole);
         }
-        let fits = match self.shared {
+        let is_for_subject = match self.shared {
             Some(_) => redemption.subject.as_str().starts_with(self.subject.as_str()),
             None => redemption.subject == self.subject,
         };
-        if !fits {
+        if !is_for_subject {
             return Err(TokenRefusal::WrongSubject);
         }
         if self.expires_ms <= now_ms {
             return Err(TokenRefusal::Expired);
         }
-        // A forgotten router has paid for its id already.
+        // A forgotten router has already consumed one use of the token.
         let was_user = self
             .shared
             .iter()
@@ -285,14 +285,14 @@ impl TokenRecord {
         match self.key_of(&redemption.subject) {
             None if !was_user && self.users().count() >= self.uses() => Err(TokenRefusal::Exhausted),
             None => Ok(RedemptionKind::First),
-            Some(key) if same(key, &redemption.key_sha256) => Ok(RedemptionKind::Again),
+            Some(key) if equal_in_constant_time(key, &redemption.key_sha256) => Ok(RedemptionKind::Again),
             Some(_) => Err(TokenRefusal::Used),
         }
     }
 }
 
 /// Compares two hashes in constant time.
-pub(crate) fn same(one: &Sha256, other: &Sha256) -> bool {
+pub(crate) fn equal_in_constant_time(one: &Sha256, other: &Sha256) -> bool {
     let difference = one
         .iter()
         .zip(other)

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Judge, Refusal, check_record, judged};
+use super::{Judge, Refusal, check_list, check_record};
 use crate::identity::ids::ControllerId;
 use crate::list::controller_list::{AppliedFacts, ClusterIdentity};
 use crate::list::membership::{Member, Membership};
@@ -46,6 +46,6 @@ pub fn found(identity: &ClusterIdentity, members: Vec<Member>, judge: &Judge<'_>
         used_ids: &voters,
         previous_log_index: None,
     };
-    judged(&membership, applied, judge).map_err(|reason| Unfoundable { about: None, reason })?;
+    check_list(&membership, applied, judge).map_err(|reason| Unfoundable { about: None, reason })?;
     Ok(membership)
 }

@@ -31,7 +31,7 @@ pub enum Request {
     Add(Member),
     /// Makes a learner a voter. It must have caught up with the log.
     Promote(ControllerId),
-    /// Makes a learner and further ones voters in one change, so that one voter becomes three without being two.
+    /// Makes several learners voters in one change, so that a cluster goes from one voter to three without having two.
     PromoteAll(ControllerId, BTreeSet<ControllerId>),
     /// Makes a voter a learner.
     Demote(ControllerId),
@@ -141,27 +141,23 @@ pub fn plan(current: &Current<'_>, request: &Request, judge: &Judge<'_>) -> Resu
         Request::PromoteAll(first, others) => promote(current, [first].into_iter().chain(others))?,
         Request::Demote(id) => demote(current, *id)?,
         Request::Remove(id) => remove(current, *id)?,
-        Request::SetZone(id, zone) => {
-            let known = current.membership.member(*id).ok_or(Refusal::NotAMember { id: *id })?;
-            let member = Member {
-                zone: zone.clone(),
-                ..known.clone()
-            };
-            (
-                vec![Step::ReplaceMember(member.clone())],
-                vec![current.membership.with_member(member)],
-            )
-        }
+        Request::SetZone(id, zone) => set_zone(current, *id, zone.clone())?,
         Request::SetServices(services) => set_services(current, services)?,
         Request::Readdress {
             id,
             peer,
             router,
             admin,
-        } => readdress(current, *id, [peer.as_ref(), router.as_ref(), admin.as_ref()])?,
+        } => {
+            let mut target = member_with(current, *id)?.clone();
+            target.peer = peer.clone().unwrap_or(target.peer);
+            target.router = router.clone().unwrap_or(target.router);
+            target.admin = admin.clone().unwrap_or(target.admin);
+            readdress(current, target)?
+        }
     };
     for (nth, membership) in (1..).zip(&memberships) {
-        vet(current, membership, nth, judge)?;
+        check_membership(current, membership, nth, judge)?;
     }
     Ok(Plan {
         steps,
@@ -170,11 +166,15 @@ pub fn plan(current: &Current<'_>, request: &Request, judge: &Judge<'_>) -> Resu
     })
 }
 
+/// The steps of a plan, and the memberships that they commit.
 type Steps = (Vec<Step>, Vec<Membership>);
 
 fn add(current: &Current<'_>, member: &Member) -> Result<Steps, Refusal> {
-    let same_directory = |known: &&Member| known.incarnation == member.incarnation;
-    if let Some(known) = current.membership.members().find(same_directory) {
+    if let Some(known) = current
+        .membership
+        .members()
+        .find(|known| known.incarnation == member.incarnation)
+    {
         return Err(Refusal::AlreadyMember { id: known.id });
     }
     if current.used_ids.contains(&member.id) || current.membership.member(member.id).is_some() {
@@ -196,7 +196,7 @@ fn add(current: &Current<'_>, member: &Member) -> Result<Steps, Refusal> {
 fn promote<'a>(current: &Current<'_>, ids: impl IntoIterator<Item = &'a ControllerId>) -> Result<Steps, Refusal> {
     let mut voters = current.membership.voters();
     for &id in ids {
-        current.membership.member(id).ok_or(Refusal::NotAMember { id })?;
+        member_with(current, id)?;
         if !voters.insert(id) {
             return Err(Refusal::AlreadyVoter { id });
         }
@@ -210,7 +210,8 @@ fn promote<'a>(current: &Current<'_>, ids: impl IntoIterator<Item = &'a Controll
 }
 
 fn demote(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
-    let mut voters = voters_of(current, id)?;
+    member_with(current, id)?;
+    let mut voters = current.membership.voters();
     if !voters.remove(&id) {
         return Err(Refusal::AlreadyLearner { id });
     }
@@ -231,7 +232,7 @@ fn demote(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
 /// Transfers the leadership if needed, makes the member a learner, waits until it has applied that, removes it, and
 /// notifies it.
 fn remove(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
-    let member = current.membership.member(id).ok_or(Refusal::NotAMember { id })?.clone();
+    let member = member_with(current, id)?.clone();
     let (mut steps, mut memberships) = match current.membership.role(id) {
         Role::Voter => demote(current, id)?,
         Role::Learner => Steps::default(),
@@ -245,6 +246,15 @@ fn remove(current: &Current<'_>, id: ControllerId) -> Result<Steps, Refusal> {
     Ok((steps, memberships))
 }
 
+fn set_zone(current: &Current<'_>, id: ControllerId, zone: Option<Zone>) -> Result<Steps, Refusal> {
+    let member = Member {
+        zone,
+        ..member_with(current, id)?.clone()
+    };
+    let next = current.membership.with_member(member.clone());
+    Ok((vec![Step::ReplaceMember(member)], vec![next]))
+}
+
 fn set_services(current: &Current<'_>, services: &Services) -> Result<Steps, Refusal> {
     let next = current.membership.clone().with_services(services.clone());
     if let Some(service) = current.membership.services().lost_in(next.services()).pop_first() {
@@ -256,42 +266,34 @@ fn set_services(current: &Current<'_>, services: &Services) -> Result<Steps, Ref
     Ok((vec![Step::SetServices(next.services().clone())], vec![next]))
 }
 
-fn readdress(current: &Current<'_>, id: ControllerId, kinds: [Option<&Vec<Endpoint>>; 3]) -> Result<Steps, Refusal> {
-    let known = current.membership.member(id).ok_or(Refusal::NotAMember { id })?;
-    let mut target = known.clone();
-    for (held, asked) in [&mut target.peer, &mut target.router, &mut target.admin]
-        .into_iter()
-        .zip(kinds)
-    {
-        if let Some(asked) = asked {
-            held.clone_from(asked);
-        }
-    }
+/// Gives a member the addresses of `target`. An old address goes only after the remaining addresses are confirmed.
+fn readdress(current: &Current<'_>, target: Member) -> Result<Steps, Refusal> {
+    let id = target.id;
+    let known = member_with(current, id)?;
     if target == *known {
         return Err(Refusal::NothingToChange { id });
     }
-    let both = beside(known, &target);
+    let both = with_both_addresses(known, &target);
     check_record(current.membership, &target)?;
     check_record(current.membership, &both)?;
-    let (mut steps, mut memberships) = Steps::default();
-    let mut replace = |member: Member, steps: &mut Vec<Step>| {
-        memberships.push(current.membership.with_member(member.clone()));
-        steps.push(Step::ReplaceMember(member));
-    };
-    if let Some(confirmed) = confirm(known, &target) {
+    let mut steps = Vec::new();
+    let mut memberships = Vec::new();
+    if let Some(confirmed) = confirmation_step(known, &target) {
         // If a previous change stopped halfway, the record already contains both.
         if both != *known {
-            replace(both, &mut steps);
+            memberships.push(current.membership.with_member(both.clone()));
+            steps.push(Step::ReplaceMember(both));
         }
         steps.extend([Step::AwaitApplied(id), confirmed]);
     }
-    replace(target, &mut steps);
+    memberships.push(current.membership.with_member(target.clone()));
+    steps.push(Step::ReplaceMember(target));
     Ok((steps, memberships))
 }
 
 /// Adds the new addresses to the old ones, so that clients which only know the old addresses can still connect. The new
 /// ones come last, because they are not confirmed yet.
-fn beside(known: &Member, target: &Member) -> Member {
+fn with_both_addresses(known: &Member, target: &Member) -> Member {
     let mut both = known.clone();
     for (both, target) in [
         (&mut both.peer, &target.peer),
@@ -308,53 +310,60 @@ fn beside(known: &Member, target: &Member) -> Member {
     both
 }
 
-/// The addresses to confirm before others are removed, because a mistyped address would cut the member off. For every
-/// kind that loses an address, these are all remaining ones. `None` if no address is removed.
-fn confirm(known: &Member, target: &Member) -> Option<Step> {
-    let stay = |known: &[Endpoint], target: &[Endpoint]| {
-        let drops = known.iter().any(|endpoint| !target.contains(endpoint));
-        if drops { target.to_vec() } else { Vec::new() }
-    };
-    let peer = stay(&known.peer, &target.peer);
-    let services = [stay(&known.router, &target.router), stay(&known.admin, &target.admin)].concat();
-    let Member { id, incarnation, .. } = *target;
-    let nothing = peer.is_empty() && services.is_empty();
-    (!nothing).then_some(Step::ConfirmAddresses {
-        id,
-        incarnation,
+/// Returns the step that confirms addresses before others are removed, because a mistyped address would cut the member
+/// off. Returns `None` if no address is removed.
+fn confirmation_step(known: &Member, target: &Member) -> Option<Step> {
+    let peer = addresses_to_confirm(&known.peer, &target.peer);
+    let mut services = addresses_to_confirm(&known.router, &target.router);
+    services.extend(addresses_to_confirm(&known.admin, &target.admin));
+    if peer.is_empty() && services.is_empty() {
+        return None;
+    }
+    Some(Step::ConfirmAddresses {
+        id: target.id,
+        incarnation: target.incarnation,
         peer,
         services,
     })
 }
 
-fn voters_of(current: &Current<'_>, id: ControllerId) -> Result<BTreeSet<ControllerId>, Refusal> {
-    current.membership.member(id).ok_or(Refusal::NotAMember { id })?;
-    Ok(current.membership.voters())
+/// If a member loses one address of a kind, all its remaining addresses of that kind must be confirmed.
+fn addresses_to_confirm(known: &[Endpoint], target: &[Endpoint]) -> Vec<Endpoint> {
+    let loses_address = known.iter().any(|endpoint| !target.contains(endpoint));
+    if loses_address { target.to_vec() } else { Vec::new() }
 }
 
+fn member_with<'a>(current: &Current<'a>, id: ControllerId) -> Result<&'a Member, Refusal> {
+    current.membership.member(id).ok_or(Refusal::NotAMember { id })
+}
+
+/// By how many entries a member lags behind the leader. An unknown lag counts as the largest.
+fn lag_of(current: &Current<'_>, id: ControllerId) -> u64 {
+    current.lag_entries.get(&id).copied().unwrap_or(u64::MAX)
+}
+
+/// The two memberships that a change of the voters commits, which are the joint one and the final one.
 fn change_voters(current: &Current<'_>, voters: &BTreeSet<ControllerId>) -> Vec<Membership> {
-    let joint = vec![current.membership.voters(), voters.clone()];
-    [joint, vec![voters.clone()]]
-        .map(|sets| current.membership.with_voter_sets(sets))
-        .into()
+    let joint = current
+        .membership
+        .with_voter_sets(vec![current.membership.voters(), voters.clone()]);
+    let last = current.membership.with_voter_sets(vec![voters.clone()]);
+    vec![joint, last]
 }
 
 fn successor(current: &Current<'_>, leaving: ControllerId) -> Result<ControllerId, Refusal> {
-    let lag = |id: &ControllerId| current.lag_entries.get(id).copied().unwrap_or(u64::MAX);
-    let fit = |id: &ControllerId| *id != leaving && current.live.contains(id) && lag(id) <= CAUGHT_UP_LAG_ENTRIES_MAX;
-    current
-        .membership
-        .voters()
-        .into_iter()
-        .filter(fit)
-        .min_by_key(lag)
-        .ok_or(Refusal::NoSuccessor { id: leaving })
+    let mut candidates = current.membership.voters();
+    candidates
+        .retain(|id| *id != leaving && current.live.contains(id) && lag_of(current, *id) <= CAUGHT_UP_LAG_ENTRIES_MAX);
+    let best = candidates.into_iter().min_by_key(|id| lag_of(current, *id));
+    best.ok_or(Refusal::NoSuccessor { id: leaving })
 }
 
-fn check_record(beside: &Membership, member: &Member) -> Result<(), Refusal> {
+/// Checks that a member's record has a name and addresses of its own, beside the other members.
+fn check_record(membership: &Membership, member: &Member) -> Result<(), Refusal> {
     let id = member.id;
-    let others = || beside.members().filter(|other| other.id != id);
-    if let Some(other) = others().find(|other| other.name == member.name) {
+    let others: Vec<_> = membership.members().filter(|other| other.id != id).collect();
+    if let Some(other) = others.iter().find(|other| other.name == member.name) {
         return Err(Refusal::NameTaken {
             name: member.name.clone(),
             by: other.id,
@@ -376,15 +385,22 @@ fn check_record(beside: &Membership, member: &Member) -> Result<(), Refusal> {
             });
         }
     }
-    let mut own = BTreeSet::new();
+    let mut own_places = BTreeSet::new();
     for endpoint in member.endpoints() {
-        let by = others()
-            .find(|other| other.endpoints().any(|theirs| theirs.place() == endpoint.place()))
-            .map(|other| other.id);
-        if let Some(by) = by.or_else(|| (!own.insert(endpoint.place())).then_some(id)) {
+        let place = endpoint.place();
+        if let Some(other) = others
+            .iter()
+            .find(|other| other.endpoints().any(|theirs| theirs.place() == place))
+        {
             return Err(Refusal::EndpointTaken {
                 endpoint: endpoint.clone(),
-                by,
+                by: other.id,
+            });
+        }
+        if !own_places.insert(place) {
+            return Err(Refusal::EndpointTaken {
+                endpoint: endpoint.clone(),
+                by: id,
             });
         }
     }
@@ -393,13 +409,18 @@ fn check_record(beside: &Membership, member: &Member) -> Result<(), Refusal> {
 
 /// Live members that lag by at most [`CAUGHT_UP_LAG_ENTRIES_MAX`] entries.
 fn caught_up(current: &Current<'_>) -> BTreeSet<ControllerId> {
-    let lag = |id: &ControllerId| current.lag_entries.get(id).copied().unwrap_or(u64::MAX);
-    let fit = |id: &&ControllerId| **id == current.leader || lag(id) <= CAUGHT_UP_LAG_ENTRIES_MAX;
-    current.live.iter().filter(fit).copied().collect()
+    let mut members = current.live.clone();
+    members.retain(|id| *id == current.leader || lag_of(current, *id) <= CAUGHT_UP_LAG_ENTRIES_MAX);
+    members
 }
 
 /// Checks the quorum and the controller list of the membership that the plan would commit as its `nth` entry.
-fn vet(current: &Current<'_>, membership: &Membership, nth: u64, judge: &Judge<'_>) -> Result<(), Refusal> {
+fn check_membership(
+    current: &Current<'_>,
+    membership: &Membership,
+    nth: u64,
+    judge: &Judge<'_>,
+) -> Result<(), Refusal> {
     // A voter that lags could not confirm the change in time.
     let counted = caught_up(current);
     for set in membership.voter_sets() {
@@ -411,7 +432,7 @@ fn vet(current: &Current<'_>, membership: &Membership, nth: u64, judge: &Judge<'
         .used_ids
         .iter()
         .copied()
-        .chain(membership.members().map(|m| m.id))
+        .chain(membership.members().map(|member| member.id))
         .collect();
     let applied = AppliedFacts {
         identity: Some(current.identity),
@@ -420,11 +441,11 @@ fn vet(current: &Current<'_>, membership: &Membership, nth: u64, judge: &Judge<'
         used_ids: &used_ids,
         previous_log_index: Some(current.position.index.saturating_add(nth - 1)),
     };
-    judged(membership, applied, judge)
+    check_list(membership, applied, judge)
 }
 
 /// Checks that routers would accept the list of this membership.
-fn judged(membership: &Membership, applied: AppliedFacts<'_>, judge: &Judge<'_>) -> Result<(), Refusal> {
+fn check_list(membership: &Membership, applied: AppliedFacts<'_>, judge: &Judge<'_>) -> Result<(), Refusal> {
     match ControllerList::derive(membership, applied)? {
         ListState::Known(list) => judge(&list).map_err(Refusal::RefusedList),
         ListState::Unknown => Err(Defect::Empty.into()),

@@ -47,12 +47,14 @@ pub struct Held {
     pub cosigned: Option<Cosigned>,
 }
 
-/// What a router keeps of the last list that two controllers signed. A sole voter's signature continues that list, but
-/// changes none of this: the voter may be lying, after it has replayed how the cluster once shrank.
+/// What a router keeps of the last list that two controllers signed.
+///
+/// A list that a sole voter signs alone continues that list, but changes nothing here. That voter may be lying, after
+/// it has replayed how the cluster once shrank.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Cosigned {
-    /// A later list that two signed replaces any that one signed alone.
+    /// The version of that list. A later list that two controllers signed replaces any list that one signed alone.
     pub version: ListVersion,
     /// Removed controllers. Their signatures do not count.
     pub retired: BTreeSet<ControllerId>,
@@ -65,10 +67,10 @@ impl Cosigned {
         Self { version, retired }
     }
 
-    /// The state after a list was adopted. If the state was lost, a list of the highest rank stands in for it.
+    /// Returns the state after a list was adopted. If the state was lost, any list of the highest rank restores it.
     #[must_use]
     pub fn after(before: Option<Self>, adopted: &HeldList) -> Option<Self> {
-        if adopted.rank < Rank::Majority || before.is_some() && !adopted.is_cosigned() {
+        if adopted.rank < Rank::Majority || (before.is_some() && !adopted.is_cosigned()) {
             return before;
         }
         let mut retired = before.map(|before| before.retired).unwrap_or_default();
@@ -77,7 +79,8 @@ impl Cosigned {
         Some(Self::new(adopted.list.version(), retired))
     }
 
-    /// Whether `list` replaces the one at this floor, whatever their versions.
+    /// Whether `list` replaces the list at `floor`, even if its version is lower. That is so if two controllers signed
+    /// `list`, and only one signed the list at the floor.
     #[must_use]
     pub fn overrules(&self, floor: &Floor, list: &HeldList) -> bool {
         floor.version > self.version && list.is_cosigned() && list.list.version() > self.version
@@ -85,7 +88,7 @@ impl Cosigned {
 }
 
 impl Floor {
-    /// The order of floors and lists.
+    /// The key by which floors and lists are ordered.
     #[must_use]
     pub const fn place(&self) -> (Rank, ListVersion) {
         (self.rank, self.version)
@@ -96,12 +99,11 @@ impl Held {
     /// The state after this list was adopted as the first one.
     #[must_use]
     pub fn of(list: HeldList) -> Self {
-        let (cluster, retired) = (Some(list.list.identity().cluster), list.list.retired().clone());
         Self {
-            cluster,
+            cluster: Some(list.list.identity().cluster),
             floor: Some(list.floor()),
+            retired: list.list.retired().clone(),
             list: Some(list),
-            retired,
             ..Self::default()
         }
     }
@@ -132,18 +134,21 @@ impl HeldList {
         }
     }
 
-    /// Whether two controllers signed it, and it has not only inherited that rank.
+    /// Whether two controllers signed this list. A sole voter's list can have the same rank by inheritance.
     #[must_use]
     pub fn is_cosigned(&self) -> bool {
         self.rank == Rank::Majority && (self.list.sole_voter().is_none() || self.signers.len() >= SIGNERS_MIN)
     }
 
-    /// Whether a router may adopt this list although its own, of that many `signers`, seems to be ahead. That depends on
-    /// what only the router knows: whether this sole voter has a higher rank with it, or when two last signed its list.
+    /// Whether a router might adopt this list, although the router's own list seems to be ahead. `theirs` is the
+    /// router's list, which has this many `signers`.
+    ///
+    /// The controller cannot be sure, because only the router knows which rank a sole voter has inherited, and when two
+    /// controllers last signed its list.
     #[must_use]
     pub fn may_replace(&self, theirs: &HeldVersion, signers: usize) -> bool {
         let continues = self.list.sole_voter().is_some() && self.list.version() > theirs.version;
-        continues || signers == 1 && self.is_cosigned()
+        continues || (signers == 1 && self.is_cosigned())
     }
 
     /// The floor that adopting this list sets.
@@ -162,10 +167,9 @@ impl HeldList {
     /// Identifies this list to others.
     #[must_use]
     pub fn held_version(&self) -> HeldVersion {
-        let (cluster, version) = (self.list.identity().cluster, self.list.version());
         HeldVersion {
-            cluster,
-            version,
+            cluster: self.list.identity().cluster,
+            version: self.list.version(),
             digest: Some(self.digest),
             rank: Some(self.rank),
         }
@@ -191,7 +195,8 @@ impl HeldVersion {
     pub fn is_ahead_of(&self, other: &Self) -> bool {
         let ranks = self.rank.zip(other.rank);
         let by_rank = ranks.map_or(Ordering::Equal, |(own, theirs)| own.cmp(&theirs));
-        // A sole voter loses the rank of its list when the signatures of those who left expire. Its routers keep it.
+        // A sole voter loses the rank of its list when the signatures of the removed controllers expire, but its
+        // routers keep that rank. So the same list is never ahead of itself.
         let is_same = self.digest.zip(other.digest).is_some_and(|(own, theirs)| own == theirs);
         self.cluster == other.cluster && !is_same && by_rank.then(self.version.cmp(&other.version)).is_gt()
     }

@@ -6,8 +6,9 @@
 //! 1. The offer can be decoded and is within its limits.
 //! 2. The list is valid: it is not empty, every controller has an address, and all ids, names and addresses are unique.
 //! 3. It belongs to the same cluster.
-//! 4. It is not below the floor, the best list that was ever adopted. Its [`Rank`] is compared first, then its version.
-//!    Removed controllers are no signers, and what two signed replaces what one signed alone: see [`Cosigned`].
+//! 4. It is not below the floor, which is the best list that was ever adopted. Its [`Rank`] is compared first, and then
+//!    its version. The signatures of removed controllers do not count. A list that two controllers signed replaces a
+//!    list that one signed alone: see [`Cosigned`].
 //! 5. It does not contradict a list of the same version, and its version leaves room for later ones.
 //! 6. If no majority of its voters signed it, it also passes the checks of `unsigned`, because the controller that
 //!    sends it may be faulty.
@@ -126,18 +127,19 @@ fn judge(held: &Held, offer: &Offer) -> Result<Verdict, Refusal> {
     }
     match &offer.content {
         Content::Undecodable { detail } => Err(Refusal::Undecodable { detail: detail.clone() }),
-        Content::Flat { addresses } => merge(held, offer.from, addresses),
+        Content::Flat { addresses } => judge_hints(held, offer.from, addresses),
         Content::Structured { list, computed, stated } => {
             if stated.is_some_and(|stated| stated.same_content(computed) == Some(false)) {
                 return Err(Refusal::DigestMismatch);
             }
             let list = Arc::new(ControllerList::try_from(OfferedList::clone(list))?);
-            adopt(held, offer, list, *computed)
+            judge_list(held, offer, list, *computed)
         }
     }
 }
 
-fn adopt(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) -> Result<Verdict, Refusal> {
+/// Decides about a valid list of protocol 2.
+fn judge_list(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) -> Result<Verdict, Refusal> {
     let identity = list.identity();
     if let Some(cluster) = held.cluster.filter(|cluster| *cluster != identity.cluster) {
         return Err(Refusal::ForeignCluster {
@@ -151,33 +153,31 @@ fn adopt(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) 
         .as_ref()
         .filter(|current| current.list.identity().cluster == identity.cluster);
     let cosigned = held.cosigned.as_ref();
-    let signers = cosigned.map_or_else(|| offer.signers.clone(), |last| &offer.signers - &last.retired);
-    // The floor's file may be lost or outdated, so the held list counts as a floor too.
-    let floors = [held.floor, current.map(HeldList::floor)];
-    let floors = floors.iter().flatten();
-    let rank = rank(&list, current.map(|current| (&*current.list, current.rank)), &signers);
-    // A list that was adopted before keeps its rank, whichever controller sends it and with whatever signatures. The only
-    // voter of a list can sign the next one alone, even if the list itself was lost.
-    let follows = |floor: &&Floor| {
-        let same = floor.version == list.version() && floor.digest.same_content(&digest) == Some(true);
-        same || rank == Rank::Single && floor.sole_voter == list.sole_voter()
+    let signers = match cosigned {
+        Some(last) => &offer.signers - &last.retired,
+        None => offer.signers.clone(),
     };
-    let rank = floors
-        .clone()
-        .filter(follows)
-        .map(|floor| floor.rank)
-        .fold(rank, Rank::max);
+    // The floor's file may be lost or outdated, so the held list counts as a floor too.
+    let current_floor = current.map(HeldList::floor);
+    let floors: Vec<Floor> = held.floor.into_iter().chain(current_floor).collect();
+    let own_rank = rank(&list, current.map(|current| (&*current.list, current.rank)), &signers);
+    let rank = inherited_rank(&floors, &list, &digest, own_rank);
     let offered = HeldList {
         list,
         digest,
         rank,
         signers,
     };
-    let applies = |floor: &Floor| !cosigned.is_some_and(|last| last.overrules(floor, &offered));
-    let mut floors = floors.filter(|floor| applies(floor));
-    floors.try_for_each(|floor| check_floor(floor, &offered))?;
-    let current_floor = current.map(HeldList::floor).filter(applies);
-    if current_floor.is_some_and(|current| current.version == offered.list.version() && current.rank >= rank) {
+    for floor in &floors {
+        if !is_overruled(cosigned, floor, &offered) {
+            check_floor(floor, &offered)?;
+        }
+    }
+    if let Some(floor) = current_floor
+        && !is_overruled(cosigned, &floor, &offered)
+        && floor.version == offered.list.version()
+        && floor.rank >= rank
+    {
         return Ok(Verdict::Unchanged);
     }
     // If a majority of its voters signed the list, it does not matter which controller sends it.
@@ -189,14 +189,32 @@ fn adopt(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) 
     Ok(Verdict::Adopt(offered))
 }
 
+/// Raises the rank that a list's signatures give it, in two cases. A list that was adopted before keeps its rank,
+/// whichever controller sends it and with whatever signatures. And the only voter of a list can sign the next list
+/// alone, even if the earlier list itself was lost.
+fn inherited_rank(floors: &[Floor], list: &ControllerList, digest: &Digest, own_rank: Rank) -> Rank {
+    let mut rank = own_rank;
+    for floor in floors {
+        let was_adopted = floor.version == list.version() && floor.digest.same_content(digest) == Some(true);
+        let has_same_sole_voter = own_rank == Rank::Single && floor.sole_voter == list.sole_voter();
+        if was_adopted || has_same_sole_voter {
+            rank = rank.max(floor.rank);
+        }
+    }
+    rank
+}
+
+fn is_overruled(cosigned: Option<&Cosigned>, floor: &Floor, offered: &HeldList) -> bool {
+    cosigned.is_some_and(|last| last.overrules(floor, offered))
+}
+
 fn check_floor(floor: &Floor, offered: &HeldList) -> Result<(), Refusal> {
     let version = offered.list.version();
-    if offered.rank != floor.rank {
-        return if offered.rank > floor.rank {
-            Ok(())
-        } else {
-            Err(unendorsed(floor, offered))
-        };
+    if offered.rank > floor.rank {
+        return Ok(());
+    }
+    if offered.rank < floor.rank {
+        return Err(unendorsed(floor, offered));
     }
     // This comes first, because indexes of one epoch can only be compared within the same recovery.
     if version.epoch == floor.version.epoch && offered.list.identity().recovery != floor.recovery {
@@ -228,7 +246,7 @@ fn unendorsed(floor: &Floor, offered: &HeldList) -> Refusal {
 ///
 /// A sender of protocol 1 cannot identify itself. Its addresses replace nothing and are tried last, so they are
 /// accepted even while members respond. A sender that does identify itself must pass the usual checks.
-fn merge(held: &Held, from: Offerer, addresses: &[String]) -> Result<Verdict, Refusal> {
+fn judge_hints(held: &Held, from: Offerer, addresses: &[String]) -> Result<Verdict, Refusal> {
     if addresses.is_empty() {
         return Err(Defect::Empty.into());
     }
@@ -239,7 +257,9 @@ fn merge(held: &Held, from: Offerer, addresses: &[String]) -> Result<Verdict, Re
             .controllers()
             .iter()
             .flat_map(|controller| &controller.endpoints);
-        listed.for_each(|endpoint| _ = offered.remove(endpoint));
+        for endpoint in listed {
+            offered.remove(endpoint);
+        }
         if let Offerer::Controller(_) = from {
             unsigned::check_offerer(held, &current.list, from, None)?;
         }

@@ -17,6 +17,7 @@ pub const EPOCH_AHEAD_S_MAX: u64 = 365 * 24 * 60 * 60;
 /// 1970.
 pub const LATEST_TIME_S_MIN: u64 = 1_796_083_200;
 
+/// Applies all checks to a list that `from` offers. `current` is the held list of the same cluster.
 pub(super) fn check(
     held: &Held,
     current: Option<&HeldList>,
@@ -29,9 +30,10 @@ pub(super) fn check(
         return Err(Refusal::RetiresOfferer { from });
     }
     check_distance(held, current, offered)?;
-    current.map_or(Ok(()), |current| {
-        check_offerer(held, &current.list, from, Some(offered.version().epoch))
-    })
+    if let Some(current) = current {
+        check_offerer(held, &current.list, from, Some(offered.version().epoch))?;
+    }
+    Ok(())
 }
 
 /// Rejects versions that are too high, because the router would reject all later lists after it adopted one. This
@@ -45,9 +47,12 @@ pub(super) fn check_distance(held: &Held, current: Option<&HeldList>, offered: &
     let jumps = known.is_some_and(|known| {
         known.epoch == version.epoch && version.index.saturating_sub(known.index) > INDEX_JUMP_MAX
     });
-    let is_ahead = |latest_s: u64| u64::from(version.epoch.get()) > latest_s.saturating_add(EPOCH_AHEAD_S_MAX);
-    let begins = known.is_none_or(|known| known.epoch < version.epoch);
-    if jumps || begins && held.latest_time_s.is_some_and(is_ahead) {
+    let begins_epoch = known.is_none_or(|known| known.epoch < version.epoch);
+    let epoch_s = u64::from(version.epoch.get());
+    let is_in_future = held
+        .latest_time_s
+        .is_some_and(|latest_s| epoch_s > latest_s.saturating_add(EPOCH_AHEAD_S_MAX));
+    if jumps || (begins_epoch && is_in_future) {
         return Err(Refusal::TooFarAhead { version });
     }
     Ok(())

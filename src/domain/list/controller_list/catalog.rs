@@ -1,4 +1,5 @@
-//! The services that a router gives its data plane: those of its list, and the last addresses of those that it lacks.
+//! The services that a router gives its data plane. They are the services of its list, and the last addresses of the
+//! services that the list has lost.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use crate::list::services::{Address, ServiceName};
 
 /// Most services that a router keeps although its list lacks them.
 pub const KEPT_SERVICES_MAX: usize = 64;
-/// Most addresses that it keeps of each, so that they fit into the file of the list.
+/// The most addresses that a router keeps of each such service, so that they fit into the file of the list.
 pub const KEPT_ADDRESSES_MAX: usize = 16;
 
 /// One address of a service, with the member that it belongs to.
@@ -42,7 +43,8 @@ impl Backend {
         }
     }
 
-    /// Orders addresses for a router in `zone`, the best first: its own zone, the others, and drained members last.
+    /// A key that orders addresses for a router in `zone`. The router's own zone comes first, then other zones, and
+    /// drained members come last.
     #[must_use]
     pub fn rank(&self, zone: Option<&Zone>) -> impl Ord + Copy + use<> {
         (self.drained, zone.is_some() && self.zone.as_ref() != zone)
@@ -58,19 +60,18 @@ impl Catalog {
     #[must_use]
     pub fn of(list: &ControllerList) -> Self {
         let services = list.services();
-        let listed = list.controllers().iter().flat_map(|controller| {
-            let backend = |address: &Address| Backend {
-                zone: controller.zone.clone(),
-                drained: services.drained().contains(&controller.id),
-                ..Backend::new(address.clone(), controller.id, controller.name.clone())
-            };
-            let own = services.of(controller.id);
-            let each = own
-                .iter()
-                .flat_map(|(name, addresses)| addresses.iter().map(move |at| (name.clone(), backend(at))));
-            each.collect::<Vec<_>>()
-        });
-        let mut catalog: Self = listed.collect();
+        let mut listed = Vec::new();
+        for controller in list.controllers() {
+            for (name, addresses) in services.of(controller.id).iter() {
+                for address in addresses {
+                    let mut backend = Backend::new(address.clone(), controller.id, controller.name.clone());
+                    backend.zone.clone_from(&controller.zone);
+                    backend.drained = services.drained().contains(&controller.id);
+                    listed.push((name.clone(), backend));
+                }
+            }
+        }
+        let mut catalog = Self::from_iter(listed);
         catalog.0.extend(list.kept_services().0.clone());
         catalog
     }
@@ -78,7 +79,8 @@ impl Catalog {
     /// The part that a router keeps when it adopts `next`: the services which that list neither has nor retires.
     #[must_use]
     pub fn missing_in(self, next: &ControllerList) -> Self {
-        let (services, listed) = (next.services(), next.services().providers());
+        let services = next.services();
+        let listed = services.providers();
         let missing = self
             .0
             .into_iter()
@@ -94,30 +96,34 @@ impl Catalog {
     #[doc(hidden)]
     #[must_use]
     pub fn changes_since(&self, before: &Self) -> String {
-        let drained = |catalog: &Self| -> BTreeMap<_, _> {
-            let all = catalog
-                .iter()
-                .flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
-            all.map(|(name, one)| ((name.clone(), one.address.clone()), one.drained))
-                .collect()
-        };
-        let (now, before) = (drained(self), drained(before));
-        let lost = before
-            .keys()
-            .filter(|key| !now.contains_key(key))
-            .map(|key| (key, "loses"));
-        let others = now
-            .iter()
-            .filter_map(|(key, is_drained)| match (before.get(key), is_drained) {
-                (None, _) => Some((key, "gains")),
-                (Some(false), true) => Some((key, "drains")),
-                (Some(true), false) => Some((key, "undrains")),
-                _ => None,
-            });
-        let words = lost
-            .chain(others)
-            .map(|((name, address), verb)| format!("{name} {verb} {address}"));
-        words.collect::<Vec<_>>().join(", ")
+        let now = self.drained_by_address();
+        let before = before.drained_by_address();
+        let mut changes = Vec::new();
+        for key @ (name, address) in before.keys() {
+            if !now.contains_key(key) {
+                changes.push(format!("{name} loses {address}"));
+            }
+        }
+        for (key @ (name, address), is_drained) in &now {
+            match (before.get(key), is_drained) {
+                (None, _) => changes.push(format!("{name} gains {address}")),
+                (Some(false), true) => changes.push(format!("{name} drains {address}")),
+                (Some(true), false) => changes.push(format!("{name} undrains {address}")),
+                _ => {}
+            }
+        }
+        changes.join(", ")
+    }
+
+    /// For each address of each service, whether it is drained.
+    fn drained_by_address(&self) -> BTreeMap<(&ServiceName, &Address), bool> {
+        let mut drained = BTreeMap::new();
+        for (name, backends) in self.iter() {
+            for backend in backends {
+                drained.insert((name, &backend.address), backend.drained);
+            }
+        }
+        drained
     }
 
     /// The addresses of a service, ordered by member; `None` if there is no such service.

@@ -21,7 +21,7 @@ use super::membership::{Member, Membership};
 use super::services::Services;
 use crate::identity::endpoint::Endpoint;
 use crate::identity::ids::{ClusterId, ControllerId, ControllerName, Incarnation, RecoveryId, Zone};
-// Also their paths in version 0.2.
+// These types were defined here in version 0.2, so their paths stay.
 #[doc(hidden)]
 pub use super::membership::{PublicKey, Role};
 
@@ -54,7 +54,7 @@ pub struct ListedController {
     /// Reserved for future use.
     #[serde(skip)]
     pub keys: Vec<PublicKey>,
-    /// Where it runs. Routers of the same zone prefer it.
+    /// Where the controller runs. Routers of the same zone prefer it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<Zone>,
 }
@@ -138,11 +138,10 @@ impl ControllerList {
         if membership.is_blank() {
             return Ok(ListState::Unknown);
         }
-        let version = |log_index| ListVersion::at(identity.epoch, log_index);
         let members = membership.members();
         let list = Self {
             identity: *identity,
-            version: version(applied.log_index),
+            version: ListVersion::at(identity.epoch, applied.log_index),
             term: applied.term,
             controllers: members
                 .map(|member| ListedController::of(member, membership.role(member.id)))
@@ -154,7 +153,9 @@ impl ControllerList {
                 .copied()
                 .filter(|id| membership.member(*id).is_none())
                 .collect(),
-            predecessor: applied.previous_log_index.map(version),
+            predecessor: applied
+                .previous_log_index
+                .map(|index| ListVersion::at(identity.epoch, index)),
             services: membership.services().published().into(),
             kept_services: Box::default(),
         };
@@ -207,7 +208,11 @@ impl ControllerList {
     #[must_use]
     pub fn sole_voter(&self) -> Option<ControllerId> {
         let voters = self.voters();
-        voters.first().copied().filter(|_| voters.len() == 1)
+        if voters.len() == 1 {
+            voters.first().copied()
+        } else {
+            None
+        }
     }
 
     /// Ids of removed controllers, which are never used again.
@@ -228,7 +233,8 @@ impl ControllerList {
         &self.services
     }
 
-    /// On a router: the last addresses of services that this list lacks without retiring them. Never encoded or signed.
+    /// The last addresses of the services that this list lacks without retiring them. Only a router has any. They are
+    /// never encoded or signed.
     #[must_use]
     pub const fn kept_services(&self) -> &Catalog {
         &self.kept_services
@@ -248,7 +254,8 @@ impl ControllerList {
         Self { kept_services, ..self }
     }
 
-    /// The list as a router holds it after `before`, with the last addresses of every service that it has lost (P13).
+    /// Returns the list as a router holds it after the list `before`. It keeps the last addresses of every service that
+    /// it has lost, which is promise P13.
     #[must_use]
     pub fn after(self, before: &Self) -> Self {
         if before.identity.cluster == self.identity.cluster {
@@ -269,7 +276,8 @@ impl ControllerList {
                 count: self.controllers.len(),
             });
         }
-        let (mut names, mut endpoints) = (BTreeSet::new(), BTreeSet::new());
+        let mut names = BTreeSet::new();
+        let mut endpoints = BTreeSet::new();
         let mut previous = None;
         for controller in &self.controllers {
             let id = controller.id;
@@ -291,14 +299,12 @@ impl ControllerList {
                     count: controller.endpoints.len(),
                 });
             }
-            if let Some(endpoint) = controller
-                .endpoints
-                .iter()
-                .find(|endpoint| !endpoints.insert(endpoint.place()))
-            {
-                return Err(Defect::DuplicateEndpoint {
-                    endpoint: endpoint.clone(),
-                });
+            for endpoint in &controller.endpoints {
+                if !endpoints.insert(endpoint.place()) {
+                    return Err(Defect::DuplicateEndpoint {
+                        endpoint: endpoint.clone(),
+                    });
+                }
             }
             if controller.keys.len() > KEYS_PER_CONTROLLER_MAX
                 || controller.keys.iter().any(|key| key.bytes.len() > KEY_BYTES_MAX)
@@ -335,11 +341,10 @@ impl ControllerList {
             });
         }
         let voters = self.voters();
-        let listed = |controller: &&ListedController| controller.role == Role::Voter;
         let as_voters: BTreeSet<_> = self
             .controllers
             .iter()
-            .filter(listed)
+            .filter(|controller| controller.role == Role::Voter)
             .map(|controller| controller.id)
             .collect();
         match voters.symmetric_difference(&as_voters).next() {

@@ -6,6 +6,7 @@ use super::{
     CONTROLLERS_MAX, ClusterIdentity, ControllerList, Defect, ENDPOINTS_PER_CONTROLLER_MAX, ListVersion,
     ListedController,
 };
+use crate::identity::endpoint::Endpoint;
 use crate::identity::ids::{ControllerId, ControllerName, Incarnation};
 use crate::list::membership::{PublicKey, Role};
 
@@ -63,7 +64,7 @@ impl TryFrom<OfferedList> for ControllerList {
         let identity = offered.identity.ok_or(Defect::NoIdentity)?;
         let version = offered
             .version
-            .filter(|v| v.epoch == identity.epoch)
+            .filter(|version| version.epoch == identity.epoch)
             .ok_or(Defect::NoVersion)?;
         let mut controllers = offered
             .controllers
@@ -71,23 +72,29 @@ impl TryFrom<OfferedList> for ControllerList {
             .map(ListedController::try_from)
             .collect::<Result<Vec<_>, _>>()?;
         controllers.sort_by_key(|controller| controller.id);
-        let ids = |ids: Vec<u64>| {
-            let known = |id| ControllerId::new(id).ok_or(Defect::NoId);
-            ids.into_iter().map(known).collect::<Result<BTreeSet<_>, _>>()
-        };
         Self {
             identity,
             version,
             term: offered.term,
             controllers,
-            voter_sets: offered.voter_sets.into_iter().map(ids).collect::<Result<_, _>>()?,
-            retired: ids(offered.retired)?,
+            voter_sets: offered
+                .voter_sets
+                .into_iter()
+                .map(parse_ids)
+                .collect::<Result<_, _>>()?,
+            retired: parse_ids(offered.retired)?,
             predecessor: offered.predecessor,
             services: Default::default(),
             kept_services: Default::default(),
         }
         .check()
     }
+}
+
+fn parse_ids(ids: Vec<u64>) -> Result<BTreeSet<ControllerId>, Defect> {
+    ids.into_iter()
+        .map(|id| ControllerId::new(id).ok_or(Defect::NoId))
+        .collect()
 }
 
 impl TryFrom<OfferedController> for ListedController {
@@ -101,16 +108,22 @@ impl TryFrom<OfferedController> for ListedController {
                 count: offered.endpoints.len(),
             });
         }
-        let parse = |text: String| text.parse().map_err(|reason| Defect::BadEndpoint { id, reason });
         Ok(Self {
             id,
             name: ControllerName::new(offered.name).map_err(|reason| Defect::BadName { id, reason })?,
             role: offered.role.ok_or(Defect::NoRole { id })?,
-            endpoints: offered.endpoints.into_iter().map(parse).collect::<Result<_, _>>()?,
+            endpoints: parse_endpoints(id, &offered.endpoints)?,
             incarnation: offered.incarnation.ok_or(Defect::NoIncarnation { id })?,
             keys: offered.keys,
             // A zone is only a preference, so a malformed one must not cost the list.
             zone: offered.zone.parse().ok(),
         })
     }
+}
+
+fn parse_endpoints(id: ControllerId, texts: &[String]) -> Result<Vec<Endpoint>, Defect> {
+    texts
+        .iter()
+        .map(|text| text.parse().map_err(|reason| Defect::BadEndpoint { id, reason }))
+        .collect()
 }

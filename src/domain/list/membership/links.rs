@@ -14,12 +14,14 @@ const ENUMERATED_VOTERS_MAX: usize = 9;
 type Voters = BTreeSet<ControllerId>;
 
 impl Membership {
-    /// As [`Self::failure_tolerance`], if the pairs in `broken` cannot talk to each other.
+    /// Works like [`Self::failure_tolerance`], but takes into account that the pairs in `broken` cannot talk to each
+    /// other.
     #[doc(hidden)]
     #[must_use]
     pub fn failure_tolerance_without(&self, live: &Voters, broken: &[[ControllerId; 2]]) -> usize {
         let mut live = live & &self.voters();
         if broken.is_empty() || live.len() > ENUMERATED_VOTERS_MAX {
+            // The cautious estimate counts one voter of each broken pair as failed.
             for [one, other] in broken {
                 if live.contains(one) {
                     live.remove(other);
@@ -27,6 +29,8 @@ impl Membership {
             }
             return self.failure_tolerance(&live);
         }
+        // Each value of `bits` stands for one set of survivors. The loop finds the fewest failures that prevent an
+        // election.
         let mut fatal_failures = live.len();
         for bits in 0..1_u32 << live.len() {
             let chosen = live.iter().enumerate().filter(|(place, _)| bits & (1 << place) != 0);

@@ -60,7 +60,7 @@ pub struct Member {
     /// Reserved for future use.
     #[serde(skip)]
     pub keys: Vec<PublicKey>,
-    /// Where it runs. The leader copies it from the controller's configuration, from feature level 6 on.
+    /// Where the controller runs. The leader copies this from the controller's configuration, from feature level 6 on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone: Option<Zone>,
 }
@@ -91,7 +91,7 @@ impl Membership {
         }
     }
 
-    /// Replaces the services. Those of controllers that are no members are left out.
+    /// Replaces the services. The services of controllers that are no members are left out.
     #[must_use]
     pub fn with_services(self, services: Services) -> Self {
         let services = services.among(|id| self.members.contains_key(&id));
@@ -159,19 +159,23 @@ impl Membership {
     /// sets, the smaller number counts.
     #[must_use]
     pub fn failure_tolerance(&self, live: &BTreeSet<ControllerId>) -> usize {
-        let spare = |set: &BTreeSet<_>| set.intersection(live).count().saturating_sub(majority(set.len()));
-        self.voter_sets.iter().map(spare).min().unwrap_or(0)
+        let spare_voters = self
+            .voter_sets
+            .iter()
+            .map(|set| set.intersection(live).count().saturating_sub(majority(set.len())));
+        spare_voters.min().unwrap_or(0)
     }
 
-    /// Whether the controllers in `says`, which report that a controller was removed, are a majority of the other
-    /// voters in each voter set. A single one could be wrong or lie.
+    /// Whether the removal of the controller `of` is confirmed. `says` are the controllers that report that removal.
+    /// They must be a majority of the other voters in each voter set, because a single controller could be wrong or
+    /// lie.
     #[must_use]
     pub fn confirms_removal(&self, of: ControllerId, says: &BTreeSet<ControllerId>) -> bool {
-        let confirmed = |set: &BTreeSet<ControllerId>| {
-            let others: BTreeSet<_> = set.iter().copied().filter(|id| *id != of).collect();
-            !others.is_empty() && shortfall(&others, says).is_none()
-        };
-        !self.voter_sets.is_empty() && self.voter_sets.iter().all(confirmed)
+        !self.voter_sets.is_empty()
+            && self.voter_sets.iter().all(|set| {
+                let others: BTreeSet<_> = set.iter().copied().filter(|id| *id != of).collect();
+                !others.is_empty() && shortfall(&others, says).is_none()
+            })
     }
 
     pub(crate) fn with_member(&self, member: Member) -> Self {
@@ -194,9 +198,11 @@ impl Membership {
     }
 }
 
-/// If fewer than a majority of a voter set is in `counted`: the size of the majority, and how many there are.
+/// Checks whether `counted` contains a majority of a voter set. If not, it returns how many voters are needed, and how
+/// many were found.
 pub(crate) fn shortfall(set: &BTreeSet<ControllerId>, counted: &BTreeSet<ControllerId>) -> Option<(usize, usize)> {
-    let (needed, found) = (majority(set.len()), set.intersection(counted).count());
+    let needed = majority(set.len());
+    let found = set.intersection(counted).count();
     (found < needed).then_some((needed, found))
 }
 

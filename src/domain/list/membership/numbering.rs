@@ -22,12 +22,11 @@ pub fn next_id(used: &BTreeSet<ControllerId>) -> ControllerId {
         .map(|id| id.get())
         .rfind(|id| *id <= MEMBER_ID_MAX)
         .unwrap_or(0);
-    let free = |id: &ControllerId| !used.contains(id);
     let mut candidates = (highest + 1..=MEMBER_ID_MAX)
         .chain(1..=MEMBER_ID_MAX)
         .filter_map(ControllerId::new);
     candidates
-        .find(free)
+        .find(|id| !used.contains(id))
         .expect("a cluster has far fewer members in its life than there are ids")
 }
 

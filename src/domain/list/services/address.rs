@@ -13,7 +13,7 @@ use crate::identity::ids::NAME_BYTES_MAX;
 pub const SERVICES_PER_CONTROLLER_MAX: usize = 16;
 /// Most addresses of all services of one controller.
 pub const ADDRESSES_PER_CONTROLLER_MAX: usize = 32;
-/// Most bytes in the names and addresses of one controller, so that the services of 64 fit into a list.
+/// The most bytes in the names and addresses of one controller, so that the services of 64 controllers fit into a list.
 pub const SERVICE_BYTES_PER_CONTROLLER_MAX: usize = 2 * 1024;
 
 /// Why a name, an address or the services of a controller are invalid.
@@ -86,10 +86,15 @@ impl FromStr for ServiceName {
     type Err = InvalidService;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-');
-        let begins_well = text.starts_with(|first: char| first.is_ascii_lowercase());
-        let is_valid = begins_well && text.len() <= NAME_BYTES_MAX && text.bytes().all(is_allowed);
-        is_valid.then(|| Self(text.to_owned())).ok_or(InvalidService::Name)
+        let begins_with_letter = text.starts_with(|first: char| first.is_ascii_lowercase());
+        let has_valid_bytes = text
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'));
+        if begins_with_letter && has_valid_bytes && text.len() <= NAME_BYTES_MAX {
+            Ok(Self(text.to_owned()))
+        } else {
+            Err(InvalidService::Name)
+        }
     }
 }
 
@@ -151,15 +156,19 @@ impl ServiceAddresses {
         Ok(Self(services))
     }
 
-    /// Parses received names and addresses. Malformed ones are left out, and all if they exceed a limit: they must not
-    /// cost a router its list.
+    /// Parses received names and addresses. It never fails, because bad services must not cost a router its list.
+    /// Malformed names and addresses are left out. If the services exceed a limit, all are left out.
     #[must_use]
     pub fn lenient<'a>(services: impl IntoIterator<Item = (&'a str, &'a [String])>) -> Self {
-        let parse = |(name, addresses): (&str, &[String])| {
-            let addresses = addresses.iter().filter_map(|address| address.parse().ok());
-            Some((name.parse().ok()?, addresses.collect()))
-        };
-        Self::new(services.into_iter().filter_map(parse).collect()).unwrap_or_default()
+        let mut parsed = BTreeMap::new();
+        for (name, addresses) in services {
+            let Ok(name) = name.parse() else { continue };
+            parsed.insert(
+                name,
+                addresses.iter().filter_map(|address| address.parse().ok()).collect(),
+            );
+        }
+        Self::new(parsed).unwrap_or_default()
     }
 
     /// The services, ordered by name.

@@ -1,5 +1,6 @@
-//! A router that has just started may have missed a switchover. Until its first verdict, clients of a service with a
-//! primary make it dial the controllers. This decides when it dials, and how long those clients wait.
+//! A router that has just started may have missed a switchover. So until it has its first verdict, each client of a
+//! service with a primary makes it dial the controllers. This module decides when the router dials, and how long those
+//! clients wait.
 //!
 //! All times are durations since the router's start.
 
@@ -25,11 +26,14 @@ pub struct SharedDial {
     pub deadline: Duration,
 }
 
+/// When the router dials the controllers for its clients.
 #[derive(Debug, Default)]
 pub struct DialSchedule {
     pending: Option<SharedDial>,
     last_failure: Option<Duration>,
+    /// Whether a slow failure has used the wait up, so that no later client waits.
     is_wait_used_up: bool,
+    /// Whether a client has reached a saved primary.
     is_serving: bool,
 }
 
@@ -74,8 +78,8 @@ impl DialSchedule {
     }
 }
 
-/// Whether a view ends the wait. A controller that has just started only says that the service has a primary, and the
-/// name of a new server arrives before the list that has it.
+/// Whether a view ends the clients' wait. Two kinds of view do not. A controller that has just started only says that
+/// the service has a primary. And the name of a new server can arrive before the list that has that server.
 #[must_use]
 pub fn is_conclusive(view: &ServiceView, listed: &[&Address]) -> bool {
     match &view.named {

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-/// Most checks between two probes of an address that is down. The pause doubles up to that.
+/// The most checks between two probes of an address that is down. The pause doubles until it reaches this number.
 const PROBE_CHECKS_MAX: u32 = 8;
-/// Checks after the first bytes of a connection, within which the application has to send something to any client.
+/// After a connection's first bytes, the application has this many checks to send something to any client.
 const ANSWER_CHECKS_MAX: u32 = 3;
-/// Checks after which a mute address gets new connections again. Only a client's bytes can show that it works.
+/// After this many checks, a mute address gets new connections again, because only a client's bytes can show that it
+/// works.
 const MUTE_CHECKS_MAX: u32 = 30;
-/// Unanswered connections that confirm a mute server. One or two may be slow requests, or workers that wait for a job.
+/// This many unanswered connections confirm a mute server. One or two may be slow requests, or workers that wait for a
+/// job.
 const UNANSWERED_CONNECTIONS_MIN: u32 = 3;
 /// A server that ends an unused connection within this time has turned its client away. A later end is an idle timeout.
 const TURNED_AWAY_WITHIN: Duration = Duration::from_secs(1);
@@ -49,7 +51,7 @@ impl Health {
 pub enum Attempt {
     /// The address accepted the connection.
     Connected,
-    /// It failed, but the host may be alive: an application that stops gracefully closes its listener first.
+    /// The attempt failed, but the host may be alive. An application that stops gracefully closes its listener first.
     Failed,
     /// No host answered in time.
     Unanswered,
@@ -91,13 +93,13 @@ pub struct Traffic {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Observations {
     is_tried: bool,
-    /// Checks since it went down; `None` while it is not.
+    /// The checks since the address went down. It is `None` while the address is not down.
     down_checks: Option<u32>,
     has_answered: bool,
     unanswered_attempts: u32,
     /// Checks since a new connection sent its first bytes, while no connection has received any.
     awaited_checks: u32,
-    /// Checks for which it is still reported as mute, although it gets connections again.
+    /// For how many more checks the address is reported as mute, although it gets connections again.
     retrial_checks: u32,
     /// The `awaiting` connections of the last checks, the oldest first. They are not overdue yet.
     awaiting: [u32; ANSWER_CHECKS_MAX as usize - 1],
@@ -109,7 +111,11 @@ impl Observations {
     /// Records an attempt to connect.
     pub fn attempted(&mut self, attempt: Attempt) {
         self.is_tried = true;
-        self.down_checks = (attempt != Attempt::Connected).then(|| self.down_checks.unwrap_or(0));
+        self.down_checks = if attempt == Attempt::Connected {
+            None
+        } else {
+            self.down_checks.or(Some(0))
+        };
         match attempt {
             Attempt::Connected => self.unanswered_attempts = 0,
             Attempt::Failed => {}
@@ -117,7 +123,8 @@ impl Observations {
         }
     }
 
-    /// Records a check: whether bytes have arrived since the last one, and whether a new connection awaits its first.
+    /// Records a check. `has_received` says whether bytes have arrived since the last check, and `is_awaited` says
+    /// whether a new connection awaits its first bytes.
     pub fn checked(&mut self, has_received: bool, is_awaited: bool) {
         self.observed(Traffic {
             has_received,
@@ -213,7 +220,7 @@ impl Observations {
         }
     }
 
-    /// Whether to probe it at this check. Only an address that is down is probed, with or without connections.
+    /// Whether to probe the address at this check. Only an address that is down is probed, with or without connections.
     #[must_use]
     pub const fn needs_probe(&self, _has_connections: bool) -> bool {
         matches!(self.down_checks, Some(checks) if checks.is_power_of_two() || checks.is_multiple_of(PROBE_CHECKS_MAX))
@@ -227,14 +234,16 @@ impl Observations {
     }
 }
 
-/// Orders addresses by health, then by rank. The best take turns. It knows no verdicts, so the router does not use it.
+/// Orders addresses by health, and then by rank. The best addresses take turns. This function knows no verdicts, so the
+/// router itself does not use it.
 #[must_use]
 pub fn order<T, R: Ord + Copy>(addresses: impl Iterator<Item = (T, Health, R)>, turn: usize) -> Vec<T> {
-    let key = |health, rank| (health == Health::Down, health == Health::Mute, rank);
-    in_turn(addresses.map(|(at, health, rank)| (at, key(health, rank))), turn)
+    let keyed =
+        addresses.map(|(address, health, rank)| (address, (health == Health::Down, health == Health::Mute, rank)));
+    in_turn(keyed, turn)
 }
 
-/// Orders addresses by their keys. Those with the least take turns.
+/// Orders addresses by their keys. The addresses with the least key take turns in first place.
 pub(super) fn in_turn<T, K: Ord + Copy>(addresses: impl Iterator<Item = (T, K)>, turn: usize) -> Vec<T> {
     let mut ranked: Vec<_> = addresses.collect();
     ranked.sort_by_key(|(_, key)| *key);
@@ -265,8 +274,8 @@ impl Standing {
         matches!(self, Self::Serving | Self::Drained)
     }
 
-    /// Whether its connections end, after it has been out of service for the time `since`. `has_alternative`: a serving
-    /// address has no fault.
+    /// Whether the connections to an address end, after it has been out of service for the time `since`.
+    /// `has_alternative` says that some serving address has no fault.
     #[must_use]
     pub fn ends_connections(self, since: Duration, grace: Duration, has_alternative: bool) -> bool {
         match self {

@@ -131,7 +131,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// Whether it states nothing, as in all entries and lists below feature level 7.
+    /// Whether this value states nothing, as in all entries and lists below feature level 7.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
@@ -181,13 +181,13 @@ impl Services {
         Self { drained, ..self }
     }
 
-    /// Replaces the retired services. Members keep their addresses, so that an operator can take it back.
+    /// Replaces the retired services. Members keep their addresses, so that an operator can undo a retirement.
     #[must_use]
     pub fn with_retired(self, retired: BTreeSet<ServiceName>) -> Self {
         Self { retired, ..self }
     }
 
-    /// What it states about these members, and the retired services.
+    /// Keeps only what concerns the controllers that pass `is_member`, and the retired services.
     #[must_use]
     pub fn among(mut self, is_member: impl Fn(ControllerId) -> bool) -> Self {
         self.addresses.retain(|id, _| is_member(*id));
@@ -204,41 +204,49 @@ impl Services {
         self
     }
 
-    /// What routers receive: no addresses of retired services.
+    /// The services as routers receive them, without the addresses of retired services.
     #[must_use]
     pub fn published(&self) -> Self {
-        self.addresses
-            .iter()
-            .fold(self.clone(), |published, (member, addresses)| {
-                published.with_addresses(*member, addresses.without(&self.retired))
-            })
+        let mut published = self.clone();
+        for (member, addresses) in &self.addresses {
+            published = published.with_addresses(*member, addresses.without(&self.retired));
+        }
+        published
     }
 
     /// The services that `next` lacks without having retired them.
     #[must_use]
     pub fn lost_in(&self, next: &Self) -> BTreeSet<ServiceName> {
         let left = next.providers();
-        let is_lost = |name: &ServiceName| !left.contains_key(name) && !next.retired.contains(name);
-        self.providers().into_keys().filter(is_lost).collect()
+        let names = self.providers().into_keys();
+        names
+            .filter(|name| !left.contains_key(name) && !next.retired.contains(name))
+            .collect()
     }
 
-    /// A service that would have no address on a member in service without `leaving`.
+    /// Returns a service that has an address on the member `leaving`, and on no other member that is in service.
     #[must_use]
     pub fn depending_on(&self, leaving: ControllerId) -> Option<ServiceName> {
-        let has_other = |members: &BTreeSet<_>| members.difference(&self.drained).any(|id| *id != leaving);
-        let mut providers = self.providers().into_iter();
-        providers.find_map(|(name, members)| (members.contains(&leaving) && !has_other(&members)).then_some(name))
+        for (name, members) in self.providers() {
+            let has_other = members.difference(&self.drained).any(|id| *id != leaving);
+            if members.contains(&leaving) && !has_other {
+                return Some(name);
+            }
+        }
+        None
     }
 
-    /// Takes over the members' configurations, except for the last addresses of a service. Also returns the services
-    /// whose addresses stay for that reason.
+    /// Takes over the services from the members' configuration files. If a service would lose its last addresses, they
+    /// stay. The second result names those services.
     #[must_use]
     pub fn configured(&self, configured: &BTreeMap<ControllerId, ServiceAddresses>) -> (Self, BTreeSet<ServiceName>) {
-        let mut next = configured.iter().fold(self.clone(), |next, (member, addresses)| {
-            next.with_addresses(*member, addresses.clone())
-        });
+        let mut next = self.clone();
+        for (member, addresses) in configured {
+            next = next.with_addresses(*member, addresses.clone());
+        }
         let mut held_back = BTreeSet::new();
-        // A member that has no room for both keeps its whole record, which can cost another service its new address.
+        // A member that has no room for both its new services and the kept one keeps its whole old record. That can
+        // cost another service its new address, so this is a loop.
         while let Some(name) = self.lost_in(&next).pop_first() {
             for member in self.providers().remove(&name).unwrap_or_default() {
                 let before = self.of(member);

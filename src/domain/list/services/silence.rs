@@ -1,15 +1,15 @@
-//! When a forwarded connection is lost. Keepalive decides that for an idle one. It is off while bytes are in flight, and
-//! then a [`Stall`] does.
+//! Decides when a forwarded connection is lost. For an idle connection, TCP keepalive decides that. The kernel sends no
+//! keepalives while bytes are in flight, and [`Stall`] decides then.
 
 use std::time::Duration;
 
 /// Longest pause before the first keepalive, so that a NAT sees packets.
 const IDLE_S_MAX: u32 = 8;
-/// Least number of keepalives that may be lost, if the time allows one a second.
+/// At least this many keepalives may be lost, if the time limit allows one each second.
 const KEEPALIVES: u32 = 10;
 /// How long an address has to ignore probes until it counts as silent.
 pub const TRACE_TIMEOUT: Duration = Duration::from_secs(7);
-/// Silence after which an address is probed. Single losses are repaired sooner.
+/// After this much silence, an address is probed. TCP repairs single losses sooner.
 const TRACE_AFTER: Duration = Duration::from_secs(2);
 /// A forwarder looks at its connections about once a second, so it has to decide this much before a deadline.
 const MARGIN: Duration = Duration::from_secs(2);
@@ -21,13 +21,13 @@ pub const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retransmissions {
     pub count: u8,
-    /// The pause before the next one. Each has doubled it.
+    /// The pause before the next retransmission. Each retransmission has doubled it.
     pub timeout: Duration,
     pub since_last: Duration,
 }
 
 impl Retransmissions {
-    /// The pause before the first one: the longest round trip that the kernel expects.
+    /// The pause before the first retransmission, which is the longest round trip that the kernel expects.
     #[must_use]
     pub fn first_timeout(self) -> Duration {
         self.timeout / 2_u32.saturating_pow(self.count.into())
@@ -41,7 +41,7 @@ impl Retransmissions {
     }
 }
 
-/// Which passing server must connect before a router leaves a host that ignores its bytes.
+/// A router leaves a host that ignores its bytes only if a passing server connects. This says which servers count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Alternative {
     Any,
@@ -50,8 +50,8 @@ pub enum Alternative {
 }
 
 impl Alternative {
-    /// `None` if the router keeps its connections. `silence` is the time since the server sent it any bytes, and
-    /// `is_patient` says that the operator wants connections to outlast long breaks.
+    /// Returns `None` if the router keeps its connections. `silence` is the time since the server sent any bytes to the
+    /// router. `is_patient` says that the operator wants connections to outlast long breaks.
     #[must_use]
     pub fn needed(fails_check: bool, is_patient: bool, silence: Duration) -> Option<Self> {
         if silence < ACKNOWLEDGEMENT_TIMEOUT {
@@ -92,11 +92,11 @@ impl Keepalive {
 /// What probes have found out about the address of a stalled connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Path {
-    /// Its host answers.
+    /// The address's host answers.
     Open,
-    /// Its host is silent, and so are the other addresses: the fault may be the router's own link.
+    /// The host is silent, and so are the other addresses. The fault may be the router's own link.
     Closed,
-    /// Its host is silent, while another address connects.
+    /// The host is silent, while another address connects.
     HostLost,
 }
 
@@ -105,6 +105,7 @@ pub enum Path {
 pub enum Stall {
     #[default]
     Unexplained,
+    /// The probes reach no address at all.
     Outage,
     /// The outage is over, but the kernel's pauses between retransmissions have grown.
     Recovering,
@@ -118,7 +119,8 @@ impl Stall {
         silence >= TRACE_AFTER
     }
 
-    /// Takes in the result of probes. `has_source`: this host still has the connection's own address.
+    /// Returns the next state after the probes. `has_source` says that this host still has the connection's own
+    /// address.
     #[must_use]
     pub fn traced(self, path: Path, silence: Duration, has_source: bool) -> Self {
         match path {

@@ -1,4 +1,5 @@
-//! The verdicts of the controllers' health checks as a router gets them, and which count if its sessions differ.
+//! The verdicts of the controllers' health checks, as a router gets them. [`merged`] decides which verdicts count if
+//! the router's sessions differ.
 
 use std::collections::BTreeMap;
 
@@ -31,15 +32,15 @@ impl Verdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum RoutingVerdict {
     Passing,
-    /// It may still finish its work.
+    /// The server fails, but may still finish its work.
     Failing,
-    /// It has not responded to any check for this long.
+    /// The server has not responded to any check for this long.
     Dead {
         silent_ms: u32,
     },
-    /// Its liveness check fails too.
+    /// The server's liveness check fails too.
     NotLive,
-    /// It fails, and its check has `on_failure = "reset"`.
+    /// The server fails, and its check has `on_failure = "reset"`.
     Reset,
 }
 
@@ -50,10 +51,11 @@ impl RoutingVerdict {
     }
 }
 
-/// The primary that controllers have named. The greatest value wins, so all come to the same.
+/// The primary that controllers have named. The greatest value wins, so all controllers and routers end up with the
+/// same primary.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Primary {
-    /// Rises with each change. It is not Raft's term.
+    /// A number that rises with each change of the primary. It is not Raft's term.
     pub term: u64,
     pub address: Address,
 }
@@ -65,7 +67,7 @@ pub struct ServiceView {
     pub primary: bool,
     /// That address, also while it fails. Controllers of 0.7 name none.
     pub named: Option<Primary>,
-    /// Each with the time of its change, in milliseconds on the holder's clock.
+    /// The verdict on each address, with the time of its change in milliseconds on the holder's clock.
     pub verdicts: BTreeMap<Address, (RoutingVerdict, i64)>,
 }
 
@@ -88,13 +90,17 @@ impl ServiceView {
 /// The verdicts of one controller, by service.
 pub type View = BTreeMap<ServiceName, ServiceView>;
 
-/// Joins the views of several controllers; `None` without any. The verdict that changed last wins, because the view of a
-/// lost controller lingers until its session times out. A controller that has not heard of the latest primary has no say.
+/// Joins the views of several controllers. Returns `None` if there is no view.
+///
+/// The verdict that changed last wins, because the view of a lost controller lingers until its session times out. A
+/// controller that has not heard of the latest primary has no say.
 pub fn merged<'a>(views: impl Iterator<Item = &'a View>) -> Option<View> {
     let views: Vec<_> = views.collect();
-    let mut merged = None;
+    if views.is_empty() {
+        return None;
+    }
+    let mut merged = View::new();
     for &view in &views {
-        let merged: &mut View = merged.get_or_insert_default();
         for (name, service) in view {
             let known = merged.entry(name.clone()).or_default();
             known.primary |= service.primary;
@@ -109,7 +115,7 @@ pub fn merged<'a>(views: impl Iterator<Item = &'a View>) -> Option<View> {
             }
         }
     }
-    merged
+    Some(merged)
 }
 
 #[cfg(test)]

@@ -1,24 +1,24 @@
-//! Which routers hold up a drain. A router without a session keeps its list, so no wait can prove anything about it, and
-//! the rule needs a horizon.
+//! Decides which routers hold up a drain. A router without a session keeps its list, so no wait can prove that it has
+//! followed. The command therefore stops waiting for a router that has been silent for too long.
 
-/// The longest way of a running router to another controller: 30 s of silence, 10 s of spread, 5 s of backoff, and
-/// 7 s for dial and hello.
+/// The longest time that a running router needs to reach another controller. It adds up 30 s of silence, 10 s of
+/// spread, 5 s of backoff, and 7 s for the dial and the hello.
 pub const AWAY_AFTER_MS: u64 = 55_000;
 
 /// The last report of a router, even if its session has ended since.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LastReport {
-    /// It sends no new clients to the drained servers.
+    /// Whether the router sends no new clients to the drained servers.
     pub has_followed: bool,
     pub connections: u64,
-    /// It may have further connections, as behind a template.
+    /// Whether the router may have further connections that it cannot count, as behind a template.
     pub is_partial: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
     Awaited,
-    /// It no longer holds up the wait, and neither do its connections.
+    /// The router no longer holds up the wait, and neither do its connections.
     Away,
     Followed,
 }

@@ -1,10 +1,12 @@
-//! The grace: a registered router may renew a certificate that has expired, or whose issuer was replaced.
+//! The grace period, during which a registered router may still renew a lapsed certificate. A certificate has lapsed if
+//! it has expired, or if its issuer was replaced.
 
 use super::Lapsed;
 use crate::identity::principal::Role;
 use crate::replicated::state::{ClusterState, RouterRecord};
 
-/// Operators are warned this long before a disconnected router cannot return, but for at most a sixth of its time.
+/// Operators are warned this long before a disconnected router loses the ability to return. The warning lasts for at
+/// most a sixth of the certificate's lifetime and grace.
 const WARNED_BEFORE_S: u64 = 14 * 24 * 60 * 60;
 
 /// Why a lapsed certificate is not renewed.
@@ -12,13 +14,13 @@ const WARNED_BEFORE_S: u64 = 14 * 24 * 60 * 60;
 #[strum(serialize_all = "snake_case")]
 #[non_exhaustive]
 pub enum GraceRefusal {
-    /// An operator has banned it.
+    /// An operator has banned the router.
     #[error("the certificate has lapsed, and the router is banned")]
     Banned,
-    /// It was forgotten, or has never connected.
+    /// The router was forgotten, or has never connected.
     #[error("the certificate has lapsed, and the router is not registered")]
     NotRegistered,
-    /// It was away for too long.
+    /// The router was away for too long.
     #[error("the certificate has expired, and its grace is over")]
     GraceOver,
     /// The request has another key than the certificate.
@@ -34,15 +36,15 @@ pub enum GraceRefusal {
 #[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
 pub enum Standing {
-    /// Nothing speaks against it.
+    /// Nothing speaks against the certificate.
     Valid,
-    /// It has lapsed, and the router renews it when it returns.
+    /// The certificate has lapsed, and the router renews it when it returns.
     Renewable,
     /// The router is disconnected, and soon cannot return by itself.
     Expiring,
-    /// That time is over.
+    /// The router can no longer return by itself.
     Expired,
-    /// Its issuer was dropped.
+    /// The certificate's issuer was dropped.
     Untrusted,
 }
 
@@ -50,18 +52,18 @@ pub enum Standing {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Policy {
-    /// The present, since 1970.
+    /// The current time, since 1970.
     pub now_s: u64,
     /// How long after its end a certificate is renewed; 0 switches the grace off.
     pub grace_s: u64,
     /// The trusted issuers of routers, each as [`super::RouterCertificate::issuer_s`].
     pub issuers: Vec<u64>,
-    /// Those that are good for renewals alone.
+    /// The issuers whose certificates are only good for a renewal.
     pub former_issuers: Vec<u64>,
 }
 
 impl GraceRefusal {
-    /// What the operator can do about any of them.
+    /// What the operator can do about any of these refusals.
     pub const HINT: &str = "if this is the right host, create a token for it and run `pilothouse router enroll` there; \
                             many routers that are late return by themselves if you raise certificates.grace_days";
 
@@ -98,24 +100,33 @@ impl Policy {
         Ok(())
     }
 
-    /// The standing of a router's certificate, and until when the router can return; `None` if it is unknown.
+    /// Returns the standing of a router's certificate, and until when the router can return. Returns `None` if the
+    /// certificate is unknown.
     #[must_use]
     pub fn standing(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<(Standing, u64)> {
         let known = record.notes.certificate.filter(|known| known.not_after_s > 0)?;
-        let grace_s = record.notes.upkeep.anchors().map_or(0, |_| self.grace_s);
+        let grace_s = if record.notes.upkeep.anchors().is_some() {
+            self.grace_s
+        } else {
+            0
+        };
         let until_s = known.not_after_s.saturating_add(grace_s);
         let is_trusted = known.issuer_s == 0 || self.issuers.contains(&known.issuer_s);
         let warned_s = WARNED_BEFORE_S.min(until_s.saturating_sub(known.made_s) / 6);
-        let standing = match () {
-            () if !is_trusted && (grace_s == 0 || !self.former_issuers.contains(&known.issuer_s)) => {
-                Standing::Untrusted
-            }
-            // It may have a newer file than its session has shown, and reports the end of that itself.
-            () if is_connected && is_trusted => Standing::Valid,
-            () if self.now_s > until_s => Standing::Expired,
-            () if self.now_s > until_s - warned_s => Standing::Expiring,
-            () if self.now_s > known.not_after_s || !is_trusted => Standing::Renewable,
-            () => Standing::Valid,
+        let is_renewable = grace_s > 0 && self.former_issuers.contains(&known.issuer_s);
+        let standing = if !is_trusted && !is_renewable {
+            Standing::Untrusted
+        } else if is_connected && is_trusted {
+            // The router may have a newer file than its session has shown, and itself reports when that file expires.
+            Standing::Valid
+        } else if self.now_s > until_s {
+            Standing::Expired
+        } else if self.now_s > until_s - warned_s {
+            Standing::Expiring
+        } else if self.now_s > known.not_after_s || !is_trusted {
+            Standing::Renewable
+        } else {
+            Standing::Valid
         };
         Some((standing, until_s))
     }

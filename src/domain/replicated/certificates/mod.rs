@@ -12,11 +12,13 @@ use crate::identity::ids::RouterId;
 pub struct RouterCertificate {
     /// SHA-256 of its public key.
     pub key_sha256: [u8; 32],
-    /// When it was issued.
+    /// When the certificate was issued.
     pub made_s: u64,
-    /// Its last valid second; 0 if the router has enrolled with this key, and not shown the certificate yet.
+    /// The certificate's last valid second. It is 0 if the router has enrolled with this key, but has not shown the
+    /// certificate yet.
     pub not_after_s: u64,
-    /// When its issuer became valid, which tells the issuers of one authority apart; 0 if that is no trust anchor.
+    /// When the certificate's issuer became valid, which tells the issuers of one CA apart. It is 0 if that issuer is
+    /// no trust anchor.
     pub issuer_s: u64,
 }
 
@@ -26,22 +28,24 @@ pub struct RouterCertificate {
 pub struct Lapsed {
     /// The identity in the certificate.
     pub router: RouterId,
-    /// The certificate that it has shown.
+    /// The certificate that the router has shown.
     pub certificate: RouterCertificate,
-    /// Whether its issuer was replaced. Discarded disks of controllers have the key of that issuer.
+    /// Whether the certificate's issuer was replaced. That matters because discarded disks of controllers have the key
+    /// of that issuer.
     pub is_of_former_issuer: bool,
 }
 
-/// Whether a router looks after its certificate.
+/// Whether a router renews its certificate, and follows changes of the trust anchors.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Upkeep {
-    /// It has not said.
+    /// The router has not reported this.
     #[default]
     Unknown,
-    /// It does not, or its version cannot say so.
+    /// The router does not renew its certificate, or is too old to report that.
     Manual,
-    /// It renews its certificate and follows statements of anchors. It has the one with this number.
+    /// The router renews its certificate, and follows the controllers' statements of trust anchors. The number is that
+    /// of its current statement.
     Follows(u64),
 }
 
@@ -49,13 +53,14 @@ pub enum Upkeep {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RouterNotes {
-    /// The newest certificate that it has shown.
+    /// The newest certificate that the router has shown.
     pub certificate: Option<RouterCertificate>,
-    /// What it last reported.
+    /// What the router last reported about its renewals.
     pub upkeep: Upkeep,
-    /// It knows the members up to this id; 0 if that is unknown.
+    /// The router knows the members up to this id. It is 0 if that is unknown.
     pub newest_controller: u64,
-    /// Since when it is gone, in milliseconds since 1970; 0 if the leader has not marked it as gone.
+    /// Since when the router is gone, in milliseconds since 1970. It is 0 if the leader has not marked the router as
+    /// gone.
     #[doc(hidden)]
     pub gone_since_ms: u64,
 }
@@ -72,6 +77,7 @@ impl RouterCertificate {
         }
     }
 
+    /// Whether this certificate is newer than the `known` one.
     fn replaces(&self, known: &Self) -> bool {
         if self.key_sha256 != known.key_sha256 {
             return self.made_s > known.made_s;
@@ -93,7 +99,7 @@ impl Lapsed {
 }
 
 impl Upkeep {
-    /// The number of its statement of anchors, if it follows them.
+    /// The number of the router's statement of trust anchors, if it follows such statements.
     #[must_use]
     pub const fn anchors(self) -> Option<u64> {
         match self {
@@ -135,19 +141,21 @@ impl RouterNotes {
         }
     }
 
-    /// Adds an observation. Several controllers report in any order, so an older one changes nothing.
+    /// Adds an observation. Several controllers report in any order, so an older observation changes nothing.
     #[must_use]
     pub fn merged(self, news: Self) -> Self {
-        let is_newer = |new: &RouterCertificate| self.certificate.is_none_or(|known| new.replaces(&known));
+        let newer_certificate = news
+            .certificate
+            .filter(|new| self.certificate.is_none_or(|known| new.replaces(&known)));
         Self {
-            certificate: news.certificate.filter(is_newer).or(self.certificate),
+            certificate: newer_certificate.or(self.certificate),
             upkeep: match (self.upkeep, news.upkeep) {
                 (known, Upkeep::Unknown) => known,
                 (Upkeep::Follows(known), Upkeep::Follows(new)) => Upkeep::Follows(known.max(new)),
                 (_, new) => new,
             },
             newest_controller: self.newest_controller.max(news.newest_controller),
-            // No single controller can observe this.
+            // No single controller can observe that a router is gone.
             gone_since_ms: self.gone_since_ms,
         }
     }

@@ -70,7 +70,9 @@ impl ClusterState {
     pub fn protocols_at(&self, level: FeatureLevel) -> ProtocolRange {
         let upgraded = self.announcements.values().filter(|announced| announced.reads(level));
         let served = upgraded.map(|announced| announced.protocols);
-        served.fold(ProtocolRange::SUPPORTED, |all, one| all.intersect(one).unwrap_or(all))
+        served.fold(ProtocolRange::SUPPORTED, |common, range| {
+            common.intersect(range).unwrap_or(common)
+        })
     }
 
     /// The protocols that all announcements have in common, except that of one controller.
@@ -82,7 +84,7 @@ impl ClusterState {
         // `judge_announcement` ensures that the intersection is not empty.
         others
             .map(|announced| announced.protocols)
-            .reduce(|all, one| all.intersect(one).unwrap_or(all))
+            .reduce(|common, range| common.intersect(range).unwrap_or(common))
     }
 
     /// The latest start that a member has announced; `None` below [`FeatureLevel::FOUR`].
@@ -99,16 +101,18 @@ impl ClusterState {
         let member = self
             .membership
             .as_ref()
-            .and_then(|m| m.membership.member(announcement.controller));
+            .and_then(|applied| applied.membership.member(announcement.controller));
         if member.is_none_or(|member| member.incarnation != announcement.incarnation) {
             return Err(CommandRefusal::NotAMember);
         }
         if announcement.software_version.len() > SOFTWARE_VERSION_BYTES_MAX {
             return Err(CommandRefusal::VersionTooLong);
         }
-        let known = self.started(announcement.controller);
-        let earlier = |start: Start| known.is_some_and(|known| start.number <= known.number && start != known);
-        if announcement.start.is_some_and(earlier) {
+        if let Some(known) = self.started(announcement.controller)
+            && let Some(start) = announcement.start
+            && start.number <= known.number
+            && start != known
+        {
             return Err(CommandRefusal::EarlierStart);
         }
         let others = self.announced_protocols(Some(announcement.controller));
@@ -117,20 +121,17 @@ impl ClusterState {
         }
         // Builds that only know earlier levels do not check this, and all builds must apply those levels in the same
         // way.
-        match self
-            .level
-            .filter(|level| *level >= FeatureLevel::THREE && !announcement.reads(*level))
+        if let Some(level) = self.level
+            && level >= FeatureLevel::THREE
+            && !announcement.reads(level)
         {
-            Some(level) => {
-                let Announcement {
-                    level_min: min,
-                    level_max: max,
-                    ..
-                } = *announcement;
-                Err(CommandRefusal::OutsideLevel { min, max, level })
-            }
-            None => Ok(()),
+            return Err(CommandRefusal::OutsideLevel {
+                min: announcement.level_min,
+                max: announcement.level_max,
+                level,
+            });
         }
+        Ok(())
     }
 
     /// Checks whether a controller with this build may join: it must read what the cluster writes and serve all router
@@ -139,26 +140,24 @@ impl ClusterState {
     /// # Errors
     /// Returns [`IncompatibleBuild`] with the ranges of both sides.
     pub fn judge_build(&self, build: &Announcement) -> Result<(), IncompatibleBuild> {
-        let version = || build.software_version.clone();
-        if let Some(level) = self.level.filter(|level| !build.reads(*level)) {
-            let (min, max) = (build.level_min, build.level_max);
-            let members = || self.announcements.values();
-            let from = members().map(|member| member.level_min).max().unwrap_or(level);
-            let to = members().map(|member| member.level_max).min().unwrap_or(level);
+        if let Some(level) = self.level
+            && !build.reads(level)
+        {
+            let members = self.announcements.values();
             return Err(IncompatibleBuild::Level {
-                version: version(),
-                min,
-                max,
+                version: build.software_version.clone(),
+                min: build.level_min,
+                max: build.level_max,
                 level,
-                from,
-                to,
+                from: members.clone().map(|member| member.level_min).max().unwrap_or(level),
+                to: members.map(|member| member.level_max).min().unwrap_or(level),
             });
         }
-        let (serves, served) = (build.protocols, self.protocols());
-        if !serves.covers(served) {
+        let served = self.protocols();
+        if !build.protocols.covers(served) {
             return Err(IncompatibleBuild::Protocols {
-                version: version(),
-                serves,
+                version: build.software_version.clone(),
+                serves: build.protocols,
                 served,
             });
         }
@@ -179,19 +178,16 @@ impl ClusterState {
         }
         // Unlike in `all_read`, a member that has not announced its build counts as unable to read the level.
         let needed = level.raised_by();
-        let unread = |id: &ControllerId| {
-            !self
-                .announcements
-                .get(id)
-                .is_some_and(|announced| announced.reads(needed))
-        };
-        match applied.membership.members().map(|member| member.id).find(unread) {
-            Some(controller) => Err(CommandRefusal::CannotRead {
-                controller,
-                level: needed,
-            }),
-            None => Ok(level),
+        for member in applied.membership.members() {
+            let announced = self.announcements.get(&member.id);
+            if !announced.is_some_and(|announced| announced.reads(needed)) {
+                return Err(CommandRefusal::CannotRead {
+                    controller: member.id,
+                    level: needed,
+                });
+            }
         }
+        Ok(level)
     }
 
     /// Checks that the cluster is founded and all builds are known, before a leader proposes an entry that raises the

@@ -10,21 +10,25 @@ impl ClusterState {
     /// The lowest id that neither a member nor an invitation has had.
     #[must_use]
     pub fn next_id(&self) -> ControllerId {
-        let invited = self.invitations.values().map(|one| one.controller);
+        let invited = self.invitations.values().map(|invitation| invitation.controller);
         next_id(&invited.chain(self.used_ids.iter().copied()).collect())
     }
 
     /// The invitations that have not expired, and whose controllers have not been members yet.
     pub fn open_invitations(&self, now_ms: u64) -> impl Iterator<Item = (&TokenId, &Invitation)> {
-        let is_open = move |one: &Invitation| one.expires_ms > now_ms && !self.used_ids.contains(&one.controller);
-        self.invitations.iter().filter(move |(_, one)| is_open(one))
+        self.invitations.iter().filter(move |(_, invitation)| {
+            invitation.expires_ms > now_ms && !self.used_ids.contains(&invitation.controller)
+        })
     }
 
     /// The learners that were invited as voters and have never voted, in the order of their ids.
     #[must_use]
     pub fn invited_learners(&self) -> Vec<ControllerId> {
-        let waiting = self.invitations.values().filter(|one| self.awaits_promotion(one));
-        let mut ids: Vec<_> = waiting.map(|one| one.controller).collect();
+        let waiting = self
+            .invitations
+            .values()
+            .filter(|invitation| self.awaits_promotion(invitation));
+        let mut ids: Vec<_> = waiting.map(|invitation| invitation.controller).collect();
         ids.sort_unstable();
         ids
     }
@@ -33,27 +37,29 @@ impl ClusterState {
     #[doc(hidden)]
     #[must_use]
     pub fn promotion_of(&self, learner: ControllerId) -> Option<TokenId> {
-        let promotes = |one: &Invitation| one.controller == learner && self.awaits_promotion(one);
         self.invitations
             .iter()
-            .find(|(_, one)| promotes(one))
+            .find(|(_, invitation)| invitation.controller == learner && self.awaits_promotion(invitation))
             .map(|(id, _)| *id)
     }
 
-    /// The invitations that have expired or done their work, and still hold what opens their file.
+    /// The invitations that have expired or done their work, but still hold the secret that opens their file.
     #[doc(hidden)]
     #[must_use]
     pub fn spent_invitations(&self, now_ms: u64) -> Vec<TokenId> {
-        let has_ended = |one: &Invitation| one.expires_ms <= now_ms || self.used_ids.contains(&one.controller);
-        let is_spent = |one: &Invitation| one.expires_ms != 0 && has_ended(one) && !self.awaits_promotion(one);
-        let spent = self.invitations.iter().filter(|(_, one)| is_spent(one));
-        spent.map(|(id, _)| *id).collect()
+        let mut spent = Vec::new();
+        for (id, invitation) in &self.invitations {
+            let is_revoked = invitation.expires_ms == 0;
+            let has_ended = invitation.expires_ms <= now_ms || self.used_ids.contains(&invitation.controller);
+            if has_ended && !is_revoked && !self.awaits_promotion(invitation) {
+                spent.push(*id);
+            }
+        }
+        spent
     }
 
-    fn awaits_promotion(&self, one: &Invitation) -> bool {
-        let applied = self.membership.as_ref();
-        let is_member = applied.is_some_and(|applied| applied.membership.member(one.controller).is_some());
-        one.is_promoted && one.used_by.is_some() && is_member
+    fn awaits_promotion(&self, invitation: &Invitation) -> bool {
+        invitation.is_promoted && invitation.used_by.is_some() && self.has_member(invitation.controller)
     }
 
     pub(super) fn invite(&mut self, id: TokenId, invitation: &Invitation) -> Result<u64, TokenRefusal> {
@@ -64,10 +70,11 @@ impl ClusterState {
         if self.open_invitations(self.time_ms).count() >= INVITATIONS_MAX {
             return Err(TokenRefusal::Full);
         }
-        // The new one has the highest id, so the others need not be remembered for theirs.
-        let all = std::mem::take(&mut self.invitations).into_iter();
-        let kept = all.filter(|(_, one)| one.expires_ms > self.time_ms || self.awaits_promotion(one));
-        self.invitations = kept.chain([(id, invitation.clone())]).collect();
+        // The new invitation has the highest id, so no ended invitation has to be kept to reserve its id.
+        let mut invitations = std::mem::take(&mut self.invitations);
+        invitations.retain(|_, known| known.expires_ms > self.time_ms || self.awaits_promotion(known));
+        invitations.insert(id, invitation.clone());
+        self.invitations = invitations;
         Ok(invitation.expires_ms)
     }
 }

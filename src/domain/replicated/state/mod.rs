@@ -101,7 +101,9 @@ impl ClusterState {
         }
         match &command.change {
             Change::Found { identity, level } => self.found(*identity, *level),
-            Change::Register(routers) => Outcome::Registered(routers.iter().map(|r| self.register(r)).collect()),
+            Change::Register(routers) => {
+                Outcome::Registered(routers.iter().map(|registration| self.register(registration)).collect())
+            }
             Change::Forget(router) => {
                 self.release_id(router);
                 Outcome::Forgotten {
@@ -213,11 +215,11 @@ impl ClusterState {
         if !self.all_read(FeatureLevel::TWO) {
             return Err(CommandRefusal::NotAllUpgraded);
         }
-        let full = self.banned.len() >= BANNED_ROUTERS_MAX && !self.banned.contains(router);
-        if full { Err(CommandRefusal::BansFull) } else { Ok(()) }
+        let is_full = self.banned.len() >= BANNED_ROUTERS_MAX && !self.banned.contains(router);
+        if is_full { Err(CommandRefusal::BansFull) } else { Ok(()) }
     }
 
-    /// Checks that the cluster has finalized a feature level. An entry of a higher one would stop older builds.
+    /// Checks that the cluster has finalized a feature level. An entry of a higher level would stop older builds.
     ///
     /// # Errors
     /// Returns [`CommandRefusal::BelowLevel`] if the finalized level is below `needs`.
@@ -250,19 +252,21 @@ impl ClusterState {
                 let Some(applied) = &self.membership else {
                     return IdentityStatus::default();
                 };
-                let (member, used) = (applied.membership.member(*id).is_some(), self.used_ids.contains(id));
+                let is_member = applied.membership.member(*id).is_some();
+                let was_used = self.used_ids.contains(id);
                 IdentityStatus {
-                    retired: used && !member,
-                    joining: !used && !member,
+                    retired: was_used && !is_member,
+                    joining: !was_used && !is_member,
                     ..IdentityStatus::default()
                 }
             }
             Role::Router(router) => {
-                let older = |made| self.certified_since_s.get(router).is_some_and(|since| made < *since);
-                let (banned, replaced) = (self.banned.contains(router), made_s.is_some_and(older));
+                let certified_since_s = self.certified_since_s.get(router);
                 IdentityStatus {
-                    banned,
-                    replaced,
+                    banned: self.banned.contains(router),
+                    replaced: made_s
+                        .zip(certified_since_s)
+                        .is_some_and(|(made_s, since_s)| made_s < *since_s),
                     ..IdentityStatus::default()
                 }
             }
@@ -287,16 +291,17 @@ impl ClusterState {
         }
     }
 
-    /// Whether this controller accepts the message of the controller `by` that it was removed from the cluster. Members
-    /// are trusted; other controllers only if this state already says the same.
+    /// Whether this controller accepts a notice from the controller `by` that it was removed from the cluster. It
+    /// trusts members. It trusts other controllers only if this state already says the same.
     #[must_use]
     pub fn accepts_removal_notice(&self, own: Option<ControllerId>, by: ControllerId) -> bool {
-        let member = |id| {
-            self.membership
-                .as_ref()
-                .is_some_and(|applied| applied.membership.member(id).is_some())
-        };
-        member(by) || own.is_none_or(|own| !member(own))
+        self.has_member(by) || own.is_none_or(|own| !self.has_member(own))
+    }
+
+    fn has_member(&self, id: ControllerId) -> bool {
+        self.membership
+            .as_ref()
+            .is_some_and(|applied| applied.membership.member(id).is_some())
     }
 
     fn found(&mut self, identity: ClusterIdentity, level: FeatureLevel) -> Outcome {
@@ -323,11 +328,7 @@ impl ClusterState {
     }
 
     fn drain(&mut self, controller: ControllerId, lift: bool) -> Outcome {
-        let is_member = self
-            .membership
-            .as_ref()
-            .is_some_and(|applied| applied.membership.member(controller).is_some());
-        if is_member && !lift {
+        if self.has_member(controller) && !lift {
             self.drained.insert(controller);
         } else {
             self.drained.remove(&controller);

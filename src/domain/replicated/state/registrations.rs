@@ -1,4 +1,5 @@
-//! Which registrations of routers are accepted: delayed and repeated ones must not replace a newer one.
+//! Decides which registrations of routers are accepted. A delayed or repeated registration must not replace a newer
+//! one.
 
 use super::{ClusterState, ROUTERS_MAX, RouterHistory, RouterRecord, SUPERSEDED_BOOTS_MAX};
 use crate::identity::ids::BootId;
@@ -10,8 +11,8 @@ use crate::replicated::feature::{FeatureLevel, SOFTWARE_VERSION_BYTES_MAX};
 const FIRST_SEQUENCE: u64 = 1;
 
 impl ClusterState {
-    /// Checks whether [`Change::Register`](crate::command::Change::Register) would accept this registration now. The leader checks this before it
-    /// proposes an entry, so that a repeated registration does not need one.
+    /// Checks whether [`Change::Register`](crate::command::Change::Register) would accept this registration now. The
+    /// leader checks this before it proposes an entry, so that a repeated registration needs no entry.
     ///
     /// # Errors
     /// Returns the [`RegistrationRefusal`] that applying the command would return.
@@ -32,35 +33,29 @@ impl ClusterState {
         )
     }
 
-    /// `known` is the record of the same router.
+    /// Judges a registration. `known` is the stored record of the same router.
     fn judge_against(
         &self,
         registration: &Registration,
         known: Option<&RouterRecord<'_>>,
         routers_max: usize,
     ) -> Result<RegistrationEffect, RegistrationRefusal> {
-        let router = || registration.router.clone();
-        if self.banned.contains(&registration.router) {
-            return Err(RegistrationRefusal::Banned { router: router() });
+        let router = &registration.router;
+        if self.banned.contains(router) {
+            return Err(RegistrationRefusal::Banned { router: router.clone() });
         }
         check_limits(registration)?;
         if self.level >= Some(FeatureLevel::FOUR) && registration.labels.len() > LABELS_MAX {
-            return Err(RegistrationRefusal::OverLimit {
-                router: router(),
-                what: "the number of labels",
-                limit: LABELS_MAX,
-            });
+            return Err(over_limit(registration, "the number of labels", LABELS_MAX));
         }
         let Some(known) = known else {
-            let full = self.routers.len() >= routers_max;
-            return if full {
-                Err(RegistrationRefusal::Full { limit: routers_max })
-            } else {
-                Ok(RegistrationEffect::New)
-            };
+            if self.routers.len() >= routers_max {
+                return Err(RegistrationRefusal::Full { limit: routers_max });
+            }
+            return Ok(RegistrationEffect::New);
         };
         if known.history.superseded_boots.contains(&registration.boot) {
-            return Err(RegistrationRefusal::Stale { router: router() });
+            return Err(RegistrationRefusal::Stale { router: router.clone() });
         }
         // A router stores its sequence number and continues with it after a restart. So a registration with another
         // boot id and no higher number is a delayed one. Only a router with a new data directory starts at 1 again.
@@ -68,16 +63,13 @@ impl ClusterState {
         if restarted || known.sequence < registration.sequence {
             return Ok(RegistrationEffect::Updated);
         }
-        if known.boot != registration.boot {
-            return Err(RegistrationRefusal::Stale { router: router() });
-        }
-        if known.sequence > registration.sequence {
-            return Err(RegistrationRefusal::Stale { router: router() });
+        if known.boot != registration.boot || known.sequence > registration.sequence {
+            return Err(RegistrationRefusal::Stale { router: router.clone() });
         }
         if known.registration() == *registration {
             Ok(RegistrationEffect::Unchanged)
         } else {
-            Err(RegistrationRefusal::Conflict { router: router() })
+            Err(RegistrationRefusal::Conflict { router: router.clone() })
         }
     }
 
@@ -96,14 +88,15 @@ impl ClusterState {
                 .as_ref()
                 .map_or(self.time_ms, |before| before.history.registered_ms),
             updated_ms: self.time_ms,
-            superseded_boots: before.map_or_else(Vec::new, |before| superseded(before, registration.boot)),
+            superseded_boots: before.map_or_else(Vec::new, |before| superseded_boots(before, registration.boot)),
         };
         self.routers.insert_with(registration, &history, &notes);
         Ok(registered)
     }
 }
 
-fn superseded(record: RouterRecord<'_>, boot: BootId) -> Vec<BootId> {
+/// Returns the earlier boot ids of a router, after it has registered with `boot`.
+fn superseded_boots(record: RouterRecord<'_>, boot: BootId) -> Vec<BootId> {
     let mut boots = record.history.superseded_boots;
     if record.boot != boot {
         boots.push(record.boot);
@@ -113,27 +106,38 @@ fn superseded(record: RouterRecord<'_>, boot: BootId) -> Vec<BootId> {
 }
 
 fn check_limits(registration: &Registration) -> Result<(), RegistrationRefusal> {
-    let over = |what, limit| RegistrationRefusal::OverLimit {
-        router: registration.router.clone(),
-        what,
-        limit,
-    };
     let label_bytes: usize = registration
         .labels
         .iter()
         .map(|(key, value)| key.len() + value.len())
         .sum();
     if label_bytes > LABEL_BYTES_MAX {
-        return Err(over("the size of the labels", LABEL_BYTES_MAX));
+        return Err(over_limit(registration, "the size of the labels", LABEL_BYTES_MAX));
     }
     if registration.keys.len() > KEYS_PER_CONTROLLER_MAX {
-        return Err(over("the number of public keys", KEYS_PER_CONTROLLER_MAX));
+        return Err(over_limit(
+            registration,
+            "the number of public keys",
+            KEYS_PER_CONTROLLER_MAX,
+        ));
     }
     if registration.keys.iter().any(|key| key.bytes.len() > KEY_BYTES_MAX) {
-        return Err(over("the size of a public key", KEY_BYTES_MAX));
+        return Err(over_limit(registration, "the size of a public key", KEY_BYTES_MAX));
     }
     if registration.software_version.len() > SOFTWARE_VERSION_BYTES_MAX {
-        return Err(over("the software version", SOFTWARE_VERSION_BYTES_MAX));
+        return Err(over_limit(
+            registration,
+            "the software version",
+            SOFTWARE_VERSION_BYTES_MAX,
+        ));
     }
     Ok(())
+}
+
+fn over_limit(registration: &Registration, what: &'static str, limit: usize) -> RegistrationRefusal {
+    RegistrationRefusal::OverLimit {
+        router: registration.router.clone(),
+        what,
+        limit,
+    }
 }

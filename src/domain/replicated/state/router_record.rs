@@ -1,7 +1,8 @@
 //! The record of a registered router, and its packed form in memory.
 //!
-//! The packed form is a sequence of LEB128 numbers and of fields that begin with their length, and then two times of
-//! fixed width, which can change in place. It never leaves the process, so it may change with any build.
+//! The packed form is a sequence of LEB128 numbers, and of fields that begin with their length. It ends with two times
+//! of fixed width, which can change in place. The packed form never leaves the process, so it may change with any
+//! build.
 
 use crate::identity::ids::{BootId, NAME_BYTES_MAX, RouterId};
 use crate::identity::negotiation::ProtocolRange;
@@ -13,7 +14,7 @@ const PACKED_HERE: &str = "only `pack` writes a record";
 /// Enough for most records, so that packing allocates once.
 const USUAL_RECORD_BYTES: usize = 512;
 const TIMES_BYTES: usize = size_of::<[u64; 2]>();
-/// Set in each byte of a number but its last.
+/// This bit is set in each byte of a number but the last.
 const MORE: u8 = 0x80;
 
 /// What the cluster remembers about a router beside its latest registration.
@@ -57,11 +58,12 @@ impl<'a> RouterRecord<'a> {
     /// Public keys, in the order of the registration.
     #[must_use]
     pub fn keys(&self) -> Vec<PublicKey> {
-        let key = |key: &mut Unpacker<'_>| PublicKey {
-            scheme: key.number(),
-            bytes: key.field().into(),
-        };
-        self.keys.each(key).collect()
+        self.keys
+            .each(|key| PublicKey {
+                scheme: key.number(),
+                bytes: key.field().into(),
+            })
+            .collect()
     }
 
     /// The latest registration, exactly as it was accepted.
@@ -105,18 +107,19 @@ pub(super) fn pack(registration: &Registration, history: &RouterHistory, notes: 
 }
 
 pub(super) fn unpack(packed: &[u8]) -> RouterRecord<'_> {
-    let boot = |bytes: &[u8]| BootId::from_u128(u128::from_be_bytes(bytes.try_into().expect(PACKED_HERE)));
-    let (mut record, [registered_ms, updated_ms]) = (Unpacker(&packed[..packed.len() - TIMES_BYTES]), times(packed));
+    let [registered_ms, updated_ms] = times(packed);
+    let mut record = Unpacker(&packed[..packed.len() - TIMES_BYTES]);
+    // The fields are read in the order in which `pack` wrote them.
     RouterRecord {
         router: record.text(),
-        boot: boot(record.field()),
+        boot: unpack_boot(record.field()),
         sequence: record.number(),
         software_version: record.text(),
         protocols: ProtocolRange::from_wire(record.number(), record.number()).expect(PACKED_HERE),
         history: RouterHistory {
             registered_ms,
             updated_ms,
-            superseded_boots: record.field().chunks(size_of::<BootId>()).map(boot).collect(),
+            superseded_boots: record.field().chunks(size_of::<BootId>()).map(unpack_boot).collect(),
         },
         notes: record.notes(),
         keys: Unpacker(record.field()),
@@ -124,18 +127,21 @@ pub(super) fn unpack(packed: &[u8]) -> RouterRecord<'_> {
     }
 }
 
+fn unpack_boot(bytes: &[u8]) -> BootId {
+    BootId::from_u128(u128::from_be_bytes(bytes.try_into().expect(PACKED_HERE)))
+}
+
 /// Sets the times of a packed record back to `time_ms`, if it was changed later than that.
 pub(super) fn limit_times(packed: &mut [u8], time_ms: u64) {
-    let ([registered_ms, updated_ms], at) = (times(packed), packed.len() - TIMES_BYTES);
+    let [registered_ms, updated_ms] = times(packed);
     if updated_ms > time_ms {
-        packed[at..].copy_from_slice(
-            [registered_ms.min(time_ms), time_ms]
-                .map(u64::to_le_bytes)
-                .as_flattened(),
-        );
+        let limited = [registered_ms.min(time_ms), time_ms].map(u64::to_le_bytes);
+        let start = packed.len() - TIMES_BYTES;
+        packed[start..].copy_from_slice(limited.as_flattened());
     }
 }
 
+/// The times of the first registration and of the latest change.
 fn times(packed: &[u8]) -> [u64; 2] {
     let (times, _) = packed[packed.len() - TIMES_BYTES..].as_chunks();
     [times[0], times[1]].map(u64::from_le_bytes)

@@ -1,7 +1,7 @@
 //! The registered routers, sorted by id. A router takes about 55 bytes beside its id, version and labels.
 //!
-//! Records lie packed in chunks, which clones of the table share. A chunk is copied when it changes while a clone still
-//! uses it, so a snapshot of a million routers begins with some thousand reference counts.
+//! The records lie packed in chunks, which clones of the table share. A chunk is copied only when it changes while a
+//! clone still uses it. So cloning a million routers for a snapshot only increments some thousand reference counts.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -14,28 +14,29 @@ use crate::identity::ids::NAME_BYTES_MAX;
 use crate::replicated::certificates::RouterNotes;
 use crate::replicated::command::Registration;
 
-/// Most bytes of a chunk with several records. Smaller chunks make cloning slower, larger ones each removal.
+/// The most bytes of a chunk with several records. Smaller chunks make cloning slower, and larger chunks make each
+/// removal slower.
 const CHUNK_BYTES_MAX: usize = 32 * 1024;
 const SHARES_FEWER: &str = "the shared bytes only become fewer";
 
 /// The records of routers by their id. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct RouterTable {
-    /// Sorted, and none is empty.
+    /// The chunks in the order of their ids. None is empty.
     chunks: Vec<Arc<Chunk>>,
     length: usize,
 }
 
 #[derive(Clone)]
 struct Chunk {
-    /// The packed id with which it began, so that a search need not read its records. Smaller ids belong to earlier
-    /// chunks, if there are any.
+    /// The packed id with which the chunk began, so that a search need not read the chunk's records. Smaller ids belong
+    /// to earlier chunks, if there are any.
     floor: [u8; 1 + NAME_BYTES_MAX],
-    /// All ids in it begin with this many bytes of that one.
+    /// All ids in the chunk share this many leading bytes with `floor`.
     shared: usize,
     /// Packed records without gaps, in the order of their arrival, so that a new one moves no other.
     bytes: Vec<u8>,
-    /// Where each of them lies, sorted by id.
+    /// Where each record lies in `bytes`, sorted by id.
     spans: Vec<Span>,
 }
 
@@ -64,8 +65,8 @@ impl RouterTable {
     /// The record of the router with this id.
     #[must_use]
     pub fn get(&self, router: impl AsRef<str>) -> Option<RouterRecord<'_>> {
-        let (place, at) = self.search(router.as_ref());
-        at.ok().map(|at| unpack(self.chunks[place].record(at)))
+        let (chunk_index, at) = self.search(router.as_ref());
+        at.ok().map(|at| unpack(self.chunks[chunk_index].record(at)))
     }
 
     /// Whether the router with this id is registered.
@@ -82,22 +83,26 @@ impl RouterTable {
     /// Changes the notes on a router, if it is registered.
     pub(super) fn note(&mut self, router: impl AsRef<str>, change: impl FnOnce(RouterNotes) -> RouterNotes) {
         if let Some(record) = self.get(router) {
-            let (registration, history, notes) = (record.registration(), record.history, change(record.notes));
+            let registration = record.registration();
+            let notes = change(record.notes);
+            let history = record.history;
             self.insert_with(&registration, &history, &notes);
         }
     }
 
     pub(super) fn insert_with(&mut self, registration: &Registration, history: &RouterHistory, notes: &RouterNotes) {
-        let (mut place, at) = self.search(registration.router.as_str());
+        let (mut chunk_index, at) = self.search(registration.router.as_str());
         let record = pack(registration, history, notes);
         if self.chunks.is_empty() {
             self.chunks.push(Chunk::beginning_with(&record, 0).into());
         }
-        self.length += usize::from(at.is_err());
-        Arc::make_mut(&mut self.chunks[place]).put(at, &record);
-        while let Some(upper) = Arc::make_mut(&mut self.chunks[place]).split_if_full() {
-            place += 1;
-            self.chunks.insert(place, upper.into());
+        if at.is_err() {
+            self.length += 1;
+        }
+        Arc::make_mut(&mut self.chunks[chunk_index]).put(at, &record);
+        while let Some(upper) = Arc::make_mut(&mut self.chunks[chunk_index]).split_if_full() {
+            chunk_index += 1;
+            self.chunks.insert(chunk_index, upper.into());
         }
     }
 
@@ -111,7 +116,8 @@ impl RouterTable {
     /// Like [`RouterTable::push`], with notes.
     #[must_use]
     pub fn push_with(&mut self, registration: &Registration, history: &RouterHistory, notes: &RouterNotes) -> bool {
-        let (record, last) = (pack(registration, history, notes), self.chunks.last());
+        let record = pack(registration, history, notes);
+        let last = self.chunks.last();
         if last.is_some_and(|last| router_of(last.record(last.spans.len() - 1)) >= router_of(&record)) {
             return false;
         }
@@ -126,13 +132,13 @@ impl RouterTable {
 
     /// Removes the record of a router, and returns whether there was one.
     pub fn remove(&mut self, router: impl AsRef<str>) -> bool {
-        let (place, Ok(at)) = self.search(router.as_ref()) else {
+        let (chunk_index, Ok(at)) = self.search(router.as_ref()) else {
             return false;
         };
-        let chunk = Arc::make_mut(&mut self.chunks[place]);
+        let chunk = Arc::make_mut(&mut self.chunks[chunk_index]);
         chunk.remove(at);
         if chunk.spans.is_empty() {
-            self.chunks.remove(place);
+            self.chunks.remove(chunk_index);
         }
         self.length -= 1;
         true
@@ -165,9 +171,13 @@ impl RouterTable {
 
     /// The records whose ids sort after this text, in order.
     pub fn after(&self, router: &str) -> impl Iterator<Item = RouterRecord<'_>> + use<'_> {
-        let (place, at) = self.search(router);
-        let packed = self.chunks[place..].iter().flat_map(|chunk| chunk.records());
-        packed.skip(at.map_or_else(|next| next, |found| found + 1)).map(unpack)
+        let (chunk_index, at) = self.search(router);
+        let packed = self.chunks[chunk_index..].iter().flat_map(|chunk| chunk.records());
+        let first = match at {
+            Ok(found) => found + 1,
+            Err(next) => next,
+        };
+        packed.skip(first).map(unpack)
     }
 
     /// The chunk that has this router or would get it, and the result of a binary search in that chunk.
@@ -175,8 +185,8 @@ impl RouterTable {
         let Some(later) = self.chunks.get(1..) else {
             return (0, Err(0));
         };
-        let place = later.partition_point(|chunk| router_of(&chunk.floor) <= router.as_bytes());
-        (place, self.chunks[place].search(router.as_bytes()))
+        let chunk_index = later.partition_point(|chunk| router_of(&chunk.floor) <= router.as_bytes());
+        (chunk_index, self.chunks[chunk_index].search(router.as_bytes()))
     }
 }
 
@@ -212,17 +222,19 @@ impl Chunk {
         })))
     }
 
-    /// The head of an id that is about to be added. It may share fewer bytes, and then all heads change.
+    /// Returns the head of an id that is about to be added. If that id shares fewer bytes with `floor`, all heads
+    /// change.
     fn admit(&mut self, router: &[u8]) -> u32 {
-        self.head(router).unwrap_or_else(|| {
-            self.shared = zip(router, router_of(&self.floor))
-                .take_while(|(one, other)| one == other)
-                .count();
-            for at in 0..self.spans.len() {
-                self.spans[at].head = self.head(router_of(self.record(at))).expect(SHARES_FEWER);
-            }
-            self.head(router).expect(SHARES_FEWER)
-        })
+        if let Some(head) = self.head(router) {
+            return head;
+        }
+        self.shared = zip(router, router_of(&self.floor))
+            .take_while(|(one, other)| one == other)
+            .count();
+        for at in 0..self.spans.len() {
+            self.spans[at].head = self.head(router_of(self.record(at))).expect(SHARES_FEWER);
+        }
+        self.head(router).expect(SHARES_FEWER)
     }
 
     fn record(&self, at: usize) -> &[u8] {
@@ -239,7 +251,8 @@ impl Chunk {
             let old = self.span(found);
             // The usual change of a registration keeps its size.
             if old.len() == record.len() {
-                return self.bytes[old].copy_from_slice(record);
+                self.bytes[old].copy_from_slice(record);
+                return;
             }
             self.remove(found);
         }
@@ -282,7 +295,9 @@ impl Chunk {
         let bytes = records.clone().map(|at| self.span(at).len()).sum();
         let mut copy = Self::beginning_with(self.record(records.start), bytes);
         copy.spans.reserve_exact(records.len());
-        records.for_each(|at| copy.put(Err(copy.spans.len()), self.record(at)));
+        for at in records {
+            copy.put(Err(copy.spans.len()), self.record(at));
+        }
         copy
     }
 }

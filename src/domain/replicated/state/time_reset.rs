@@ -9,12 +9,7 @@ use crate::replicated::token::TOKEN_TTL_MS_MAX;
 impl ClusterState {
     /// Checks whether [`Change::ResetTime`](crate::command::Change::ResetTime) would be accepted now.
     pub fn judge_time_reset(&self) -> Result<(), CommandRefusal> {
-        let needs = FeatureLevel::FOUR;
-        if self.level >= Some(needs) {
-            Ok(())
-        } else {
-            Err(CommandRefusal::BelowLevel { needs })
-        }
+        self.require_level(FeatureLevel::FOUR)
     }
 
     /// Each token keeps its remaining lifetime, so that none is valid for longer than intended. Tokens that expired
@@ -30,13 +25,12 @@ impl ClusterState {
         }
         self.time_ms = time_ms;
         self.tokens.retain(|_, token| token.expires_ms > before_ms);
-        let invitations = self.invitations.values_mut().map(|one| &mut one.expires_ms);
-        for expires_ms in self
-            .tokens
+        let token_expiries = self.tokens.values_mut().map(|token| &mut token.expires_ms);
+        let invitation_expiries = self
+            .invitations
             .values_mut()
-            .map(|one| &mut one.expires_ms)
-            .chain(invitations)
-        {
+            .map(|invitation| &mut invitation.expires_ms);
+        for expires_ms in token_expiries.chain(invitation_expiries) {
             let left_ms = expires_ms.saturating_sub(before_ms).min(TOKEN_TTL_MS_MAX);
             *expires_ms = time_ms.saturating_add(left_ms);
         }

@@ -20,9 +20,11 @@ impl ClusterState {
         if !self.all_read(FeatureLevel::TWO) {
             return Err(TokenRefusal::NotAllUpgraded);
         }
-        let known = self.certified_since_s.contains_key(&token.subject);
-        let full = self.certified_since_s.len() >= BANNED_ROUTERS_MAX && !known;
-        if self.banned.contains(&token.subject) && (self.level < Some(FeatureLevel::FIVE) || full) {
+        // Redeeming a token lifts a ban only from level 5 on, and only if the time of that can be stored.
+        let has_room =
+            self.certified_since_s.len() < BANNED_ROUTERS_MAX || self.certified_since_s.contains_key(&token.subject);
+        let can_lift_ban = self.level >= Some(FeatureLevel::FIVE) && has_room;
+        if self.banned.contains(&token.subject) && !can_lift_ban {
             return Err(TokenRefusal::Banned);
         }
         if !(TOKEN_TTL_MS_MIN..=TOKEN_TTL_MS_MAX).contains(&token.ttl_ms) {
@@ -42,11 +44,12 @@ impl ClusterState {
             return invitation.judge(redemption, now_ms);
         }
         let token = self.tokens.get(&redemption.id).ok_or(TokenRefusal::Unknown)?;
-        let (redeemed, router) = (token.judge(redemption, now_ms)?, &redemption.subject);
+        let redeemed = token.judge(redemption, now_ms)?;
+        let router = &redemption.subject;
         if token.shared.is_none() {
             return Ok(redeemed);
         }
-        // Many hosts know such a token, so it neither lifts a ban nor gives a second key to an id.
+        // Many hosts know a shared token, so it neither lifts a ban nor gives a second key to an id.
         if self.banned.contains(router) {
             return Err(TokenRefusal::Banned);
         }
@@ -54,16 +57,23 @@ impl ClusterState {
         if known.is_some_and(|known| known.key_sha256 == redemption.key_sha256) {
             return Ok(redeemed);
         }
-        let claims =
-            |other: &TokenRecord| other.key_of(router).is_some() || other.shared.is_none() && other.subject == *router;
-        let exists = || self.routers.contains(router) || self.tokens.values().any(claims);
-        if self.certified_since_s.contains_key(router) || redeemed == RedemptionKind::First && exists() {
+        let was_banned = self.certified_since_s.contains_key(router);
+        if was_banned || (redeemed == RedemptionKind::First && self.is_id_in_use(router)) {
             return Err(TokenRefusal::IdTaken);
         }
         Ok(redeemed)
     }
 
-    /// What counts towards [`TOKENS_MAX`] at this time.
+    /// Whether a router with this id is registered, has used a token, or has a token of its own.
+    fn is_id_in_use(&self, router: &RouterId) -> bool {
+        self.routers.contains(router)
+            || self
+                .tokens
+                .values()
+                .any(|token| token.key_of(router).is_some() || (token.shared.is_none() && token.subject == *router))
+    }
+
+    /// The uses of all valid tokens at this time, which count towards [`TOKENS_MAX`].
     #[must_use]
     pub fn token_uses(&self, now_ms: u64) -> usize {
         self.tokens
@@ -73,8 +83,9 @@ impl ClusterState {
             .sum()
     }
 
-    /// When a new certificate of this router begins, in milliseconds since 1970: now, but not before the time from which
-    /// its certificates count after a ban. Otherwise a controller whose clock is behind would issue one that all reject.
+    /// Returns when a new certificate of this router begins, in milliseconds since 1970. That is now, but not before
+    /// the time from which the router's certificates count again after a ban. Otherwise a controller whose clock is
+    /// behind would issue a certificate that all controllers reject.
     #[must_use]
     pub fn certificate_start_ms(&self, router: &RouterId, now_ms: u64) -> u64 {
         let since_s = self.certified_since_s.get(router).copied().unwrap_or(0);
@@ -148,11 +159,12 @@ impl ClusterState {
                 None => token.used_by = Some(redemption.key_sha256),
             }
         }
-        // This ends the grace of every other key.
+        // Noting the new key ends the grace of every other key of this router.
         if self.takes_notes() {
             let enrolled = RouterCertificate::new(redemption.key_sha256, self.time_ms / 1_000, 0, 0);
-            let notes = |known: RouterNotes| RouterNotes::new(Some(enrolled), Upkeep::Unknown, known.newest_controller);
-            self.routers.note(&redemption.subject, notes);
+            self.routers.note(&redemption.subject, |known| {
+                RouterNotes::new(Some(enrolled), Upkeep::Unknown, known.newest_controller)
+            });
         }
         // The new token lifts a ban, but only for the new key: certificates from before stay rejected.
         if self.banned.remove(&redemption.subject) {

@@ -1,4 +1,4 @@
-//! The reports of all controllers as one of them has them, and its decisions on each service.
+//! Collects the health check reports of all controllers, and makes this controller's decision on each service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,17 +9,17 @@ use crate::ids::ControllerId;
 use crate::services::verdicts::{Primary, ServiceView, View};
 use crate::services::{Address, ServiceName};
 
-/// How long a report counts, and the longest wait for the first ones after a start.
+/// How long a report counts. It is also the longest wait for the first reports after a start.
 pub const REPORT_LASTS_MS: u64 = 3_000;
 
-/// Who decides on what.
+/// The controllers that have a say, and the services that they decide on.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Scope {
     pub voters: BTreeSet<ControllerId>,
     pub learners: BTreeSet<ControllerId>,
     /// The addresses of each service, in the order of preference for a primary.
     pub services: BTreeMap<ServiceName, Vec<Address>>,
-    /// Such an address is the primary only while no other passes.
+    /// A drained address is the primary only while no other address passes.
     pub drained: BTreeSet<Address>,
     /// The services that are defined with a primary. They keep it even if every controller loses their check.
     pub with_primary: BTreeSet<ServiceName>,
@@ -35,6 +35,7 @@ pub struct CheckAggregator {
     /// The last report of each controller, this one included, and when it arrived.
     reports: BTreeMap<ControllerId, (Report, u64)>,
     decisions: BTreeMap<ServiceName, Decision>,
+    /// Whether the wait for the first reports is over.
     has_decided: bool,
 }
 
@@ -67,8 +68,8 @@ impl CheckAggregator {
             .collect()
     }
 
-    /// What routers get. While the controller waits for its peers, that is only which services have a primary: a new
-    /// router must not spread writes meanwhile.
+    /// Returns the verdicts that routers get. While the controller still waits for its peers, the view only says which
+    /// services have a primary, because a new router must not spread writes over all servers meanwhile.
     #[must_use]
     pub fn view(&self) -> Option<View> {
         if self.has_decided {
@@ -88,14 +89,15 @@ impl CheckAggregator {
             primary: true,
             ..ServiceView::default()
         };
-        Some(names.map(|name| (name.clone(), flag.clone())).collect()).filter(|view: &View| !view.is_empty())
+        let view: View = names.map(|name| (name.clone(), flag.clone())).collect();
+        if view.is_empty() { None } else { Some(view) }
     }
 
-    /// Whether no voter that is heard has this check, so that learners have to vote.
+    /// Whether learners have to vote on a service, because no voter with a recent report has its check.
     #[must_use]
     pub fn needs_learners(&self, name: &ServiceName, scope: &Scope, now_ms: u64) -> bool {
         !self
-            .recent(&scope.voters, now_ms)
+            .recent_reports(&scope.voters, now_ms)
             .any(|report| report.services.contains_key(name))
     }
 
@@ -109,24 +111,14 @@ impl CheckAggregator {
         }
         let mut before = std::mem::take(&mut self.decisions);
         // A check may come before its addresses. Routers then know in time that the service has a primary.
-        let checked = self.recent(&members, now_ms).flat_map(|report| report.services.keys());
+        let checked = self
+            .recent_reports(&members, now_ms)
+            .flat_map(|report| report.services.keys());
         let checked: BTreeSet<_> = checked.chain(&scope.with_primary).cloned().collect();
-        before.retain(|name, _| checked.contains(name) || !self.most_lack(name, scope));
+        before.retain(|name, _| checked.contains(name) || !self.most_voters_lack_check(name, scope));
         for name in &checked | &before.keys().cloned().collect() {
             let mut decision = before.remove(&name).unwrap_or_default();
-            decision.policy = self.policy(&name, scope, now_ms).unwrap_or(decision.policy);
-            decision.policy.primary |= scope.with_primary.contains(&name);
-            let addresses = scope.services.get(&name).map_or(&[][..], Vec::as_slice);
-            let named = self
-                .recent(&members, now_ms)
-                .filter_map(|report| report.primaries.get(&name));
-            let votes: Vec<_> = addresses
-                .iter()
-                .map(|address| (address, self.votes(&name, address, decision.policy, scope, now_ms)))
-                .collect();
-            let latest = named.filter(|primary| addresses.contains(&primary.address)).max();
-            decision.succession.adopt(latest, &votes, now_ms);
-            decision.follow(&votes, now_ms);
+            self.update_decision(&mut decision, &name, scope, now_ms);
             self.decisions.insert(name, decision);
         }
         let primaries: BTreeSet<_> = self.decisions.values().filter_map(Decision::working_primary).collect();
@@ -135,7 +127,24 @@ impl CheckAggregator {
         }
     }
 
-    fn recent<'a>(&'a self, ids: &'a BTreeSet<ControllerId>, now_ms: u64) -> impl Iterator<Item = &'a Report> {
+    fn update_decision(&self, decision: &mut Decision, name: &ServiceName, scope: &Scope, now_ms: u64) {
+        decision.policy = self.common_policy(name, scope, now_ms).unwrap_or(decision.policy);
+        decision.policy.primary |= scope.with_primary.contains(name);
+        let addresses = scope.services.get(name).map_or(&[][..], Vec::as_slice);
+        let votes: Vec<_> = addresses
+            .iter()
+            .map(|address| (address, self.votes(name, address, decision.policy, scope, now_ms)))
+            .collect();
+        let members = &scope.voters | &scope.learners;
+        let named = self
+            .recent_reports(&members, now_ms)
+            .filter_map(|report| report.primaries.get(name));
+        let latest = named.filter(|primary| addresses.contains(&primary.address)).max();
+        decision.succession.adopt(latest, &votes, now_ms);
+        decision.apply_votes(&votes, now_ms);
+    }
+
+    fn recent_reports<'a>(&'a self, ids: &'a BTreeSet<ControllerId>, now_ms: u64) -> impl Iterator<Item = &'a Report> {
         let known = ids.iter().filter_map(|id| self.reports.get(id));
         known
             .filter(move |(_, at_ms)| now_ms < at_ms + REPORT_LASTS_MS)
@@ -143,43 +152,46 @@ impl CheckAggregator {
     }
 
     /// The last reports of the voters, however old.
-    fn last<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = &'a Report> {
+    fn last_reports<'a>(&'a self, scope: &'a Scope) -> impl Iterator<Item = &'a Report> {
         scope.voters.iter().filter_map(|id| Some(&self.reports.get(id)?.0))
     }
 
-    /// One survivor without the check must not end a primary.
-    fn most_lack(&self, name: &ServiceName, scope: &Scope) -> bool {
-        2 * self
-            .last(scope)
-            .filter(|report| !report.services.contains_key(name))
-            .count()
-            > scope.voters.len()
+    /// A decision is dropped only when this holds, so that one surviving controller without the check cannot end a
+    /// primary.
+    fn most_voters_lack_check(&self, name: &ServiceName, scope: &Scope) -> bool {
+        let lacking = self
+            .last_reports(scope)
+            .filter(|report| !report.services.contains_key(name));
+        2 * lacking.count() > scope.voters.len()
     }
 
-    /// The most common settings.
-    fn policy(&self, name: &ServiceName, scope: &Scope, now_ms: u64) -> Option<Policy> {
-        let mut reports: Vec<_> = self.last(scope).collect();
+    /// Returns the settings of a service's check that most controllers have.
+    fn common_policy(&self, name: &ServiceName, scope: &Scope, now_ms: u64) -> Option<Policy> {
+        let mut reports: Vec<_> = self.last_reports(scope).collect();
         if self.needs_learners(name, scope, now_ms) {
-            reports.extend(self.recent(&scope.learners, now_ms));
+            reports.extend(self.recent_reports(&scope.learners, now_ms));
         }
-        let all: Vec<_> = reports
+        let policies: Vec<_> = reports
             .iter()
             .filter_map(|report| Some(report.services.get(name)?.policy))
             .collect();
-        all.iter()
+        policies
+            .iter()
             .copied()
-            .max_by_key(|policy| (all.iter().filter(|other| *other == policy).count(), *policy))
+            .max_by_key(|policy| (policies.iter().filter(|other| *other == policy).count(), *policy))
     }
 
     /// Counts the voters that are known to have no vote. A voter that fell silent just before it got a stored check is
-    /// not among them, or a controller that was cut off at that moment would be a majority by itself.
+    /// not among them. Otherwise a controller that was cut off at that moment would be a majority by itself.
     fn abstentions(&self, name: &ServiceName, address: &Address, scope: &Scope, now_ms: u64) -> usize {
         let mut count = 0;
         for (report, at_ms) in scope.voters.iter().filter_map(|id| self.reports.get(id)) {
             let is_silent = now_ms >= at_ms + REPORT_LASTS_MS;
             let predates_check = scope.with_stored_check.contains(name) && !report.services.contains_key(name);
-            let may_vote = report.has_vote(name, address) || is_silent && predates_check;
-            count += usize::from(!may_vote);
+            let may_vote = report.has_vote(name, address) || (is_silent && predates_check);
+            if !may_vote {
+                count += 1;
+            }
         }
         count
     }
@@ -194,7 +206,7 @@ impl CheckAggregator {
     ) -> Votes<'a> {
         let voters = scope.voters.len() - self.abstentions(name, address, scope, now_ms);
         let by_learners = self.needs_learners(name, scope, now_ms);
-        let recent = self.recent(if by_learners { &scope.learners } else { &scope.voters }, now_ms);
+        let recent = self.recent_reports(if by_learners { &scope.learners } else { &scope.voters }, now_ms);
         let heard: Vec<_> = recent.filter(|report| report.has_vote(name, address)).collect();
         let is_backup = scope.backups.get(name).is_some_and(|backups| backups.contains(address));
         Votes {
@@ -224,6 +236,7 @@ impl Report {
         self.services.get(name)?.results.get(address)
     }
 
+    /// Whether this report names the address as the primary, and sees it pass.
     fn backs(&self, name: &ServiceName, address: &Address) -> bool {
         self.primaries
             .get(name)

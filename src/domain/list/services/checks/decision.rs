@@ -1,4 +1,4 @@
-//! Turns the votes on one service into verdicts: those for operators, and those that routers follow.
+//! Turns the votes on one service into verdicts, both those that operators see and those that routers follow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::services::Address;
 use crate::services::judgement::MajorityResult;
 use crate::services::verdicts::{Primary, RoutingVerdict, ServiceView};
 
-/// The time of a status that must lose against that of any other controller.
+/// A router follows the verdict that changed last. A verdict with this time loses against that of any other controller.
 const LONG_AGO_MS: i64 = i64::MIN / 2;
 
 /// The decision on one service.
@@ -18,23 +18,23 @@ pub struct Decision {
     pub policy: Policy,
     pub addresses: BTreeMap<Address, ServerResult>,
     has_majority: bool,
-    /// It is balanced, and all its servers in service fail.
+    /// Whether the service is balanced, and all its undrained servers fail.
     needs_fallback: bool,
     pub(super) succession: Succession,
-    /// As routers get it: only the primary passes.
+    /// The verdicts as routers get them. In a service with a primary, only that primary passes.
     pub(super) view: ServiceView,
 }
 
 /// The decision on one address.
 #[derive(Debug, Clone)]
 pub struct ServerResult {
-    /// What most controllers that are heard find now. Operators see it, and it decides on the fallback.
+    /// What most controllers with a recent report find now. Operators see this, and it decides on the fallback.
     pub checked: MajorityResult,
     pub since_ms: u64,
     pub reason: String,
-    /// How often it has gone from passing to failing.
+    /// How often the server has gone from passing to failing.
     pub failures: u64,
-    /// Its failure, if too few find it unreachable to rule out that they are the ones cut off.
+    /// The server's failure, if so few controllers find it unreachable that they may be the ones that are cut off.
     unconfirmed: Option<RoutingVerdict>,
     /// The last status that was sure enough for routers.
     status: Option<RoutingVerdict>,
@@ -46,26 +46,28 @@ impl Decision {
         self.succession.primary.as_ref()
     }
 
-    /// Whether all its verdicts rest on a majority of the voters.
+    /// Whether all verdicts on the service rest on a majority of the voters.
     #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.has_majority && !self.addresses.values().any(|result| result.unconfirmed.is_some())
     }
 
-    pub(super) fn follow(&mut self, all: &[(&Address, Votes<'_>)], now_ms: u64) {
-        self.has_majority = all.iter().all(|(_, votes)| votes.has_majority);
+    /// Updates the result of each server, and the primary, from the current votes.
+    pub(super) fn apply_votes(&mut self, servers: &[(&Address, Votes<'_>)], now_ms: u64) {
+        self.has_majority = servers.iter().all(|(_, votes)| votes.has_majority);
         let mut before = std::mem::take(&mut self.addresses);
         // An address that no controller checks is unknown.
-        for (address, votes) in all.iter().filter(|(_, votes)| votes.heard > 0) {
-            let result = self.judge(before.remove(*address), votes, now_ms);
-            self.addresses.extend(result.map(|result| ((*address).clone(), result)));
+        for (address, votes) in servers.iter().filter(|(_, votes)| votes.heard > 0) {
+            if let Some(result) = self.judge(before.remove(*address), votes, now_ms) {
+                self.addresses.insert((*address).clone(), result);
+            }
         }
         if self.policy.primary {
-            self.succession.decide(all, self.policy, now_ms);
+            self.succession.decide(servers, self.policy, now_ms);
         } else {
             self.succession = Succession::default();
         }
-        let mut in_service = all.iter().filter(|(_, votes)| votes.rank != Rank::Drained);
+        let mut in_service = servers.iter().filter(|(_, votes)| votes.rank != Rank::Drained);
         self.needs_fallback = !self.policy.primary
             && in_service.all(|(address, _)| {
                 self.addresses
@@ -79,11 +81,12 @@ impl Decision {
         (self.addresses.get(address)?.checked == MajorityResult::Passes).then(|| address.clone())
     }
 
-    /// Renews what routers get. While no replica works, the working primary of another service passes for them.
+    /// Updates the verdicts that routers get. `primaries` are the working primaries of all services. While no replica
+    /// works, such a primary is sent as passing, so that readers fall back to it.
     pub(super) fn publish(&mut self, primaries: &BTreeSet<Address>, now_ms: i64) {
         let mut view = self.next_view(now_ms);
-        for (address, result) in self.addresses.iter().filter(|_| self.needs_fallback) {
-            if result.checked != MajorityResult::BadStatus || !primaries.contains(address) {
+        for (address, result) in &self.addresses {
+            if !self.needs_fallback || result.checked != MajorityResult::BadStatus || !primaries.contains(address) {
                 continue;
             }
             let changed_ms = match self.view.verdicts.get(address) {
@@ -98,12 +101,17 @@ impl Decision {
         self.view = view;
     }
 
+    /// Returns a server's next result. Without a clear vote, the result stays as it was `before`.
     fn judge(&self, before: Option<ServerResult>, votes: &Votes<'_>, now_ms: u64) -> Option<ServerResult> {
         let status = votes.status(self.policy);
         if status.is_none() && !votes.most(CheckOutcome::is_failure) {
             return before;
         }
-        let failure = votes.failure().filter(|_| status != Some(RoutingVerdict::Passing));
+        let failure = if status == Some(RoutingVerdict::Passing) {
+            None
+        } else {
+            votes.failure()
+        };
         let checked = match failure.map(|failure| failure.outcome) {
             None => MajorityResult::Passes,
             Some(CheckOutcome::Rejected) => MajorityResult::BadStatus,
@@ -124,7 +132,8 @@ impl Decision {
         })
     }
 
-    /// A router follows the status that changed last, so these times decide between its sessions.
+    /// Returns each server's verdict with the time of its last change. A router follows the verdict that changed last,
+    /// so these times decide between its sessions.
     fn next_view(&self, now_ms: i64) -> ServiceView {
         let named = self.primary().map(|primary| &primary.address);
         let has_moved = self
@@ -136,7 +145,10 @@ impl Decision {
         for (address, result) in &self.addresses {
             // A failure that is already known keeps its time, or a lingering session would undo it.
             let is_news = matches!(result.status, None | Some(RoutingVerdict::Passing));
-            if let Some(failure) = result.unconfirmed.filter(|_| is_news && !self.policy.primary) {
+            if let Some(failure) = result.unconfirmed
+                && is_news
+                && !self.policy.primary
+            {
                 verdicts.insert(address.clone(), (failure, LONG_AGO_MS));
                 continue;
             }
@@ -145,7 +157,7 @@ impl Decision {
                 status = RoutingVerdict::Failing;
             }
             let changed_ms = match self.view.verdicts.get(address) {
-                // The majority has confirmed it.
+                // The majority has now confirmed a failure that was unconfirmed.
                 Some((RoutingVerdict::Failing | RoutingVerdict::Dead { .. }, LONG_AGO_MS))
                     if self.has_majority && !self.policy.primary =>
                 {

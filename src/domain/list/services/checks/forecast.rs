@@ -1,4 +1,4 @@
-//! Where `succession` will move a primary, so that a command can say so before it changes anything.
+//! Predicts where `succession` will move a primary, so that a command can say so before it changes anything.
 
 use super::Rank;
 
@@ -7,30 +7,31 @@ use super::Rank;
 pub struct Contender {
     pub rank: Rank,
     pub passes: bool,
-    /// It is the primary before the change.
+    /// Whether the server is the primary before the change.
     pub is_primary: bool,
 }
 
-/// The numbers are indexes of servers.
+/// Where the primary will move. The numbers are indexes of servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PrimaryMove {
-    /// It takes over within seconds.
+    /// This server takes over within seconds.
     To(usize),
-    /// It relieves a backup once it has passed for 30 s, which it may have done already.
+    /// This server relieves a backup once it has passed for 30 s, which it may have done already.
     BackTo(usize),
     /// The next server that passes takes over.
     ToNextPassing,
 }
 
-/// `None` if the primary stays. `servers` are in the order of their service, and lack the primary if the change drops it.
+/// Returns `None` if the primary stays. `servers` are in the order of their service. If the change drops the primary,
+/// it is not among them.
 #[must_use]
 pub fn forecast(servers: &[Contender]) -> Option<PrimaryMove> {
-    let passing = (0..servers.len()).filter(|at| servers[*at].passes);
-    let best = passing.min_by_key(|at| servers[*at].rank);
+    let passing = (0..servers.len()).filter(|index| servers[*index].passes);
+    let best = passing.min_by_key(|index| servers[*index].rank);
     let Some(primary) = servers.iter().find(|server| server.is_primary && server.passes) else {
         return Some(best.map_or(PrimaryMove::ToNextPassing, PrimaryMove::To));
     };
-    let better = best.filter(|at| servers[*at].rank < primary.rank);
+    let better = best.filter(|index| servers[*index].rank < primary.rank);
     match primary.rank {
         Rank::Regular => None,
         Rank::Backup => {

@@ -2,9 +2,11 @@
 
 use super::{CheckOutcome, CheckResult};
 
-/// A check fails at its timeout, but waits this many timeouts for a response. Without any, the address is dead.
+/// A check fails at its timeout, but waits this many timeouts for a response. Without any response, the address is
+/// dead.
 pub const TIMEOUTS_UNTIL_DEAD: u32 = 3;
 
+/// What one controller remembers of its attempts at one address.
 #[derive(Debug, Clone, Default)]
 pub struct History {
     /// Whether the last attempt passed.
@@ -13,33 +15,39 @@ pub struct History {
     confirmed: Option<bool>,
     /// How the attempts fail. It is kept until passing is confirmed.
     failure: Option<CheckResult>,
+    /// Whether the liveness check fails too.
     is_not_live: bool,
+    /// When the last response arrived.
     responded_ms: u64,
     /// The start of the first attempt since `responded_ms` that got no response.
     silent_since_ms: Option<u64>,
 }
 
 impl History {
-    /// Counts an attempt, at its end or at its timeout. Returns whether the next one should come early, to confirm it.
+    /// Counts an attempt, at its end or at its timeout. Returns whether the next attempt should come early, to confirm
+    /// a change.
     pub fn attempted(&mut self, passed: bool) -> bool {
-        if self.last.replace(passed) == Some(passed) {
+        if self.last == Some(passed) {
             self.confirmed = Some(passed);
         }
+        self.last = Some(passed);
         if passed {
             self.is_not_live = false;
-            self.failure.take_if(|_| self.confirmed == Some(true));
+            if self.confirmed == Some(true) {
+                self.failure = None;
+            }
         }
         self.confirmed != Some(passed)
     }
 
-    /// Records a response, in time or late. Either disproves death.
+    /// Records a response. Even a late response shows that the server is not dead.
     pub fn responded(&mut self, result: CheckResult, now_ms: u64) {
         self.responded_ms = now_ms;
         self.silent_since_ms = None;
         if result.outcome != CheckOutcome::Passed {
             self.failure = Some(result);
         } else if self.last == Some(false) {
-            // Its only fault is that it is late.
+            // The attempt has failed only because this response is late.
             self.failure = None;
         } else {
             self.failure.take_if(|failure| failure.outcome == CheckOutcome::Dead);
@@ -52,16 +60,14 @@ impl History {
         if began_ms < self.responded_ms {
             return;
         }
-        let silent_ms = now_ms.saturating_sub(*self.silent_since_ms.get_or_insert(began_ms));
-        let is_dead = silent_ms >= u64::from(timeout_ms) * u64::from(TIMEOUTS_UNTIL_DEAD);
-        self.failure = Some(CheckResult::new(
-            if is_dead {
-                CheckOutcome::Dead
-            } else {
-                CheckOutcome::Unreachable
-            },
-            reason,
-        ));
+        let silent_since_ms = *self.silent_since_ms.get_or_insert(began_ms);
+        let is_dead = now_ms.saturating_sub(silent_since_ms) >= u64::from(timeout_ms) * u64::from(TIMEOUTS_UNTIL_DEAD);
+        let outcome = if is_dead {
+            CheckOutcome::Dead
+        } else {
+            CheckOutcome::Unreachable
+        };
+        self.failure = Some(CheckResult::new(outcome, reason));
     }
 
     /// Records whether `liveness_url` has returned a bad status.
@@ -69,6 +75,7 @@ impl History {
         self.is_not_live = is_bad && self.last == Some(false);
     }
 
+    /// Returns `None` until two attempts in a row have agreed.
     #[must_use]
     pub fn result(&self) -> Option<CheckResult> {
         if self.confirmed? {

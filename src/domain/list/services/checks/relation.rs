@@ -4,15 +4,16 @@
 use super::votes::Votes;
 use super::{CheckOutcome, Policy};
 
-/// Intervals for which a relation must show. The checks of two servers see one event at slightly different times.
+/// For how many check intervals a relation must show. The checks of two servers see one event at slightly different
+/// times.
 const EVIDENCE_INTERVALS: u64 = 3;
 
 /// What a server did while the primary passed its check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Relation {
-    /// It had a bad status.
+    /// The server had a bad status.
     Standby,
-    /// It passed too.
+    /// The server passed too.
     Equal,
     #[default]
     Unknown,
@@ -49,7 +50,7 @@ impl RelationEvidence {
         }
         let mut needed_ms = EVIDENCE_INTERVALS * u64::from(policy.interval_ms);
         if self.established == Relation::Standby {
-            // It may have been promoted in place of a dead primary that still seems to pass.
+            // The standby may have been promoted in place of a dead primary that still seems to pass.
             needed_ms += policy.silence_delay_ms();
         }
         if relation != Relation::Unknown && now_ms >= self.current_since_ms + needed_ms {

@@ -1,5 +1,6 @@
-//! Services that the cluster stores. They win over the controllers' files. Their addresses go into the members' records,
-//! so the list keeps its shape, and every released router follows them.
+//! The definitions of services that the cluster stores. They take precedence over the services in the controllers'
+//! files. Their addresses are copied into the members' records, so the list keeps its shape, and every released router
+//! follows them.
 
 pub mod moving;
 #[cfg(test)]
@@ -12,27 +13,28 @@ use crate::feature::FeatureLevel;
 use crate::ids::ControllerId;
 use crate::membership::Membership;
 
-/// The services of the members' files.
+/// The services in each member's configuration file.
 pub type Configured = BTreeMap<ControllerId, ServiceAddresses>;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Definitions {
     pub services: BTreeMap<ServiceName, Definition>,
-    /// Addresses in maintenance, each since this time in milliseconds since 1970.
+    /// The addresses in maintenance, each with the start of its drain in milliseconds since 1970.
     pub drained: BTreeMap<Address, u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Definition {
     pub addresses: Vec<Address>,
-    /// Without one, the check of each controller's file applies.
+    /// Without a stored check, the check in each controller's file applies.
     pub check: Option<StoredCheck>,
     pub primary: bool,
     /// Those of the addresses that become the primary only if no regular server in service passes.
     pub backups: BTreeSet<Address>,
 }
 
-/// A health check without a command, a path or a key. Otherwise an admin, or one stolen controller, could run code on all.
+/// A health check that the cluster stores. It has no command, path or key, because an admin or one stolen controller
+/// could otherwise run code on all controllers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredCheck {
     pub url: String,
@@ -78,38 +80,41 @@ impl Definitions {
         next.services.remove(name);
         next.services
             .extend(definition.map(|definition| (name.clone(), definition)));
-        let kept = self
+        next.drained = self
             .drained
-            .clone()
-            .into_iter()
-            .filter(|(address, _)| next.has_address(address));
-        next.drained = kept.collect();
+            .iter()
+            .filter(|(address, _)| next.has_address(address))
+            .map(|(address, since_ms)| (address.clone(), *since_ms))
+            .collect();
         next
     }
 
-    /// Drains the addresses on a member's host, except the last of a service. Without its member, a host's drain would end.
+    /// Drains each address on a member's host, except for the last address of a service. This keeps the host drained
+    /// once its member is removed.
     #[must_use]
     pub fn with_host_drained(&self, member: ControllerId, membership: &Membership, now_ms: u64) -> Self {
         let mut next = self.clone();
-        let all = self.services.values().flat_map(|service| &service.addresses);
-        for address in all.filter(|address| owner(address, membership) == Some(member)) {
-            let mut own = self
-                .services
-                .values()
-                .filter(|service| service.addresses.contains(address));
-            if own.all(|service| {
-                service
-                    .addresses
-                    .iter()
-                    .any(|other| other != address && !next.drained.contains_key(other))
-            }) {
+        for address in self.services.values().flat_map(|service| &service.addresses) {
+            if owner(address, membership) == Some(member) && !next.is_last_of_a_service(address) {
                 next.drained.entry(address.clone()).or_insert(now_ms);
             }
         }
         next
     }
 
-    /// The addresses that routers get. A service with a primary keeps its drained ones: the application may promote one.
+    /// Whether some service has this address, and no other address that is in service.
+    fn is_last_of_a_service(&self, address: &Address) -> bool {
+        self.services.values().any(|service| {
+            let has_other = service
+                .addresses
+                .iter()
+                .any(|other| other != address && !self.drained.contains_key(other));
+            service.addresses.contains(address) && !has_other
+        })
+    }
+
+    /// The addresses that routers get. A service with a primary keeps its drained addresses, because the application
+    /// may promote one of them.
     #[must_use]
     pub fn listed(&self, definition: &Definition) -> Vec<Address> {
         let all = definition.addresses.iter().cloned();
@@ -117,11 +122,13 @@ impl Definitions {
             .collect()
     }
 
-    /// The members' records for these files and the definitions, and the services that keep a last address which the files
-    /// have lost. No stored address depends on `leaving`.
+    /// Builds the members' records from their `configured` files and these definitions. The second result names the
+    /// services that keep a last address which the files have lost. The stored addresses on the host of `leaving` go
+    /// into every record, so that they outlast that member.
     ///
     /// # Errors
-    /// If all stored addresses do not fit beside the services of some member's file. That member may be the last one.
+    /// Fails unless all stored addresses fit beside the services of each member's file, because any member may become
+    /// the last one.
     pub fn records(
         &self,
         membership: &Membership,
@@ -133,21 +140,23 @@ impl Definitions {
         for member in membership.members() {
             current = current.with_addresses(member.id, membership.services().of(member.id).without(&defined));
         }
-        let visible = configured.iter().map(|(id, own)| (*id, own.without(&defined)));
+        let visible = configured
+            .iter()
+            .map(|(id, addresses)| (*id, addresses.without(&defined)));
         let (mut next, held_back) = current.configured(&visible.collect());
         for member in membership.members() {
             let mut record: BTreeMap<_, _> = next
                 .of(member.id)
                 .iter()
-                .map(|(name, all)| (name.clone(), all.to_vec()))
+                .map(|(name, addresses)| (name.clone(), addresses.to_vec()))
                 .collect();
             let mut largest = record.clone();
             for (name, definition) in &self.services {
-                let mut own = self.listed(definition);
-                own.retain(|address| {
+                let mut addresses = self.listed(definition);
+                addresses.retain(|address| {
                     owner(address, membership).is_none_or(|id| id == member.id || Some(id) == leaving)
                 });
-                record.insert(name.clone(), own);
+                record.insert(name.clone(), addresses);
                 largest.insert(name.clone(), definition.addresses.clone());
             }
             Excess::check(&largest)?;
@@ -160,12 +169,17 @@ impl Definitions {
     }
 }
 
-/// The member whose zone and drain an address takes: the only one that advertises its host. Without one, all list it.
+/// Returns the member whose zone and drain apply to an address. That is the only member that advertises the address's
+/// host. An address without such a member is in every member's record.
 #[must_use]
 pub fn owner(address: &Address, membership: &Membership) -> Option<ControllerId> {
     let host = address.endpoint().host();
-    let mut there = membership
+    let mut members_there = membership
         .members()
         .filter(|member| member.endpoints().any(|at| at.host() == host));
-    there.next().filter(|_| there.next().is_none()).map(|member| member.id)
+    let first = members_there.next()?;
+    if members_there.next().is_some() {
+        return None;
+    }
+    Some(first.id)
 }

@@ -1,5 +1,5 @@
-//! Plans how stored services move to a new host. A service has both its old and its new server for a while, so not all may
-//! fit at once.
+//! Plans how stored services move to a new host. While a service moves, it has both its old and its new server. The
+//! number of addresses is limited, so the services may have to move in several batches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,9 +10,10 @@ use crate::services::{Address, Excess, ServiceAddresses, ServiceName};
 #[derive(Debug, Clone, Default)]
 pub struct Moves(pub BTreeMap<Address, Address>);
 
+/// The services that move at the same time.
 pub type Batch = BTreeSet<ServiceName>;
 
-/// These services do not fit, even while no other moves.
+/// These services exceed a limit while they move, even if no other service moves.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NoRoom(pub Batch, pub Excess);
 
@@ -34,6 +35,7 @@ impl Moves {
         addresses
     }
 
+    /// The addresses of a service once it has moved.
     #[must_use]
     pub fn after(&self, definition: &Definition) -> Vec<Address> {
         let mut addresses = self.during(definition);
@@ -63,17 +65,21 @@ impl Moves {
         backups
     }
 
-    /// The services that move at a time, in order. `records` are those of all members, with the services of their files.
+    /// Divides the services into batches that fit, in the order of their moves. `records` are those of all members,
+    /// with the services of their files.
     ///
     /// # Errors
     /// If some services cannot move at all.
-    pub fn batches(&self, all: &Definitions, records: &[ServiceAddresses]) -> Result<Vec<Batch>, NoRoom> {
+    pub fn batches(&self, definitions: &Definitions, records: &[ServiceAddresses]) -> Result<Vec<Batch>, NoRoom> {
         let mut batches = Vec::new();
         let mut current = Batch::new();
-        for group in self.groups(all) {
-            if self.fit(&(&current | &group), &batches, all, records).is_err() {
+        for group in self.groups(definitions) {
+            if self
+                .check_room(&(&current | &group), &batches, definitions, records)
+                .is_err()
+            {
                 batches.push(std::mem::take(&mut current));
-                self.fit(&group, &batches, all, records)
+                self.check_room(&group, &batches, definitions, records)
                     .map_err(|excess| NoRoom(group.clone(), excess))?;
             }
             current.extend(group);
@@ -83,12 +89,15 @@ impl Moves {
         Ok(batches)
     }
 
-    /// A drain covers every service with its address, so those move together. Services that have begun come first, and then
-    /// those with a primary, which an operator may switch over to the new host.
-    fn groups(&self, all: &Definitions) -> Vec<Batch> {
+    /// Returns the groups of services that must move together. Services that share an address are one group, because a
+    /// drain covers every service with that address.
+    ///
+    /// Groups that have begun to move come first. Then come those with a primary, which an operator may switch over to
+    /// the new host.
+    fn groups(&self, definitions: &Definitions) -> Vec<Batch> {
         let mut groups: Vec<Batch> = Vec::new();
         for old in self.0.keys() {
-            let sharing = all
+            let sharing = definitions
                 .services
                 .iter()
                 .filter(|(_, service)| service.addresses.contains(old));
@@ -100,7 +109,7 @@ impl Moves {
             groups.push(&joined | &sharing);
         }
         groups.sort_by_key(|group| {
-            let mut services = group.iter().map(|name| &all.services[name]);
+            let mut services = group.iter().map(|name| &definitions.services[name]);
             let is_untouched = services
                 .clone()
                 .all(|service| self.during(service) != service.addresses);
@@ -109,16 +118,17 @@ impl Moves {
         groups
     }
 
-    fn fit(
+    /// Checks that every member's record has room while the services in `moving` have both their addresses.
+    fn check_room(
         &self,
         moving: &Batch,
         moved: &[Batch],
-        all: &Definitions,
+        definitions: &Definitions,
         records: &[ServiceAddresses],
     ) -> Result<(), Excess> {
         for record in records {
             let mut largest: BTreeMap<_, _> = record.iter().map(|(name, own)| (name.clone(), own.to_vec())).collect();
-            for (name, definition) in &all.services {
+            for (name, definition) in &definitions.services {
                 let addresses = if moving.contains(name) {
                     self.during(definition)
                 } else if moved.iter().any(|batch| batch.contains(name)) {

@@ -33,24 +33,26 @@ pub enum Purpose {
     Replacement { grace: Duration },
 }
 
-/// One look at the drained servers, as a leader has confirmed it.
+/// What the command has found out about the drained servers. A leader has confirmed it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Observation {
     pub is_undrained: bool,
-    /// A service of theirs has gone down since the drain.
+    /// Whether a service of the drained servers has gone down since the drain.
     pub has_new_outage: bool,
-    /// One of them is a primary that passes its check.
+    /// Whether one of the drained servers is a primary that passes its check.
     pub has_primary: bool,
-    /// Some routers may still send them new clients. `waiting` decides that for each router.
+    /// Whether some routers may still send new clients to the drained servers. `waiting` decides that for each router.
     pub awaits_routers: bool,
     pub has_connections: bool,
     /// Some routers cannot count their connections.
     pub has_uncounted: bool,
     /// The controller that is being replaced is down.
     pub is_controller_down: bool,
+    /// Whether any of the drained servers passes its check.
     pub any_passes: bool,
 }
 
+/// What the command waits for, or why it fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
     Undrained,
@@ -74,6 +76,7 @@ pub struct DrainWait {
     accepts_risk: bool,
     /// The operator's limit, which replaces the default ones.
     timeout: Option<Duration>,
+    /// When all routers had followed the drain.
     followed_at: Option<Duration>,
     primary_since: Option<Duration>,
     /// Since when every look has found the replaced controller down, and none of its servers passing.
@@ -102,7 +105,11 @@ impl DrainWait {
     /// Whether the time for the routers, or for a leader that does not respond, is over.
     #[must_use]
     pub fn is_overdue(&self, now: Duration) -> bool {
-        let default = self.followed_at.map_or(FOLLOW_TIMEOUT, |_| OPERATOR_TIMEOUT);
+        let default = if self.followed_at.is_some() {
+            OPERATOR_TIMEOUT
+        } else {
+            FOLLOW_TIMEOUT
+        };
         self.exceeds(default, now)
     }
 
@@ -121,13 +128,13 @@ impl DrainWait {
             return Step::Fail(Obstacle::Undrained);
         }
         if seen.has_primary && !self.accepts_risk {
-            return self.for_primary(now);
+            return self.await_other_primary(now);
         }
         // Routers never leave a primary, so an operator who accepts that would wait in vain.
         if seen.awaits_routers && !seen.has_primary && self.waits_for_routers() {
             return wait_unless(self.is_overdue(now), Obstacle::Routers);
         }
-        self.for_connections(seen, now)
+        self.await_connections(seen, now)
     }
 
     /// For a host, the risk that an operator accepts includes routers that never follow.
@@ -136,14 +143,14 @@ impl DrainWait {
     }
 
     /// The controllers name an equal writer or a backup within moments. Only a replacement waits for a switchover.
-    fn for_primary(&mut self, now: Duration) -> Step {
+    fn await_other_primary(&mut self, now: Duration) -> Step {
         let since = *self.primary_since.get_or_insert(now);
         let awaits_switchover = matches!(self.purpose, Purpose::Replacement { .. });
         let is_stuck = !awaits_switchover && now >= since + PRIMARY_TIMEOUT;
         wait_unless(is_stuck || self.exceeds(OPERATOR_TIMEOUT, now), Obstacle::Primary)
     }
 
-    fn for_connections(&mut self, seen: &Observation, now: Duration) -> Step {
+    fn await_connections(&mut self, seen: &Observation, now: Duration) -> Step {
         let followed_at = *self.followed_at.get_or_insert(now);
         let followed_for = now.saturating_sub(followed_at);
         let is_host_dead = self.lifeless_since.is_some_and(|since| now >= since + DEAD_AFTER);
@@ -162,7 +169,7 @@ impl DrainWait {
         }
     }
 
-    /// The grace of a replacement does not count against the limit.
+    /// Whether the wait has exceeded its time limit. The grace of a replacement does not count against that limit.
     fn exceeds(&self, default: Duration, now: Duration) -> bool {
         let mut waited = now;
         if let Purpose::Replacement { grace } = self.purpose

@@ -1,7 +1,9 @@
-//! Whether a planned change could take a service down. It serves `set`, `unset`, both drains, `remove` and `replace`.
+//! Decides whether a planned change could take a service down. The commands `set`, `unset`, `remove`, `replace` and
+//! both drains use it. Start reading at [`risk`].
 //!
-//! It errs on the safe side: a server worked before if its verdict or a fresh trial says so, and works afterwards only if
-//! the trial does and no other evidence casts doubt on it.
+//! Just before the change, the controllers try each server once, which is its "trial". The guard errs on the safe side.
+//! A server has worked so far if its verdict or its trial says so. It will work afterwards only if its trial says so,
+//! and no other evidence casts doubt on it.
 
 #[cfg(test)]
 mod example_tests;
@@ -81,16 +83,18 @@ pub enum Shortfall {
 }
 
 impl Server {
-    /// The evidence for a server that is taken. One router's success keeps it protected, whatever the probes say.
+    /// The most favourable reading of the evidence, for a server that the change takes away. One router's success keeps
+    /// the server protected, whatever the probes say.
     fn at_best(&self) -> ServerFacts {
         let is_down = self.facts.is_down_for_all() && self.facts.up + self.facts.mute == 0;
-        self.reduced(is_down)
+        self.facts_from_trial(is_down)
     }
 
-    /// The evidence for a server that remains. Routers that have not tried it do not speak for it.
+    /// The least favourable reading of the evidence, for a server that remains. Routers that have not tried the server
+    /// do not speak for it.
     fn at_worst(&self) -> ServerFacts {
-        let is_down = self.facts.is_down_for_all() || self.facts.down > 0 && self.facts.up == 0;
-        let mut facts = self.reduced(is_down);
+        let is_down = self.facts.is_down_for_all() || (self.facts.down > 0 && self.facts.up == 0);
+        let mut facts = self.facts_from_trial(is_down);
         if self.facts.is_mute() {
             facts.mute = 1;
             facts.down = 0;
@@ -100,7 +104,8 @@ impl Server {
         facts
     }
 
-    fn reduced(&self, is_down: bool) -> ServerFacts {
+    /// The server's facts with its trial as the check, and with all routers' reports reduced to `is_down`.
+    fn facts_from_trial(&self, is_down: bool) -> ServerFacts {
         ServerFacts {
             checked: Some(self.trial),
             drain: self.facts.drain,
@@ -131,7 +136,7 @@ impl Server {
 }
 
 impl Situation {
-    /// The same, with these servers out of service.
+    /// Returns this situation with some servers out of service.
     #[must_use]
     pub fn draining(&self, drain: Drain, is_drained: impl Fn(&Address) -> bool) -> Self {
         let mut after = self.clone();
@@ -147,7 +152,7 @@ impl Situation {
         self.servers.iter().any(Server::has_worked)
     }
 
-    /// Whether the server fails its trial as it should: as a replica, or as the primary of another service.
+    /// Whether the server fails its trial as it should, because it is a replica or the primary of another service.
     #[must_use]
     pub fn is_standby(&self, server: &Server) -> bool {
         let has_backup = self.servers.iter().any(|server| server.facts.is_backup);
@@ -175,7 +180,7 @@ impl Situation {
         }
     }
 
-    /// `None` if the server works, or is a standby.
+    /// Returns why a server is not ready for clients, or `None` if it works or is a standby.
     #[must_use]
     pub fn shortfall(&self, server: &Server) -> Option<Shortfall> {
         if !server.connects {
@@ -185,7 +190,7 @@ impl Situation {
         } else if !server.is_reached() {
             Some(Shortfall::Routers)
         } else {
-            (!self.remaining(server).takes_clients() && !self.is_standby(server)).then_some(Shortfall::Check)
+            (!self.facts_as_remaining(server).takes_clients() && !self.is_standby(server)).then_some(Shortfall::Check)
         }
     }
 
@@ -230,9 +235,9 @@ impl Situation {
         }
     }
 
-    /// Routers balance by the verdicts, so a server that has only just recovered does not count yet. A primary keeps its
-    /// clients until the verdicts have named its successor.
-    fn remaining(&self, server: &Server) -> ServerFacts {
+    /// The facts of a server that remains after the change. Routers balance by the verdicts, so a server that has only
+    /// just recovered does not count yet. A primary keeps its clients until the verdicts have named its successor.
+    fn facts_as_remaining(&self, server: &Server) -> ServerFacts {
         let mut facts = server.at_worst();
         if !self.has_primary && facts.passes() {
             facts.checked = server.facts.checked.or(facts.checked);
@@ -245,17 +250,17 @@ impl Situation {
     }
 
     fn is_served_by<'a>(&self, servers: impl Iterator<Item = &'a Server>) -> bool {
-        self.serves(&Vec::from_iter(servers.map(|server| self.remaining(server))))
+        self.serves(&Vec::from_iter(servers.map(|server| self.facts_as_remaining(server))))
     }
 
     /// Whether clients are served, once the verdicts have caught up with the trial.
-    fn serves(&self, all: &[ServerFacts]) -> bool {
+    fn serves(&self, servers: &[ServerFacts]) -> bool {
         if !self.has_primary {
-            return all.iter().any(ServerFacts::takes_clients)
-                || matches!(judge(all, false).problems[..], [Problem::OnlyPrimary(_), ..]);
+            return servers.iter().any(ServerFacts::takes_clients)
+                || matches!(judge(servers, false).problems[..], [Problem::OnlyPrimary(_), ..]);
         }
         // The controllers keep a primary that passes, and otherwise may name any server that does.
-        let mut choices: Vec<_> = all.iter().filter(|server| server.passes()).collect();
+        let mut choices: Vec<_> = servers.iter().filter(|server| server.passes()).collect();
         if choices.iter().any(|server| server.is_primary) {
             choices.retain(|server| server.is_primary);
         } else if choices.iter().any(|server| !server.is_backup) {
@@ -265,42 +270,53 @@ impl Situation {
     }
 }
 
-/// The gravest risk of a change. `has_new_check`: the servers of `after` were tried with another check.
+/// Returns the gravest risk of a change. `has_new_check` says that the servers of `after` were tried with another
+/// check.
 #[must_use]
 pub fn risk(before: &Situation, after: &Situation, has_new_check: bool) -> Option<Risk> {
     if before.has_primary && !after.has_primary && before.servers.iter().any(|server| server.connects) {
         return Some(Risk::PrimaryEnds);
     }
-    let mut backups = before.servers.iter().filter(|server| server.facts.is_backup);
-    let former_backup = backups.find(|backup| after.server(&backup.address).is_some_and(|left| !left.facts.is_backup));
+    if let Some(risk) = before.listed().find_map(|server| risk_of_taking(server, before, after)) {
+        return Some(risk);
+    }
     let is_rejudged = has_new_check || before.has_primary != after.has_primary;
-    let risk = before.listed().find_map(|server| of_taking(server, before, after));
-    let risk = risk.or_else(|| if is_rejudged { of_new_check(before, after) } else { None });
+    if is_rejudged && let Some(risk) = risk_of_new_check(before, after) {
+        return Some(risk);
+    }
+    if let Some(risk) = risk_of_ending_backup(before, after) {
+        return Some(risk);
+    }
+    if let Some(risk) = risk_of_adding(before, after) {
+        return Some(risk);
+    }
+    before
+        .unusable_by_router
+        .iter()
+        .find_map(|router| risk_for_router(router, before, after))
+}
+
+/// The risk that a backup becomes a regular server, and so a second primary.
+fn risk_of_ending_backup(before: &Situation, after: &Situation) -> Option<Risk> {
+    let mut backups = before.servers.iter().filter(|server| server.facts.is_backup);
+    let former_backup =
+        backups.find(|backup| after.server(&backup.address).is_some_and(|left| !left.facts.is_backup))?;
     let adds_primary = after.has_primary && after.passing().count() > before.passing().count().max(1);
-    let risk = risk.or(former_backup
-        .filter(|_| adds_primary)
-        .map(|backup| Risk::BackupEnds(backup.address.clone())));
-    let risk = risk.or_else(|| of_adding(before, after));
-    risk.or_else(|| {
-        before
-            .unusable_by_router
-            .iter()
-            .find_map(|router| for_router(router, before, after))
-    })
+    adds_primary.then(|| Risk::BackupEnds(former_backup.address.clone()))
 }
 
 /// The rules for the whole fleet hold for each single router too.
-fn for_router(router: &UnusableServers, before: &Situation, after: &Situation) -> Option<Risk> {
+fn risk_for_router(router: &UnusableServers, before: &Situation, after: &Situation) -> Option<Risk> {
     let before = before.seen_from(router);
     let after = after.seen_from(router);
     let needed = before
         .listed()
-        .find(|server| of_taking(server, &before, &after).is_some())?;
+        .find(|server| risk_of_taking(server, &before, &after).is_some())?;
     Some(Risk::DependentRouters(needed.address.clone()))
 }
 
 /// The risk of a change that drains or drops this server.
-fn of_taking(taken: &Server, before: &Situation, after: &Situation) -> Option<Risk> {
+fn risk_of_taking(taken: &Server, before: &Situation, after: &Situation) -> Option<Risk> {
     let left = after.server(&taken.address);
     if left.is_some_and(|left| left.facts.drain <= taken.facts.drain) {
         return None;
@@ -338,7 +354,8 @@ fn strands_writers(taken: &Server, after: &Situation, is_served: bool) -> bool {
     exposes_replicas || taken.may_be_reached() || taken.has_worked()
 }
 
-fn of_new_check(before: &Situation, after: &Situation) -> Option<Risk> {
+/// The risk of a change that gives the service another check, or gives it a primary.
+fn risk_of_new_check(before: &Situation, after: &Situation) -> Option<Risk> {
     let primary = before
         .servers
         .iter()
@@ -366,7 +383,8 @@ fn of_new_check(before: &Situation, after: &Situation) -> Option<Risk> {
     (after.has_primary && passing > passed.max(1)).then_some(Risk::SeveralPass(passing))
 }
 
-fn of_adding(before: &Situation, after: &Situation) -> Option<Risk> {
+/// The risk of a change that adds servers.
+fn risk_of_adding(before: &Situation, after: &Situation) -> Option<Risk> {
     let (kept, added): (Vec<_>, Vec<_>) = after
         .servers
         .iter()

@@ -1,6 +1,7 @@
-//! Whether a new client of a service would be served, and if not, why. Every view prints this result (P16).
+//! Judges whether a new client of a service would be served, and if not, why. Every command, alert and metric shows
+//! this result (promise P16). Start reading at [`judge`].
 //!
-//! It judges by the servers that routers may use. `tests` compares it with `steering` in every state.
+//! Only the servers that routers may use count. `tests` compares the result with `steering` in every state.
 
 #[cfg(test)]
 pub(super) mod example_tests;
@@ -24,9 +25,9 @@ pub enum MajorityResult {
 /// Why a server is out of service. The greater drain takes more clients from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drain {
-    /// Routers use it as a last resort.
+    /// The server's host is drained, so routers use the server as a last resort.
     Host,
-    /// Routers use it only as a primary.
+    /// The server itself is drained, so routers use it only as a primary.
     Address,
 }
 
@@ -46,20 +47,21 @@ pub struct ServerFacts {
     /// `None` without a check, or before its first verdict.
     pub checked: Option<MajorityResult>,
     pub drain: Option<Drain>,
-    /// The controllers have named it, whether it passes or not.
+    /// Whether the controllers have named it as the primary, even if it fails.
     pub is_primary: bool,
-    /// It is the working primary of another service, so a port for replicas rightly fails it.
+    /// Whether it is the working primary of another service. A check for replicas rightly fails such a server.
     pub is_primary_elsewhere: bool,
-    /// As such a primary, all controllers send it the clients while no server in service passes.
+    /// Whether, as such a primary, it gets the clients from all controllers while no undrained server passes.
     pub is_fallback: bool,
     pub is_backup: bool,
     pub port: Port,
-    /// Their last client got through, however long ago.
+    /// The routers whose last client got through, however long ago.
     pub up: u64,
+    /// The routers that cannot connect.
     pub down: u64,
-    /// They connect, but their clients get no answer.
+    /// The routers that connect, but whose clients get no answer.
     pub mute: u64,
-    /// They forward the service, but have had no client for this server.
+    /// The routers that forward the service, but have had no client for this server.
     pub untried: u64,
 }
 
@@ -150,7 +152,8 @@ impl ServerFacts {
         self.checked == Some(MajorityResult::Passes)
     }
 
-    /// An idle router's success may be old, and a busy router's failure may be its own. The port decides between them.
+    /// Whether no router can be assumed to reach the server. An idle router's success may be old, and a busy router's
+    /// failure may be its own fault. What the controllers find at the port decides between them.
     #[must_use]
     pub const fn is_down_for_all(&self) -> bool {
         let vouching = match self.port {
@@ -178,7 +181,7 @@ impl ServerFacts {
 
     /// Whether a client would fail there.
     pub(super) fn is_lost(&self) -> bool {
-        self.checked.is_some() && !self.passes() || self.is_down_for_all()
+        (self.checked.is_some() && !self.passes()) || self.is_down_for_all()
     }
 
     /// Whether a client would get a connection, to whatever end.
@@ -186,10 +189,10 @@ impl ServerFacts {
         self.checked != Some(MajorityResult::NoResponse) && !self.is_down_for_all()
     }
 
-    /// `checks_roles`: the check is known to tell a primary from its replicas.
+    /// `checks_roles` says that the check is known to tell a primary from its replicas.
     fn state(&self, checks_roles: bool) -> ServerState {
         let tried = self.up + self.mute + self.down;
-        let is_unreachable = self.is_down_for_all() || self.down > 0 && self.down * UNREACHABLE_ONE_IN >= tried;
+        let is_unreachable = self.is_down_for_all() || (self.down > 0 && self.down * UNREACHABLE_ONE_IN >= tried);
         match self.checked {
             Some(MajorityResult::BadStatus) if self.is_primary => ServerState::Failing,
             Some(MajorityResult::BadStatus) if checks_roles => ServerState::Standby,
@@ -205,10 +208,11 @@ impl ServerFacts {
     }
 }
 
-/// `has_primary`: the service sends all clients to one server.
+/// Judges a service by the facts of `all` its servers. `has_primary` says that the service sends all clients to one
+/// server.
 #[must_use]
 pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
-    let primary = primary_of(all).filter(|_| has_primary);
+    let primary = if has_primary { primary_of(all) } else { None };
     // Where there is a backup, every healthy server passes.
     let has_backup = all.iter().any(|server| server.is_backup);
     let checks_roles = primary.is_some() && !has_backup;
@@ -216,7 +220,7 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     let usable: Vec<_> = match primary {
         Some(primary) => vec![primary],
         None => (0..all.len())
-            .filter(|at| has_primary || all[*at].drain != Some(Drain::Address))
+            .filter(|index| has_primary || all[*index].drain != Some(Drain::Address))
             .collect(),
     };
     let outage = fallback(all)
@@ -225,29 +229,26 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     let is_down = matches!(outage, Some(Problem::Down { .. }));
 
     let mut problems = Vec::from_iter(outage);
-    if has_primary
-        && all
-            .iter()
-            .filter(|server| server.passes() && !server.is_backup && !(has_backup && server.drain.is_some()))
-            .count()
-            > 1
-    {
+    let possible_primaries = all
+        .iter()
+        .filter(|server| server.passes() && !server.is_backup && !(has_backup && server.drain.is_some()));
+    if has_primary && possible_primaries.count() > 1 {
         problems.push(Problem::SeveralPrimaries);
     }
-    for (at, server) in all.iter().enumerate() {
-        if servers[at].is_faulty() && server.drain.is_none() && !(is_down && usable.contains(&at)) {
-            problems.push(Problem::Faulty(at));
+    for (index, server) in all.iter().enumerate() {
+        if servers[index].is_faulty() && server.drain.is_none() && !(is_down && usable.contains(&index)) {
+            problems.push(Problem::Faulty(index));
         }
     }
 
     // That routers connect to a server does not show that it is the primary.
-    let mut working: Vec<_> = usable.iter().map(|at| &all[*at]).collect();
+    let mut working: Vec<_> = usable.iter().map(|index| &all[*index]).collect();
     working.retain(|server| server.takes_clients() && (server.passes() || !has_primary));
     let state = if is_down {
         ServiceState::Down
     } else if usable
         .iter()
-        .any(|at| servers[*at] == ServerState::Mute && all[*at].drain.is_none())
+        .any(|index| servers[*index] == ServerState::Mute && all[*index].drain.is_none())
     {
         ServiceState::Degraded
     } else if outage.is_none() && working.is_empty() {
@@ -257,8 +258,8 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     } else {
         ServiceState::Degraded
     };
-    // Clients are served as the operator has planned, so these do not change the state.
-    if let Some(backup) = primary.filter(|at| all[*at].is_backup && !is_down) {
+    // Clients are served as the operator has planned, so the following problems do not change the state.
+    if let Some(backup) = primary.filter(|index| all[*index].is_backup && !is_down) {
         problems.push(Problem::BackupInUse(backup));
         problems.extend(
             all.iter()
@@ -274,13 +275,14 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     }
 }
 
-/// Controllers of 0.7 name none, and their routers take the first that passes.
+/// The index of the primary. Controllers of 0.7 name no primary, and their routers take the first server that passes.
 fn primary_of(all: &[ServerFacts]) -> Option<usize> {
     let named = all.iter().position(|server| server.is_primary);
     named.or_else(|| all.iter().position(ServerFacts::passes))
 }
 
-/// The primary that the verdicts prefer to failing and drained replicas.
+/// The index of another service's primary, if the verdicts send the clients there because all replicas fail or are
+/// drained.
 fn fallback(all: &[ServerFacts]) -> Option<usize> {
     let mut in_service = all.iter().filter(|server| server.drain.is_none());
     if !in_service.all(|server| server.checked.is_some() && !server.passes()) {
@@ -296,21 +298,25 @@ fn fallback(all: &[ServerFacts]) -> Option<usize> {
 
 /// The problem of a service whose usable servers are all lost.
 fn outage(all: &[ServerFacts], states: &[ServerState], usable: &[usize], has_primary: bool) -> Option<Problem> {
-    if !usable.iter().all(|at| all[*at].is_lost()) {
+    if !usable.iter().all(|index| all[*index].is_lost()) {
         return None;
     }
     // Checks fail open: clients then get any server that connects, and a drained host last.
-    let mut reached: Vec<_> = usable.iter().copied().filter(|at| all[*at].may_connect()).collect();
-    if reached.iter().any(|at| all[*at].drain.is_none()) {
-        reached.retain(|at| all[*at].drain.is_none());
+    let mut reached: Vec<_> = usable
+        .iter()
+        .copied()
+        .filter(|index| all[*index].may_connect())
+        .collect();
+    if reached.iter().any(|index| all[*index].drain.is_none()) {
+        reached.retain(|index| all[*index].drain.is_none());
     }
-    if !has_primary && !reached.is_empty() && reached.iter().all(|at| all[*at].is_primary_elsewhere) {
+    if !has_primary && !reached.is_empty() && reached.iter().all(|index| all[*index].is_primary_elsewhere) {
         return Some(Problem::OnlyPrimary(reached[0]));
     }
     let blamed = usable
         .iter()
         .copied()
-        .min_by_key(|at| (!states[*at].is_faulty(), all[*at].drain.is_some()))?;
+        .min_by_key(|index| (!states[*index].is_faulty(), all[*index].drain.is_some()))?;
     let spare = all.iter().position(|server| !has_primary && !server.is_lost());
     Some(Problem::Down { blamed, spare })
 }

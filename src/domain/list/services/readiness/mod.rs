@@ -13,11 +13,11 @@ use super::judgement::{MajorityResult, ServerState};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr, strum::EnumString)]
 #[strum(serialize_all = "snake_case")]
 pub enum ReadinessPolicy {
-    /// It returns from a drain.
+    /// The server returns from a drain.
     Undrain,
-    /// It is about to displace the server of an old host.
+    /// The server is about to displace the server of an old host.
     Replacing,
-    /// It has displaced that server, and the old host is about to be removed.
+    /// The server has displaced that of an old host, and the old host is about to be removed.
     Replaced,
 }
 
@@ -30,6 +30,7 @@ pub enum CheckKind {
     Application,
 }
 
+/// What is known about one service that lists the server.
 #[derive(Debug, Clone)]
 pub struct ServiceReport {
     pub check: CheckKind,
@@ -40,9 +41,9 @@ pub struct ServiceReport {
 
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ServerReport {
-    /// Only the servers of stored services are tried.
+    /// The result of a fresh check. Only the servers of stored services get one.
     pub trial: Option<MajorityResult>,
-    /// Its trial has a bad status because of its role.
+    /// Whether the trial has a bad status because of the server's role.
     pub is_standby: bool,
     pub state: ServerState,
     pub is_reached_by_a_router: bool,
@@ -51,16 +52,16 @@ pub struct ServerReport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readiness {
     Ready,
-    /// With the index of the first service in which it is not.
+    /// The server is not ready. The number is the index of the first service in which it is not.
     Unready(usize, Shortfall),
 }
 
-/// `services` are those that list the server.
+/// Decides whether a server is ready. `services` are the services that list it.
 #[must_use]
 pub fn readiness(services: &[ServiceReport], policy: ReadinessPolicy) -> Readiness {
     // A healthy replica fails either the check for synchronous replicas or that for asynchronous ones.
     let has_started = services.iter().any(ServiceReport::proves_start);
-    for (at, service) in services.iter().enumerate() {
+    for (index, service) in services.iter().enumerate() {
         let is_excused = has_started && service.has_excusable_status(policy);
         // A service that works nowhere would not work on a new host either.
         let counts = policy == ReadinessPolicy::Undrain || service.works_anywhere();
@@ -68,7 +69,7 @@ pub fn readiness(services: &[ServiceReport], policy: ReadinessPolicy) -> Readine
             && counts
             && !is_excused
         {
-            return Readiness::Unready(at, shortfall);
+            return Readiness::Unready(index, shortfall);
         }
     }
     Readiness::Ready
@@ -93,7 +94,8 @@ impl ServiceReport {
         self.check == CheckKind::Application && self.server.passes() && self.shortfall().is_none()
     }
 
-    /// A new replica that still lags must not displace a healthy one, so another server must share its bad status.
+    /// Whether a bad status does not count against the server. A new replica that still lags must not displace a
+    /// healthy one, so during a replacement another server must share that status.
     fn has_excusable_status(&self, policy: ReadinessPolicy) -> bool {
         let is_usual = self.others.iter().any(ServerReport::has_unexplained_status);
         self.server.trial == Some(MajorityResult::BadStatus) && (is_usual || policy != ReadinessPolicy::Replacing)
@@ -104,7 +106,8 @@ impl ServiceReport {
         all.any(|server| server.passes() || (self.is_checked() && server.state == ServerState::Working))
     }
 
-    /// The state may be from before a restart, and routers do not follow the trial. So both must agree.
+    /// Returns what the server lacks. Its state may be from before a restart, and routers do not follow the trial. So
+    /// both must say that it works.
     fn shortfall(&self) -> Option<Shortfall> {
         match self.server.state {
             _ if self.server.trial == Some(MajorityResult::NoResponse) => Some(Shortfall::Connection),

@@ -1,11 +1,11 @@
-//! When a failed health check ends the open connections of an address. Failing is not dead: a server that still
-//! responds finishes its work.
+//! Decides when a failed health check ends the open connections of an address. A failing server is not necessarily
+//! dead, and a server that still responds may finish its work.
 
 use std::time::Duration;
 
 use crate::services::verdicts::RoutingVerdict;
 
-/// How long another address must keep passing after a failed liveness check. A common dependency fails them all, but
+/// How long another address must keep passing after a failed liveness check. A common dependency fails all servers, but
 /// not at the same moment.
 const COMMON_FAULT_WINDOW: Duration = Duration::from_secs(3);
 
@@ -22,7 +22,7 @@ pub enum ResetReason {
     Removed,
     /// The server's host does not acknowledge data.
     Lost,
-    /// It was half-closed, and the connection limit was reached.
+    /// The connection was half-closed, and the connection limit was reached.
     Evicted,
     Shutdown,
 }
@@ -30,14 +30,16 @@ pub enum ResetReason {
 /// The course of one address's failure, as a router sees it. Times are since any fixed moment.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Failure {
-    /// Since when it fails while another address passes.
+    /// Since when the address has failed while another address passes.
     since: Option<Duration>,
     not_live_since: Option<Duration>,
-    /// All addresses have failed together. Each gets its grace, or the first to recover would get every client.
+    /// Whether all addresses have failed together. Each then gets its grace, or the first to recover would get every
+    /// client.
     is_shared: bool,
 }
 
 impl Failure {
+    /// Records the address's current verdict, and whether any address of the service passes.
     pub fn follow(&mut self, status: Option<RoutingVerdict>, any_passes: bool, now: Duration) {
         if matches!(status, None | Some(RoutingVerdict::Passing)) {
             *self = Self::default();
@@ -48,7 +50,8 @@ impl Failure {
         self.not_live_since = (status == Some(RoutingVerdict::NotLive)).then(|| self.not_live_since.unwrap_or(now));
     }
 
-    /// Why its connections end now, if a passing address connects. `silence` is the time since it sent this router bytes.
+    /// Returns why the address's connections end now, provided that a passing address connects. `silence` is the time
+    /// since the address sent any bytes to this router.
     #[must_use]
     pub fn reset_reason(
         &self,
@@ -58,12 +61,18 @@ impl Failure {
         now: Duration,
     ) -> Option<ResetReason> {
         let since = self.since?;
-        match status {
-            RoutingVerdict::Reset => Some(ResetReason::Failing),
-            _ if now >= since + grace => Some(ResetReason::Failing),
-            _ if self.is_shared => None,
-            RoutingVerdict::Dead { silent_ms } if silence.as_millis() >= silent_ms.into() => Some(ResetReason::Dead),
-            _ => (now >= self.not_live_since? + COMMON_FAULT_WINDOW).then_some(ResetReason::NotLive),
+        if status == RoutingVerdict::Reset || now >= since + grace {
+            return Some(ResetReason::Failing);
         }
+        if self.is_shared {
+            return None;
+        }
+        if let RoutingVerdict::Dead { silent_ms } = status
+            && silence.as_millis() >= silent_ms.into()
+        {
+            return Some(ResetReason::Dead);
+        }
+        let not_live_since = self.not_live_since?;
+        (now >= not_live_since + COMMON_FAULT_WINDOW).then_some(ResetReason::NotLive)
     }
 }

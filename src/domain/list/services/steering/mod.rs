@@ -1,4 +1,5 @@
-//! How a forwarder uses verdicts. They order the addresses of the list, and never add or remove one (P14).
+//! Decides in which order a forwarder tries the servers. Verdicts only order the addresses of the list, and never add
+//! or remove one (promise P14).
 
 mod failure;
 mod reasons;
@@ -28,6 +29,11 @@ pub struct Candidate<'a> {
 impl Candidate<'_> {
     fn fails(&self) -> bool {
         self.verdict == Some(Verdict::Failing)
+    }
+
+    /// Orders the kinds of address that get separate rounds of attempts. A greater kind is worse.
+    fn kind(&self) -> (bool, bool) {
+        (self.fails(), self.backend.drained)
     }
 
     fn preference(&self, zone: Option<&Zone>) -> Preference {
@@ -60,29 +66,34 @@ struct Preference {
 /// Which addresses of a service get connections. A router saves it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Mode {
+    /// All addresses get connections.
     #[default]
     Balanced,
-    /// Only the primary does; all are tried while the router knows none.
+    /// Only the primary gets connections. While the router knows no primary, it tries all addresses.
     Primary(Option<Address>),
 }
 
 impl Mode {
-    /// Follows the list and the verdicts. `view` is `None` while no controller has sent any.
+    /// Returns the mode for the current list and verdicts. `view` is `None` while no controller has sent any verdicts.
     #[must_use]
     pub fn next(&self, listed: &[&Address], view: Option<&ServiceView>) -> Self {
         let held = match self {
             Self::Primary(held) => held.as_ref().filter(|held| listed.contains(held)),
             Self::Balanced => None,
         };
-        if !view.map_or(*self != Self::Balanced, |view| view.primary) {
+        let has_primary = match view {
+            Some(view) => view.primary,
+            None => *self != Self::Balanced,
+        };
+        if !has_primary {
             return Self::Balanced;
         }
-        let passes = |address: &&Address| view.and_then(|view| view.verdict(address)) == Some(Verdict::Passing);
         let named = view
             .and_then(|view| Some(&view.named.as_ref()?.address))
             .filter(|named| listed.contains(named));
         // Only controllers of 0.7 let another address than the named one pass.
-        let passing = named.into_iter().chain(held).chain(listed.iter().copied()).find(passes);
+        let mut candidates = named.into_iter().chain(held).chain(listed.iter().copied());
+        let passing = candidates.find(|address| view.and_then(|view| view.verdict(address)) == Some(Verdict::Passing));
         Self::Primary(passing.or(named).or(held).cloned())
     }
 
@@ -90,29 +101,36 @@ impl Mode {
         let Self::Primary(Some(primary)) = self else {
             return None;
         };
-        candidates.iter().position(|one| one.backend.address == *primary)
+        candidates
+            .iter()
+            .position(|candidate| candidate.backend.address == *primary)
     }
 
-    /// The indexes of the candidates that a new connection tries, in this order, each with its round. The attempts of a
-    /// round overlap. A worse kind of address gets a round of its own, because a better one may only be far away.
-    /// But no address waits for a predecessor that is down, because that attempt may hang.
+    /// Returns the candidates that a new connection tries, in order. Each is a pair of its index and its round.
+    ///
+    /// The attempts of one round overlap. A worse kind of address gets a round of its own, because a better address may
+    /// only be far away. But no address waits for a predecessor that is down, because that attempt may hang.
     #[must_use]
     pub fn order(&self, candidates: &[Candidate<'_>], zone: Option<&Zone>, turn: usize) -> Vec<(usize, usize)> {
         if let Some(index) = self.primary_index(candidates) {
             return vec![(index, 0)];
         }
-        let keyed = candidates.iter().enumerate();
-        let mut order = in_turn(keyed.map(|(index, one)| ((index, 0), one.preference(zone))), turn);
-        let kind = |one: &Candidate<'_>| (one.fails(), one.backend.drained);
-        for at in 1..order.len() {
-            let (before, next) = (&candidates[order[at - 1].0], &candidates[order[at].0]);
-            let waits = kind(next) > kind(before) && before.health != Health::Down;
-            order[at].1 = order[at - 1].1 + usize::from(waits);
+        let keyed = candidates
+            .iter()
+            .enumerate()
+            .map(|(index, candidate)| ((index, 0), candidate.preference(zone)));
+        let mut order = in_turn(keyed, turn);
+        for place in 1..order.len() {
+            let (previous_index, previous_round) = order[place - 1];
+            let previous = &candidates[previous_index];
+            let (index, round) = &mut order[place];
+            let waits = candidates[*index].kind() > previous.kind() && previous.health != Health::Down;
+            *round = previous_round + usize::from(waits);
         }
         order
     }
 
-    /// Whether the primary has failed, or is unknown, and none has taken over yet.
+    /// Whether the primary has failed or is unknown, and no other server has taken over yet.
     #[must_use]
     pub fn awaits_successor(&self, candidates: &[Candidate<'_>]) -> bool {
         *self != Self::Balanced
