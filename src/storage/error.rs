@@ -119,7 +119,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// The same error for the directory at `to`, of which `from` is a copy.
+    /// Rewrites the path in an error about the copy at `from`, so that the error names the original directory at `to`.
     pub(super) fn moved(mut self, from: &Path, to: &Path) -> Self {
         let (Self::Io { path, .. }
         | Self::ReadOnly { path, .. }
@@ -143,7 +143,7 @@ impl OpenError {
 }
 
 /// Names the file and both users if access was denied because a file in the directory belongs to another user.
-pub(super) fn explained(directory: &Path, error: OpenError) -> OpenError {
+pub(super) fn explain_denied_access(directory: &Path, error: OpenError) -> OpenError {
     let denied = match &error {
         OpenError::ReadOnly { source, .. } => source,
         OpenError::Log {
@@ -152,32 +152,42 @@ pub(super) fn explained(directory: &Path, error: OpenError) -> OpenError {
         } => source.as_ref(),
         _ => return error,
     };
-    let inside = |path: PathBuf| {
-        std::fs::read_dir(path)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path())
-    };
-    let mut paths = [directory.to_path_buf()]
-        .into_iter()
-        .chain(inside(directory.into()))
-        .chain(inside(directory.join("log")));
-    let foreign = paths.find_map(|path| {
-        let owner = std::fs::metadata(&path).ok()?.uid();
-        let is_closed = access(&path, AccessFlags::R_OK | AccessFlags::W_OK).is_err() && !path.ends_with("lost+found");
-        (is_closed && owner != geteuid().as_raw()).then_some((path, owner))
-    });
-    let Some((file, owner)) = foreign.filter(|_| denied.kind() == io::ErrorKind::PermissionDenied) else {
+    if denied.kind() != io::ErrorKind::PermissionDenied {
+        return error;
+    }
+    let Some((file, owner)) = find_file_of_other_user(directory) else {
         return error;
     };
-    let (user, file, path) = (geteuid(), file.display(), directory.to_path_buf());
+    let user = geteuid();
+    let file = file.display();
+    let path = directory.to_path_buf();
     let reason = format!(
         "{file} belongs to user {owner}, and this is user {user}; see `chown -R {user} {}`",
         path.display()
     );
     let source = io::Error::new(io::ErrorKind::PermissionDenied, reason);
     OpenError::ReadOnly { path, source }
+}
+
+/// Returns a file that this user cannot read and write because it has another owner, and the id of that owner.
+fn find_file_of_other_user(directory: &Path) -> Option<(PathBuf, u32)> {
+    let mut paths = vec![directory.to_path_buf()];
+    for folder in [directory, &directory.join("log")] {
+        let Ok(entries) = std::fs::read_dir(folder) else {
+            continue;
+        };
+        paths.extend(entries.flatten().map(|entry| entry.path()));
+    }
+    for path in paths {
+        let Ok(metadata) = std::fs::metadata(&path) else {
+            continue;
+        };
+        let is_closed = access(&path, AccessFlags::R_OK | AccessFlags::W_OK).is_err() && !path.ends_with("lost+found");
+        if is_closed && metadata.uid() != geteuid().as_raw() {
+            return Some((path, metadata.uid()));
+        }
+    }
+    None
 }
 
 /// Converts a file system error, with separate variants for the causes that an operator can remove.
@@ -277,7 +287,8 @@ impl LogError {
     }
 }
 
-pub(super) fn engine(operation: &'static str) -> impl Fn(io::Error) -> LogError {
+/// Returns a function that converts an I/O error of `operation` into [`LogError::Engine`].
+pub(super) fn engine_error(operation: &'static str) -> impl Fn(io::Error) -> LogError {
     move |source| LogError::Engine {
         operation,
         source: Arc::new(source),

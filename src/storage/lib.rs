@@ -1,4 +1,5 @@
-//! A controller's data directory: log, votes, snapshots, and the format marker. The only module that knows sled.
+//! A controller's data directory, with the log, the votes, the snapshots and the format marker. This is the only crate
+//! that knows sled.
 //!
 //! ```text
 //! DIR/FORMAT       format version, incarnation and, once assigned, cluster, epoch and controller id
@@ -13,11 +14,11 @@
 //! DIR/snapshots/   one file per snapshot; the newest two are kept
 //! ```
 //!
-//! A write counts only after an fsync. All callers request theirs from one [`Flusher`], which reports the result. A failed
-//! fsync ends the process, because the content of the disk is unknown after it. Entries are opaque bytes at an index: this
-//! module does not know openraft.
+//! A write counts only after an fsync. All callers request their fsyncs from one [`Flusher`], which reports the result.
+//! A failed fsync ends the process, because the content of the disk is unknown after it. An entry is a string of bytes
+//! at an index, so this crate does not know openraft.
 //!
-//! Each row uses only those above it.
+//! Each folder in this table uses only the folders above it.
 //!
 //! | folder | content |
 //! |---|---|

@@ -1,8 +1,9 @@
-//! `FORMAT`, the format marker: identifies a data directory. Log and snapshots are checked against it.
+//! The file `FORMAT` is the format marker, which identifies a data directory. The log and the snapshots are checked
+//! against it.
 //!
-//! It is a text file that is replaced atomically, so that operators can read it, and so that a directory of a newer
-//! format is rejected before sled touches it. The header in sled's `meta` tree repeats the incarnation: this detects a
-//! log that was copied under another marker.
+//! It is a text file, so that operators can read it, and it is replaced atomically. A directory of a newer format is
+//! rejected before sled touches it. The header in sled's `meta` tree repeats the incarnation, which reveals a log that
+//! was copied under another marker.
 //!
 //! ```text
 //! pilothouse data directory
@@ -27,7 +28,7 @@ pub const FORMAT: u32 = 2;
 /// Format of a directory whose store is complete without its journal.
 const WITHOUT_JOURNAL: u32 = 1;
 const TITLE: &str = "pilothouse data directory";
-/// Larger than any marker.
+/// No valid marker has this many bytes.
 pub const MARKER_BYTES_MAX: u64 = 4096;
 
 /// The content of `FORMAT`.
@@ -41,7 +42,7 @@ pub struct Marker {
     pub needs_replay: bool,
 }
 
-/// The owner of a data directory. Assigned once, never changed.
+/// The owner of a data directory. It is assigned once, and never changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Assignment {
     pub cluster: ClusterId,
@@ -82,7 +83,7 @@ impl Marker {
         if lines.next() != Some(TITLE) {
             return Err(damaged("its first line is not that of a format marker"));
         }
-        let found: u32 = field(&mut lines, "format").ok_or_else(|| damaged("it has no format version"))?;
+        let found: u32 = next_field(&mut lines, "format").ok_or_else(|| damaged("it has no format version"))?;
         if found > FORMAT {
             return Err(OpenError::NewerFormat {
                 path: PathBuf::from(directory),
@@ -96,14 +97,14 @@ impl Marker {
         if checksum != format!("{:08x}\n", crc32c::crc32c(covered.as_bytes())) {
             return Err(damaged("its checksum does not match"));
         }
-        let incarnation = field(&mut lines, "incarnation").ok_or_else(|| damaged("it has no incarnation"))?;
+        let incarnation = next_field(&mut lines, "incarnation").ok_or_else(|| damaged("it has no incarnation"))?;
         let mut assignment = None;
-        if let Some(cluster) = field(&mut lines.clone(), "cluster") {
+        if let Some(cluster) = next_field(&mut lines.clone(), "cluster") {
             lines.next();
-            let epoch = field(&mut lines, "epoch")
+            let epoch = next_field(&mut lines, "epoch")
                 .and_then(Epoch::new)
                 .ok_or_else(|| damaged("it has no epoch"))?;
-            let id = field(&mut lines, "controller").ok_or_else(|| damaged("it has no controller id"))?;
+            let id = next_field(&mut lines, "controller").ok_or_else(|| damaged("it has no controller id"))?;
             assignment = Some(Assignment { cluster, epoch, id });
         }
         if found == 0 || !lines.next().is_some_and(|line| line.starts_with("crc32c ")) {
@@ -117,7 +118,7 @@ impl Marker {
     }
 }
 
-fn field<T: FromStr>(lines: &mut Lines<'_>, name: &str) -> Option<T> {
+fn next_field<T: FromStr>(lines: &mut Lines<'_>, name: &str) -> Option<T> {
     lines.next()?.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()
 }
 

@@ -1,4 +1,5 @@
-//! Opens a data directory: locks it, identifies it, rejects one that does not fit, and only then writes to it.
+//! Opens a data directory. It locks the directory, identifies it, and rejects it if it does not belong to this
+//! controller. Only then does it write to the directory.
 
 pub mod format;
 pub(crate) mod names;
@@ -15,7 +16,7 @@ use parking_lot::Mutex;
 
 use self::format::{Assignment, MARKER_BYTES_MAX, Marker};
 use self::names::{LOCK_FILE, LOG_DIRECTORY, MARKER_FILE, SNAPSHOT_DIRECTORY};
-use super::error::{explained, failed};
+use super::error::{explain_denied_access, failed};
 use crate::error::{LogError, OpenError, SnapshotError};
 use crate::fatal::OnFatal;
 use crate::files::disk;
@@ -48,24 +49,14 @@ pub struct DirectoryOptions {
 impl Default for DirectoryOptions {
     /// For production: a disk failure ends the process, and ids are random.
     fn default() -> Self {
-        let (new_incarnation, boot) = (
-            Incarnation::from_u128(rand::random()),
-            BootId::from_u128(rand::random()),
-        );
-        let (on_fatal, io_mode, free_space, sync_delay) = (
-            OnFatal::exit(),
-            IoMode::Threads,
-            FreeSpace::of_disk(),
-            SyncDelay::none(),
-        );
         Self {
-            on_fatal,
-            io_mode,
-            new_incarnation,
-            boot,
+            on_fatal: OnFatal::exit(),
+            io_mode: IoMode::Threads,
+            new_incarnation: Incarnation::from_u128(rand::random()),
+            boot: BootId::from_u128(rand::random()),
             expected_id: None,
-            free_space,
-            sync_delay,
+            free_space: FreeSpace::of_disk(),
+            sync_delay: SyncDelay::none(),
         }
     }
 }
@@ -81,7 +72,7 @@ struct Inner {
     path: PathBuf,
     marker: Mutex<Marker>,
     lineage: Lineage,
-    // In this order: the log is closed before the lock is released.
+    // Fields are dropped in their order, so the log is closed before the lock is released.
     flusher: Flusher,
     journaled_log: Arc<JournaledLog>,
     snapshots: SnapshotFiles,
@@ -97,11 +88,11 @@ impl Directory {
     }
 
     pub fn open_with(path: &Path, settings: DirectoryOptions) -> Result<Self, OpenError> {
-        Self::lock_and_open(path, settings).map_err(|error| explained(path, error))
+        Self::lock_and_open(path, settings).map_err(|error| explain_denied_access(path, error))
     }
 
     fn lock_and_open(path: &Path, mut settings: DirectoryOptions) -> Result<Self, OpenError> {
-        // It contains the name of every router and the hashes of join tokens.
+        // The directory is private because it contains the name of every router and the hashes of join tokens.
         files::make_private(path).map_err(failed(path, "create", path))?;
         let lock = lock(path)?;
         recovery_moves::finish(path).map_err(failed(path, "finish the recovery of", path))?;
@@ -112,31 +103,24 @@ impl Directory {
         check_owner(path, &marker, settings.expected_id, None)?;
         check_free_space(path)?;
         let log_path = path.join(LOG_DIRECTORY);
-        let in_log = |source| in_log(path, source);
         if marker.assignment.is_some() && !log_path.join("db").exists() {
             return Err(OpenError::LogLost {
                 path: path.to_path_buf(),
             });
         }
-        let store = SledLog::open(&log_path).map_err(in_log)?;
+        let store = SledLog::open(&log_path).map_err(log_failed(path))?;
         check_header(path, &store, &marker)?;
         let orderly = !marker.needs_replay;
-        let DirectoryOptions {
-            io_mode,
-            free_space,
-            sync_delay,
-            ..
-        } = settings.clone();
         let journal = JournalSettings {
-            io_mode,
-            free_space,
-            sync_delay,
+            io_mode: settings.io_mode,
+            free_space: settings.free_space.clone(),
+            sync_delay: settings.sync_delay.clone(),
             ..JournalSettings::default()
         };
         let log = JournaledLog::open(&log_path, Arc::new(store), orderly, journal);
-        let log = Arc::new(log.map_err(in_log)?);
-        // Before the first write to the journal, and only once the log was found complete: otherwise a retry after a
-        // failed start would skip that check.
+        let log = Arc::new(log.map_err(log_failed(path))?);
+        // The marker must change before the first write to the journal. It may change only after the log was found
+        // complete, because a retry after a failed start would otherwise skip that check.
         let marker = Marker {
             needs_replay: true,
             ..marker
@@ -148,15 +132,14 @@ impl Directory {
         let log_files = watch_files(path).map_err(failed(path, "find the files in", &log_path))?;
         settings.on_fatal = unless_lost(settings.on_fatal, log_files.clone());
         let on_fatal = settings.on_fatal.clone();
-        let flusher = Flusher::start_with(log.clone(), log_files.clone(), io_mode, on_fatal, SYNC_TIMEOUT);
+        let flusher = Flusher::start_with(log.clone(), log_files.clone(), settings.io_mode, on_fatal, SYNC_TIMEOUT);
         let flusher = flusher.map_err(failed(path, "start the flusher of", path))?;
         files::write_lock_holder(&lock);
-        // Last, so that only a successful start counts.
+        // This comes last, so that only a successful start is counted.
         let lineage = starts::begin(path, settings.boot)?;
-        let (path, marker) = (path.to_path_buf(), Mutex::new(marker));
         let inner = Inner {
-            path,
-            marker,
+            path: path.to_path_buf(),
+            marker: Mutex::new(marker),
             lineage,
             flusher,
             journaled_log: log,
@@ -168,8 +151,9 @@ impl Directory {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Closes the log in order: its store is then complete without the journal, and builds that know no journal can
-    /// open the directory. Nothing is lost without this call, or if it fails: the next start replays the journal.
+    /// Closes the log in an orderly way. Its store is then complete without the journal, so that builds without a
+    /// journal can open the directory. Nothing is lost if this call fails or is never made, because the next start
+    /// replays the journal.
     pub fn close(&self) -> Result<(), OpenError> {
         let path = &self.inner.path;
         if !self.marker().needs_replay {
@@ -181,10 +165,7 @@ impl Directory {
             std::mem::forget(self.inner.journaled_log.clone());
             return Err(OpenError::LogLost { path: path.clone() });
         }
-        self.inner
-            .journaled_log
-            .close()
-            .map_err(|source| in_log(path, source))?;
+        self.inner.journaled_log.close().map_err(log_failed(path))?;
         let mut marker = self.inner.marker.lock();
         let closed = Marker {
             needs_replay: false,
@@ -195,7 +176,7 @@ impl Directory {
         Ok(())
     }
 
-    /// A file that was deleted or replaced since the start. The log then acknowledges nothing any more.
+    /// Returns a file that was deleted or replaced since the start. After such a loss, the log acknowledges no write.
     #[doc(hidden)]
     pub fn lost_file(&self) -> Option<&Path> {
         self.inner.log_files.lost()
@@ -273,7 +254,8 @@ fn watch_files(directory: &Path) -> std::io::Result<Arc<WatchedFiles>> {
     WatchedFiles::new(names.map(|name| directory.join(LOG_DIRECTORY).join(name)), required).map(Arc::new)
 }
 
-/// Once the log is lost, the memory of this process may be the last copy. Errors that follow must not end the process.
+/// Wraps `on_fatal` so that it does nothing once the log's files are lost. The memory of this process may then be the
+/// last copy of the data, so later errors must not end the process.
 fn unless_lost(on_fatal: OnFatal, log_files: Arc<WatchedFiles>) -> OnFatal {
     OnFatal::call(move |error| {
         if log_files.lost().is_none() {
@@ -285,11 +267,11 @@ fn unless_lost(on_fatal: OnFatal, log_files: Arc<WatchedFiles>) -> OnFatal {
 pub(super) fn lock(directory: &Path) -> Result<File, OpenError> {
     let path = directory.join(LOCK_FILE);
     let file = File::options().create(true).truncate(false).write(true).open(&path);
-    hold(directory, file.map_err(failed(directory, "open", &path))?)
+    lock_open_file(directory, file.map_err(failed(directory, "open", &path))?)
 }
 
 /// Locks the open lock file of a directory.
-pub(super) fn hold(directory: &Path, file: File) -> Result<File, OpenError> {
+pub(super) fn lock_open_file(directory: &Path, file: File) -> Result<File, OpenError> {
     let path = directory.join(LOCK_FILE);
     match files::lock(&file) {
         Ok(()) => Ok(file),
@@ -308,17 +290,20 @@ fn check_owner(
     cluster: Option<ClusterId>,
 ) -> Result<(), OpenError> {
     let Some(held) = marker.assignment else { return Ok(()) };
-    let path = || directory.to_path_buf();
-    if let Some(expected) = cluster.filter(|expected| *expected != held.cluster) {
+    if let Some(expected) = cluster
+        && expected != held.cluster
+    {
         return Err(OpenError::OtherCluster {
-            path: path(),
+            path: directory.to_path_buf(),
             held: held.cluster,
             expected,
         });
     }
-    if let Some(expected) = id.filter(|expected| *expected != held.id) {
+    if let Some(expected) = id
+        && expected != held.id
+    {
         return Err(OpenError::OtherController {
-            path: path(),
+            path: directory.to_path_buf(),
             held: held.id,
             expected,
         });
@@ -341,7 +326,7 @@ fn write_marker(directory: &Path, marker: &Marker) -> Result<(), OpenError> {
     disk::replace(&path, marker.encode().as_bytes()).map_err(failed(directory, "write", &path))
 }
 
-/// Formats a directory without a marker. One that has a log or snapshots is rejected instead.
+/// Formats a directory that has no marker. If the directory has a log or snapshots, it is rejected instead.
 fn format(directory: &Path, incarnation: Incarnation) -> Result<Marker, OpenError> {
     if [LOG_DIRECTORY, SNAPSHOT_DIRECTORY]
         .iter()
@@ -378,26 +363,26 @@ fn check_free_space(directory: &Path) -> Result<(), OpenError> {
 
 /// Checks that the log belongs to the marker. A log without a header is new, which an assigned directory must not have.
 fn check_header(directory: &Path, log: &SledLog, marker: &Marker) -> Result<(), OpenError> {
-    let path = || directory.to_path_buf();
-    let in_log = |source| in_log(directory, source);
-    let Some(header) = log.load(MetaKey::Header).map_err(in_log)? else {
+    let path = directory.to_path_buf();
+    let Some(header) = log.load(MetaKey::Header).map_err(log_failed(directory))? else {
         let blank = log.last_index().is_none() && log.purged().is_none();
         if marker.assignment.is_some() || !blank {
-            return Err(OpenError::LogLost { path: path() });
+            return Err(OpenError::LogLost { path });
         }
         log.save(MetaKey::Header, &marker.incarnation.to_bytes())
-            .map_err(in_log)?;
-        return log.sync().map_err(in_log);
+            .map_err(log_failed(directory))?;
+        return log.sync().map_err(log_failed(directory));
     };
-    let found = Incarnation::from_slice(&header).ok_or_else(|| {
-        in_log(LogError::Damaged {
+    let Some(found) = Incarnation::from_slice(&header) else {
+        let source = LogError::Damaged {
             what: MetaKey::Header.to_string(),
             reason: "it is not an incarnation".into(),
-        })
-    })?;
+        };
+        return Err(OpenError::Log { path, source });
+    };
     if found != marker.incarnation {
         return Err(OpenError::ForeignLog {
-            path: path(),
+            path,
             found,
             expected: marker.incarnation,
         });
@@ -405,9 +390,10 @@ fn check_header(directory: &Path, log: &SledLog, marker: &Marker) -> Result<(), 
     Ok(())
 }
 
-fn in_log(directory: &Path, source: LogError) -> OpenError {
+/// Returns a function that converts an error of the log in `directory`.
+fn log_failed(directory: &Path) -> impl FnOnce(LogError) -> OpenError {
     let path = directory.to_path_buf();
-    match source {
+    move |source| match source {
         LogError::DiskFull {
             free_bytes,
             needed_bytes,

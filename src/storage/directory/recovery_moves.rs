@@ -9,11 +9,14 @@ use super::starts::STARTS_FILE;
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::files::sync_parent;
 
+/// The folder that holds the complete new data until it has moved into place.
 pub(crate) const COMPLETE: &str = ".pilothouse-recovered";
-/// Collects the old files, inside [`COMPLETE`]. While it is there, no new file has moved in.
+/// The folder inside [`COMPLETE`] that collects the old files. As long as it exists, no new file has moved in.
 pub(crate) const OLD: &str = "old";
+/// The prefix of the folder that keeps the old files afterwards.
 const KEPT: &str = "before-recovery";
-/// What a controller keeps in its directory. The marker moves out first and in last, so that no build opens a mixture.
+/// The entries that a controller keeps in its directory. The marker moves out first and moves in last, so that no build
+/// opens a mixture of old and new files.
 pub(crate) const OWN: [&str; 9] = [
     MARKER_FILE,
     LOG_DIRECTORY,
@@ -27,7 +30,7 @@ pub(crate) const OWN: [&str; 9] = [
 ];
 
 /// Where a file of the directory's data is at the moment, even if a replacement was interrupted.
-pub(crate) fn current(directory: &Path, name: &str) -> PathBuf {
+pub(crate) fn current_path(directory: &Path, name: &str) -> PathBuf {
     let complete = directory.join(COMPLETE);
     let is_staged = complete.join(OLD).exists() || complete.join(name).exists();
     if is_staged {
@@ -37,36 +40,56 @@ pub(crate) fn current(directory: &Path, name: &str) -> PathBuf {
     }
 }
 
-/// Finishes a replacement, if there is one. Returns where it has put old data. The caller holds the lock.
+/// Finishes a replacement of the data, if one has begun. Returns the folder with the old data, if there was any. The
+/// caller holds the directory's lock.
 pub(crate) fn finish(directory: &Path) -> io::Result<Option<PathBuf>> {
     let complete = directory.join(COMPLETE);
     if !complete.exists() {
         return Ok(None);
     }
-    let (old, mut kept) = (complete.join(OLD), None);
+    let old = complete.join(OLD);
+    let mut kept = None;
     if old.exists() {
-        OWN.iter().try_for_each(|name| move_entry(name, directory, &old))?;
-        let names = (since_1970().as_secs()..).map(|time| directory.join(format!("{KEPT}-{time}")));
-        let has_data = fs::read_dir(&old)?.next().is_some();
-        kept = names.into_iter().find(|name| !name.exists()).filter(|_| has_data);
-        match &kept {
-            Some(kept) => fs::rename(&old, kept)?,
-            None => fs::remove_dir(&old)?,
+        for name in OWN {
+            move_entry(name, directory, &old)?;
+        }
+        if fs::read_dir(&old)?.next().is_some() {
+            let path = unused_name_for_old_data(directory);
+            fs::rename(&old, &path)?;
+            kept = Some(path);
+        } else {
+            fs::remove_dir(&old)?;
         }
         sync_parent(&complete)?;
         sync_parent(&old)?;
     }
-    OWN.iter()
-        .rev()
-        .try_for_each(|name| move_entry(name, &complete, directory))?;
+    for name in OWN.iter().rev() {
+        move_entry(name, &complete, directory)?;
+    }
     fs::remove_dir_all(&complete)?;
-    sync_parent(&complete).map(|()| kept)
+    sync_parent(&complete)?;
+    Ok(kept)
 }
 
-pub(crate) fn move_entry(name: &str, from: &Path, to: &Path) -> io::Result<()> {
-    let (from, to) = (from.join(name), to.join(name));
-    match fs::rename(&from, &to) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        moved => moved.and_then(|()| sync_parent(&to)).and_then(|()| sync_parent(&from)),
+fn unused_name_for_old_data(directory: &Path) -> PathBuf {
+    let mut time = since_1970().as_secs();
+    loop {
+        let path = directory.join(format!("{KEPT}-{time}"));
+        if !path.exists() {
+            return path;
+        }
+        time += 1;
     }
+}
+
+/// Durably moves `name` from one directory to another. An entry that does not exist is skipped.
+pub(crate) fn move_entry(name: &str, from: &Path, to: &Path) -> io::Result<()> {
+    let source = from.join(name);
+    let destination = to.join(name);
+    match fs::rename(&source, &destination) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        moved => moved?,
+    }
+    sync_parent(&destination)?;
+    sync_parent(&source)
 }

@@ -1,7 +1,9 @@
-//! `STARTS`: counts the starts of a controller on a data directory, with the boot id of each. Other controllers compare
-//! it with the last start that they saw, and so detect a directory that was restored from an older copy.
+//! The file `STARTS` counts the starts of a controller on a data directory, with the boot id of each start. Other
+//! controllers compare it with the last start that they saw, and so detect a directory that was restored from an older
+//! copy.
 //!
-//! Written at each start before anything is sent to another controller. Builds that do not know this file ignore it.
+//! The controller writes the file at each start, before it sends anything to another controller. Builds that do not
+//! know this file ignore it.
 //!
 //! ```text
 //! pilothouse starts

@@ -39,15 +39,18 @@ impl AppendFile {
         &self.path
     }
 
-    /// The pieces one after the other, up to the first incomplete or damaged one; empty if the file does not exist.
+    /// Returns the content of all pieces, joined, up to the first incomplete or damaged piece. The result is empty if
+    /// the file does not exist.
     pub fn load(&self) -> io::Result<Vec<u8>> {
-        let (mut bytes, mut pieces) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut pieces = Vec::new();
         match File::open(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(pieces),
             file => file?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?,
         };
-        let damaged = || io::Error::new(ErrorKind::InvalidData, "it is damaged");
-        let mut rest = bytes.strip_prefix(self.title.as_bytes()).ok_or_else(damaged)?;
+        let Some(mut rest) = bytes.strip_prefix(self.title.as_bytes()) else {
+            return Err(io::Error::new(ErrorKind::InvalidData, "it is damaged"));
+        };
         while let Some(piece) = take_piece(&mut rest) {
             pieces.extend(piece);
         }
@@ -81,7 +84,8 @@ impl AppendFile {
     }
 }
 
-/// The checksum covers the length, so that zeros are no piece.
+/// The length and the checksum of a piece. The checksum covers the length too, so that a run of zeros is no valid
+/// piece.
 fn header(piece: &[u8]) -> [u8; 8] {
     let length = u32::try_from(piece.len()).unwrap_or(u32::MAX);
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&length.to_be_bytes()), piece);

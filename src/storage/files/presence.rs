@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 #[derive(Debug, Default)]
 pub(crate) struct WatchedFiles {
     files: Vec<(PathBuf, Inode)>,
-    /// These may be replaced, but the next start needs them.
+    /// Files that may be replaced, but that must exist at the next start.
     required: Vec<PathBuf>,
     lost: OnceLock<PathBuf>,
 }
@@ -49,7 +49,8 @@ impl WatchedFiles {
         Some(self.lost.get_or_init(|| path.clone()))
     }
 
-    /// Whether the very file that was lost is back, with all others. Only an open file can be recognized.
+    /// Whether the lost file itself is back, and all other files are in place. Only a file that is still open can be
+    /// recognized, by its inode.
     pub(crate) fn have_returned(&self) -> bool {
         self.lost.get().is_some_and(|lost| !self.required.contains(lost))
             && self

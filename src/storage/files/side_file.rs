@@ -45,7 +45,7 @@ impl SideFile {
         }
     }
 
-    /// `AUDIT`: the audit trail. Same limit as for events.
+    /// `AUDIT`: the audit trail. It has the same limit as the events.
     #[must_use]
     pub fn audit(directory: &Path) -> Self {
         Self {
@@ -65,7 +65,7 @@ impl SideFile {
         }
     }
 
-    /// `PRIMARIES`: the primary of each service that has one, so that a restart of all controllers moves none.
+    /// `PRIMARIES`: the primary of each service that has one, so that a restart of all controllers changes no primary.
     #[doc(hidden)]
     #[must_use]
     pub fn primaries(directory: &Path) -> Self {
@@ -82,7 +82,6 @@ impl SideFile {
 
     /// Reads the payload; `None` if the file does not exist. The error of a damaged file is `InvalidData`.
     pub fn load(&self) -> io::Result<Option<Vec<u8>>> {
-        let damaged = || io::Error::new(ErrorKind::InvalidData, "it is damaged");
         match fs::metadata(&self.path) {
             Ok(file) if file.len() > self.bytes_max => return Err(damaged()),
             Ok(_) => {}
@@ -91,9 +90,10 @@ impl SideFile {
         }
         let bytes = fs::read(&self.path)?;
         let (header, payload) = bytes.split_at_checked(self.title.len() + 4).ok_or_else(damaged)?;
-        (header == self.header(payload))
-            .then(|| Some(payload.to_vec()))
-            .ok_or_else(damaged)
+        if header != self.header(payload) {
+            return Err(damaged());
+        }
+        Ok(Some(payload.to_vec()))
     }
 
     /// Replaces the payload durably.
@@ -104,6 +104,10 @@ impl SideFile {
     fn header(&self, payload: &[u8]) -> Vec<u8> {
         [self.title.as_bytes(), &crc32c::crc32c(payload).to_be_bytes()].concat()
     }
+}
+
+fn damaged() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "it is damaged")
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ pub(crate) struct Extent {
     pub(crate) purged: Option<LogPosition>,
     /// Index of the last entry; `None` if the log has no entries.
     pub(crate) last: Option<u64>,
-    /// Index of the first entry ever appended: 0, or behind a purge. Only test suites begin elsewhere.
+    /// The index of the first entry that was ever appended. It is 0 or follows a purge, except in test suites.
     pub(crate) begin: u64,
     /// Lowest index that may still be stored. Purged entries below [`Extent::first`] are hidden until they are removed.
     pub(crate) stored_from: u64,
@@ -30,14 +30,20 @@ impl Extent {
         self.last.max(self.purged.map(|purged| purged.index))
     }
 
+    /// The index that the next entry must have. It is `None` for an empty log that was never purged.
+    fn next_index(&self) -> Option<u64> {
+        match self.last {
+            Some(last) => Some(last.saturating_add(1)),
+            None if self.purged.is_some() => Some(self.first()),
+            None => None,
+        }
+    }
+
     /// The extent after an append. An empty log that was never purged accepts any first index.
     pub(crate) fn after_append(self, records: &[Record]) -> Result<Self, LogError> {
         let mut next = self;
         for record in records {
-            let expected = next
-                .last
-                .map(|last| last.saturating_add(1))
-                .or(next.purged.map(|_| next.first()));
+            let expected = next.next_index();
             if let Some(expected) = expected.filter(|expected| *expected != record.index) {
                 return Err(LogError::Gap {
                     expected,

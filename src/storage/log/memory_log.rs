@@ -76,7 +76,9 @@ impl MemoryLog {
     pub fn cut_power(&self, kept: usize) -> Self {
         let mut inner = self.lock();
         let mut left = inner.synced.clone();
-        inner.pending.iter().take(kept).for_each(|write| left.apply(write));
+        for write in inner.pending.iter().take(kept) {
+            left.apply(write);
+        }
         inner.disk = MemoryDisk::PoweredOff;
         self.changed.notify_all();
         Self::with_content(left)
@@ -209,21 +211,22 @@ impl Log for MemoryLog {
         let mut inner = self.lock();
         // The sync does not cover writes that arrive while it runs.
         let covered = inner.pending.len();
-        let check = |inner: &Inner| match inner.disk {
-            MemoryDisk::PoweredOff => Err(LogError::Stopped),
-            MemoryDisk::Full => Err(LogError::DiskFull {
-                free_bytes: 0,
-                needed_bytes: 1,
-            }),
-            MemoryDisk::Ready | MemoryDisk::Slow(_) | MemoryDisk::Hung => Ok(()),
-        };
         if let MemoryDisk::Slow(delay) = inner.disk {
-            let slow = |inner: &mut Inner| matches!(inner.disk, MemoryDisk::Slow(_));
-            self.changed.wait_while_for(&mut inner, slow, delay);
+            self.changed
+                .wait_while_for(&mut inner, |inner| matches!(inner.disk, MemoryDisk::Slow(_)), delay);
         }
-        let hung = |inner: &mut Inner| inner.disk == MemoryDisk::Hung;
-        self.changed.wait_while(&mut inner, hung);
-        check(&inner)?;
+        self.changed
+            .wait_while(&mut inner, |inner| inner.disk == MemoryDisk::Hung);
+        match inner.disk {
+            MemoryDisk::PoweredOff => return Err(LogError::Stopped),
+            MemoryDisk::Full => {
+                return Err(LogError::DiskFull {
+                    free_bytes: 0,
+                    needed_bytes: 1,
+                });
+            }
+            MemoryDisk::Ready | MemoryDisk::Slow(_) | MemoryDisk::Hung => {}
+        }
         let inner = &mut *inner;
         for write in inner.pending.drain(..covered) {
             inner.synced.apply(&write);

@@ -1,7 +1,9 @@
 //! [`Log`]: the trait between the Raft log and its storage engines. Entries are opaque bytes at an index.
 //!
-//! The trait is synchronous: [`super::Flusher`] owns the thread that syncs. Sled, memory, and the journaled log
-//! implement it, and the same test suites run on all three.
+//! A controller uses [`journaled_log`], which puts a write-ahead journal in front of [`sled_log`]. Tests also use
+//! [`memory_log`]. The same test suites run on all three implementations.
+//!
+//! The trait is synchronous. [`super::Flusher`] owns the thread that syncs.
 
 pub(crate) mod extent;
 pub mod flusher;
@@ -23,6 +25,7 @@ pub const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// How many entries one purge step removes. Removing 10,000 at once would block the log for 60 ms.
 pub const PURGE_STEP_ENTRIES: u64 = 128;
 
+/// An entry of the log, with its index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     pub index: u64,
@@ -36,7 +39,7 @@ pub enum MetaKey {
     /// Incarnation of the data directory. Written first.
     Header = 1,
     Vote = 2,
-    /// Last known committed position. May be behind after a crash, never ahead.
+    /// The last position that is known to be committed. After a crash it may be too low, but never too high.
     Committed = 3,
     Purged = 4,
     /// Where the replay of the journal starts: the last journal group that is completely in the store, and the key of
@@ -104,12 +107,12 @@ pub trait Log: fmt::Debug + Send + Sync {
 
     fn purged(&self) -> Option<LogPosition>;
 
-    /// Records in a separate file how far the log is synced, so that the next start detects a lost end. Called once a
-    /// second after syncs, when their callers already have their answer.
+    /// Records in a separate file how far the log is synced, so that the next start detects a lost end. While the log
+    /// is being synced, the flusher calls this once a second. No writer waits for the call.
     fn mark(&self) {}
 
-    /// Moves synced writes to their final place, if they have waited long enough. Called with [`Log::mark`]. Returns
-    /// whether some still wait, so that it has to be called again.
+    /// Moves synced writes to their final place, if they have waited long enough. The flusher calls this before each
+    /// [`Log::mark`]. Returns whether writes still wait, in which case the flusher calls it again.
     #[doc(hidden)]
     fn checkpoint(&self) -> bool {
         false
@@ -118,7 +121,7 @@ pub trait Log: fmt::Debug + Send + Sync {
     /// Makes all previous writes durable.
     ///
     /// # Errors
-    /// [`LogError::DiskFull`] with nothing lost: a later attempt may succeed. After any other error the content of the
-    /// disk is unknown, and the process must exit.
+    /// After [`LogError::DiskFull`], nothing is lost, and a later attempt may succeed. After any other error the
+    /// content of the disk is unknown, and the process must exit.
     fn sync(&self) -> Result<(), LogError>;
 }

@@ -1,4 +1,4 @@
-//! Encoding of values in the store: format, checksum, content.
+//! How values are encoded in the store. Each value has a format, a checksum and its content.
 //!
 //! ```text
 //! meta   [format u8][crc32c u32][content]                 checksum of key byte and content
@@ -33,14 +33,14 @@ pub fn encode_meta(key: MetaKey, content: &[u8]) -> Vec<u8> {
 }
 
 pub fn decode_meta(key: MetaKey, value: &[u8]) -> Result<Vec<u8>, LogError> {
-    let what = || key.to_string();
-    let (format, rest) = value.split_first().ok_or_else(|| damaged(what(), "it is empty"))?;
-    check_format(what, *format)?;
+    let describe = || key.to_string();
+    let (format, rest) = value.split_first().ok_or_else(|| damaged(describe(), "it is empty"))?;
+    check_format(describe, *format)?;
     let (checksum, content) = rest
         .split_first_chunk()
-        .ok_or_else(|| damaged(what(), "it is cut off"))?;
+        .ok_or_else(|| damaged(describe(), "it is cut off"))?;
     if u32::from_be_bytes(*checksum) != meta_checksum(key, content) {
-        return Err(damaged(what(), "its checksum does not match"));
+        return Err(damaged(describe(), "its checksum does not match"));
     }
     Ok(content.to_vec())
 }
@@ -64,18 +64,18 @@ pub fn parts(encoded: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 
 /// Decodes an entry from its joined parts, and returns its content.
 pub fn decode_entry(index: u64, joined: Bytes) -> Result<Bytes, LogError> {
-    let what = || format!("log entry {index}");
-    let (format, rest) = joined.split_first().ok_or_else(|| damaged(what(), "it is empty"))?;
-    check_format(what, *format)?;
-    let cut_off = || damaged(what(), "it is cut off");
+    let describe = || format!("log entry {index}");
+    let (format, rest) = joined.split_first().ok_or_else(|| damaged(describe(), "it is empty"))?;
+    check_format(describe, *format)?;
+    let cut_off = || damaged(describe(), "it is cut off");
     let (checksum, rest) = rest.split_first_chunk().ok_or_else(cut_off)?;
     let (length, content) = rest.split_first_chunk().ok_or_else(cut_off)?;
     let length = u32::from_be_bytes(*length);
     if content.len() != length as usize {
-        return Err(damaged(what(), "its length does not match"));
+        return Err(damaged(describe(), "its length does not match"));
     }
     if u32::from_be_bytes(*checksum) != entry_checksum(index, length, content) {
-        return Err(damaged(what(), "its checksum does not match"));
+        return Err(damaged(describe(), "its checksum does not match"));
     }
     Ok(joined.slice(ENTRY_PREFIX_BYTES..))
 }
@@ -104,12 +104,13 @@ pub(crate) fn damaged(what: String, reason: &str) -> LogError {
     }
 }
 
-fn check_format(what: impl Fn() -> String, found: u8) -> Result<(), LogError> {
+/// `describe` names the value. It is a function because the name is needed only for an error.
+fn check_format(describe: impl Fn() -> String, found: u8) -> Result<(), LogError> {
     match found {
         RECORD_FORMAT => Ok(()),
-        0 => Err(damaged(what(), "it has no record format")),
+        0 => Err(damaged(describe(), "it has no record format")),
         found => Err(LogError::NewerRecord {
-            what: what(),
+            what: describe(),
             found,
             supported: RECORD_FORMAT,
         }),

@@ -1,4 +1,4 @@
-//! Replaces the data inside a data directory, which stays where it is: it may be a link or a mount point.
+//! Replaces the data inside a data directory. The directory itself stays, because it may be a link or a mount point.
 //!
 //! ```text
 //! DIR/.pilothouse-recovering/   the new data while it is written; a later attempt removes it
@@ -6,8 +6,8 @@
 //! DIR/before-recovery-TIME/     the old data afterwards
 //! ```
 //!
-//! The old files move out, then the new ones move in. The next process that opens the directory finishes. Files that
-//! Pilothouse did not make are never touched.
+//! The old files move out, and then the new files move in. After a crash, the next process that opens the directory
+//! finishes those moves. Files that Pilothouse did not make are never touched.
 
 use std::fs::{self, File};
 use std::io;
@@ -21,7 +21,7 @@ use crate::directory;
 use crate::directory::names::{LOCK_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY};
 use crate::directory::recovery_moves::{COMPLETE, OLD, finish};
 use crate::error::OpenError;
-use crate::error::{explained, failed};
+use crate::error::{explain_denied_access, failed};
 use pilothouse_ops::files::{make_private, sync_parent};
 
 const UNFINISHED: &str = ".pilothouse-recovering";
@@ -30,18 +30,18 @@ impl Stopped {
     /// Returns the path at which the caller makes the new data directory.
     pub fn stage(&mut self) -> Result<PathBuf, OpenError> {
         let path = &self.path.clone();
-        let unable = |error| explained(path, failed(path, "replace the data in", path)(error));
-        make_private(path).map_err(unable)?;
+        let to_open_error = |error| explain_denied_access(path, failed(path, "replace the data in", path)(error));
+        make_private(path).map_err(to_open_error)?;
         if self.lock.is_none() {
             self.lock = Some(directory::lock(path)?);
         }
-        finish(path).map_err(unable)?;
-        let device = fs::metadata(path).map_err(unable)?.dev();
+        finish(path).map_err(to_open_error)?;
+        let device = fs::metadata(path).map_err(to_open_error)?.dev();
         for name in [LOG_DIRECTORY, SNAPSHOT_DIRECTORY] {
             if fs::symlink_metadata(path.join(name)).is_ok_and(|found| found.is_symlink() || found.dev() != device) {
                 let reason =
                     format!("{name} is a link or a mount point, and would move to another disk: copy it there");
-                return Err(unable(io::Error::other(reason)));
+                return Err(to_open_error(io::Error::other(reason)));
             }
         }
         self.discard();
@@ -50,34 +50,36 @@ impl Stopped {
 
     /// Removes what was staged.
     pub fn discard(&self) {
-        // If something stays, making a directory there fails.
+        // If something cannot be removed, the next attempt fails when it creates the directory.
         let _ = fs::remove_dir_all(self.path.join(UNFINISHED));
     }
 
-    /// Makes the staged directory the data of this one, with this one's owner. Returns where the old data is, if there
-    /// was any. After an error or a crash, the directory has either the old data or the new.
+    /// Moves the staged data into the directory, and gives it the directory's owner. Returns where the old data is, if
+    /// there was any. After an error or a crash, the directory has either the old data or the new data.
     pub fn install(self) -> Result<Option<PathBuf>, OpenError> {
-        let (path, staged) = (&self.path, self.path.join(UNFINISHED));
-        let installed = || {
-            fs::remove_file(staged.join(LOCK_FILE))?;
-            fs::create_dir(staged.join(OLD))?;
-            if geteuid().is_root() {
-                let owner = fs::metadata(path)?;
-                give(&staged, &owner)?;
-                give(&path.join(LOCK_FILE), &owner)?;
-            }
-            syncfs(File::open(&staged)?)?;
-            fs::rename(&staged, path.join(COMPLETE))?;
-            sync_parent(&staged)?;
-            finish(path)
-        };
-        installed().map_err(failed(path, "replace the data in", path))
+        install_staged(&self.path).map_err(failed(&self.path, "replace the data in", &self.path))
     }
 }
 
-fn give(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
+fn install_staged(path: &Path) -> io::Result<Option<PathBuf>> {
+    let staged = path.join(UNFINISHED);
+    fs::remove_file(staged.join(LOCK_FILE))?;
+    fs::create_dir(staged.join(OLD))?;
+    if geteuid().is_root() {
+        let owner = fs::metadata(path)?;
+        change_owner(&staged, &owner)?;
+        change_owner(&path.join(LOCK_FILE), &owner)?;
+    }
+    syncfs(File::open(&staged)?)?;
+    fs::rename(&staged, path.join(COMPLETE))?;
+    sync_parent(&staged)?;
+    finish(path)
+}
+
+/// Gives `path`, and everything below it, the user and the group of `owner`.
+fn change_owner(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() {
-        fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), owner))?;
+        fs::read_dir(path)?.try_for_each(|entry| change_owner(&entry?.path(), owner))?;
     }
     lchown(path, Some(owner.uid()), Some(owner.gid()))
 }

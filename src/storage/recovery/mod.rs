@@ -1,7 +1,7 @@
 //! The data directory of a stopped controller, for recoveries and checks.
 //!
-//! Opening a directory writes to it: it replays the journal, and counts a start. So a command that only looks opens a
-//! copy. `install` replaces the data.
+//! Opening a directory writes to it, because it replays the journal and counts a start. So a command that only reads
+//! opens a copy. The module `install` replaces the data.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -11,10 +11,10 @@ use nix::unistd::{AccessFlags, access};
 use tempfile::TempDir;
 
 use super::directory;
-use super::error::{explained, failed};
+use super::error::{explain_denied_access, failed};
 use crate::directory::format::{Assignment, Marker};
 use crate::directory::names::{LOCK_FILE, LOG_DIRECTORY, MARKER_FILE, SNAPSHOT_DIRECTORY};
-use crate::directory::recovery_moves::current;
+use crate::directory::recovery_moves::current_path;
 use crate::directory::starts::STARTS_FILE;
 use crate::directory::{Directory, DirectoryOptions};
 use crate::error::OpenError;
@@ -51,14 +51,14 @@ pub struct Remains<'a> {
 #[must_use]
 pub fn has_data(path: &Path) -> bool {
     let names = [MARKER_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY];
-    names.iter().any(|name| current(path, name).exists())
+    names.iter().any(|name| current_path(path, name).exists())
 }
 
 /// Whether a controller would start from this directory without a cluster. A damaged directory does not start at all.
 #[doc(hidden)]
 #[must_use]
 pub fn starts_blank(path: &Path) -> bool {
-    let marker = current(path, MARKER_FILE);
+    let marker = current_path(path, MARKER_FILE);
     match directory::read_marker(marker.parent().unwrap_or(path)) {
         Ok(Some(marker)) => marker.assignment.is_none(),
         Ok(None) => !has_data(path),
@@ -70,36 +70,39 @@ pub fn starts_blank(path: &Path) -> bool {
 #[doc(hidden)]
 #[must_use]
 pub fn assignment_of(path: &Path) -> Option<Assignment> {
-    let marker = current(path, MARKER_FILE);
-    directory::read_marker(marker.parent()?).ok()??.assignment
+    let marker = current_path(path, MARKER_FILE);
+    let marker = directory::read_marker(marker.parent()?).ok().flatten()?;
+    marker.assignment
 }
 
 impl Stopped {
     /// Locks the directory, which may be missing. Writes nothing.
     pub fn at(path: &Path) -> Result<Self, OpenError> {
         let lock = match File::open(path.join(LOCK_FILE)) {
-            Ok(file) => Some(directory::hold(path, file)?),
+            Ok(file) => Some(directory::lock_open_file(path, file)?),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(explained(path, failed(path, "read", path)(error))),
+            Err(error) => return Err(explain_denied_access(path, failed(path, "read", path)(error))),
         };
         let path = path.to_path_buf();
         Ok(Self { path, lock })
     }
 
-    /// Whether it has no data of a controller, whatever other files it has.
+    /// Whether the directory has no data of a controller. It may have other files.
     #[must_use]
     pub fn is_blank(&self) -> bool {
         !has_data(&self.path)
     }
 
-    /// Checks that this user could run a controller on it.
+    /// Checks that this user could run a controller on the directory.
     pub fn check_writable(&self) -> Result<(), OpenError> {
         let written = [self.path.clone(), self.path.join(LOG_DIRECTORY).join("db")];
-        let checked = written
-            .iter()
-            .filter(|path| path.exists())
-            .try_for_each(|path| access(path, AccessFlags::W_OK));
-        checked.map_err(|why| explained(&self.path, failed(&self.path, "write", &self.path)(why.into())))
+        for path in written.iter().filter(|path| path.exists()) {
+            if let Err(errno) = access(path, AccessFlags::W_OK) {
+                let error = failed(&self.path, "write", &self.path)(errno.into());
+                return Err(explain_denied_access(&self.path, error));
+            }
+        }
+        Ok(())
     }
 
     /// Reads a copy of the directory, which needs as much temporary space as its log.
@@ -114,7 +117,7 @@ impl Stopped {
         Ok(read(&directory))
     }
 
-    /// Reads a copy without the checks that nothing acknowledged is missing.
+    /// Reads a copy of the directory, but skips the checks that nothing acknowledged is missing.
     pub fn salvage<T>(&self, read: impl FnOnce(Remains<'_>) -> T) -> Result<T, OpenError> {
         let copy = self.copy()?;
         let moved = |error: OpenError| error.moved(copy.path(), &self.path);
@@ -124,13 +127,15 @@ impl Stopped {
         let snapshots = directory::open_snapshots(copy.path()).map_err(moved)?;
         let log_path = copy.path().join(LOG_DIRECTORY);
         for mark in [log_end_mark::FILE, vote_mark::FILE] {
-            // Most directories lack one of them.
+            // Without its marks, a log that has lost its end still opens. Most directories lack one of the marks.
             let _ = fs::remove_file(log_path.join(mark));
         }
         let store = SledLog::open(&log_path)
             .inspect_err(|error| tracing::warn!(%error, "the store of the log cannot be opened; only a snapshot can be salvaged"))
             .ok();
-        if let Some(Err(error)) = store.as_ref().map(|store| journaled_log::salvage(&log_path, store)) {
+        if let Some(store) = &store
+            && let Err(error) = journaled_log::salvage(&log_path, store)
+        {
             tracing::warn!(%error, "cannot use the journal");
         }
         Ok(read(Remains {
@@ -140,30 +145,34 @@ impl Stopped {
         }))
     }
 
-    /// Copies the directory to the system's place for temporary files. A container may have none, or a small one.
+    /// Copies the directory to the system's place for temporary files. A container may have no such place, or a small
+    /// one, and the copy is then made inside the directory.
     fn copy(&self) -> Result<TempDir, OpenError> {
-        let copy_below = |parent: &Path| {
-            let copy = tempfile::Builder::new()
-                .prefix(".pilothouse-copy-")
-                .tempdir_in(parent)?;
-            pilothouse_ops::files::make_private(copy.path())?;
-            for name in [MARKER_FILE, STARTS_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY] {
-                let from = current(&self.path, name);
-                if from.exists() {
-                    copy_tree(&from, &copy.path().join(name))?;
-                }
+        let copy = self
+            .copy_below(&std::env::temp_dir())
+            .or_else(|_| self.copy_below(&self.path));
+        copy.map_err(|error| explain_denied_access(&self.path, failed(&self.path, "copy", &self.path)(error)))
+    }
+
+    fn copy_below(&self, parent: &Path) -> io::Result<TempDir> {
+        let copy = tempfile::Builder::new()
+            .prefix(".pilothouse-copy-")
+            .tempdir_in(parent)?;
+        pilothouse_ops::files::make_private(copy.path())?;
+        for name in [MARKER_FILE, STARTS_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY] {
+            let from = current_path(&self.path, name);
+            if from.exists() {
+                copy_tree(&from, &copy.path().join(name))?;
             }
-            if crate::files::disk::free_bytes(copy.path())? < 2 * crate::files::free_space::DISK_RESERVE_BYTES {
-                return Err(io::Error::from(ErrorKind::StorageFull));
-            }
-            Ok(copy)
-        };
-        let copy = copy_below(&std::env::temp_dir()).or_else(|_| copy_below(&self.path));
-        copy.map_err(|error| explained(&self.path, failed(&self.path, "copy", &self.path)(error)))
+        }
+        if crate::files::disk::free_bytes(copy.path())? < 2 * crate::files::free_space::DISK_RESERVE_BYTES {
+            return Err(io::Error::from(ErrorKind::StorageFull));
+        }
+        Ok(copy)
     }
 }
 
-/// Snapshots are large and never change, so they are linked.
+/// Copies a file or a folder. Snapshots are large and never change, so they get a link instead of a copy.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     if from.is_dir() {
         fs::create_dir(to)?;

@@ -9,7 +9,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::files::disk;
 
-/// A sibling path of `directory` with `ending` appended to its name: where the replacement is prepared.
+/// Returns the path at which a replacement is prepared. It is `directory` with `ending` appended to its name.
 #[must_use]
 pub fn beside(directory: &Path, ending: &str) -> PathBuf {
     let mut name = directory.file_name().unwrap_or_default().to_os_string();
@@ -19,9 +19,9 @@ pub fn beside(directory: &Path, ending: &str) -> PathBuf {
 
 /// Moves `made` to `directory`. The previous directory is kept at `kept`, or deleted if that is `None`.
 ///
-/// Everything in `made` is on the disk before it takes the place, and one rename moves both directories: at no moment is the
-/// former one under a name by which a later attempt would remove it. After an error, `directory` is either the old or the
-/// new one, complete.
+/// Everything in `made` is on the disk before the move. One rename exchanges both directories, so the old directory
+/// never has a name under which a later attempt would remove it. After an error, `directory` is either the complete old
+/// directory or the complete new one.
 pub fn replace(made: &Path, directory: &Path, kept: Option<&Path>) -> io::Result<()> {
     syncfs(File::open(made)?)?;
     if !directory.exists() {

@@ -27,8 +27,8 @@ pub const SNAPSHOT_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
 /// Largest read, write, and chunk that is sent to a peer.
 pub const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
-/// Most bytes that are written between two syncs. One sync of a whole snapshot would keep the disk from the log for longer
-/// than an election timeout, and each sync of the log waits for about this much.
+/// The most bytes that are written between two syncs. Each sync of the log waits for about this much. A single sync of
+/// a whole snapshot would block the log for longer than an election timeout.
 const UNSYNCED_BYTES_MAX: u64 = 1024 * 1024;
 
 const MAGIC: &[u8; 8] = b"PH\x89SNAP\n";
@@ -66,35 +66,36 @@ impl SnapshotFile {
     /// Opens a snapshot and verifies all of it.
     pub fn open(path: &Path) -> Result<Self, SnapshotError> {
         let file = File::open(path).map_err(failed("read", path))?;
-        Self::verified(file, path, &mut || ())
+        Self::read_and_verify(file, path, &mut || ())
     }
 
-    fn verified(mut file: File, path: &Path, after_step: &mut dyn FnMut()) -> Result<Self, SnapshotError> {
+    /// Calls `after_step` after each chunk, so that the caller can slow the verification down.
+    fn read_and_verify(mut file: File, path: &Path, after_step: &mut dyn FnMut()) -> Result<Self, SnapshotError> {
         let damaged = |reason: &str| SnapshotError::Damaged {
             path: path.to_path_buf(),
             reason: reason.to_owned(),
         };
-        let read = failed("read", path);
-        if !file.metadata().map_err(&read)?.is_file() {
-            file = spooled(&file).map_err(&read)?;
+        let read_failed = failed("read", path);
+        if !file.metadata().map_err(&read_failed)?.is_file() {
+            file = read_pipe_into_memory(&file).map_err(&read_failed)?;
         }
-        let length_bytes = file.metadata().map_err(&read)?.len();
+        let length_bytes = file.metadata().map_err(&read_failed)?.len();
         let mut header = [0; HEADER_BYTES];
         if length_bytes < (HEADER_BYTES + TRAILER_BYTES) as u64 {
             return Err(damaged("it is truncated"));
         }
-        file.read_exact_at(&mut header, 0).map_err(&read)?;
+        file.read_exact_at(&mut header, 0).map_err(&read_failed)?;
         let position = parse_header(path, &header)?;
         let mut trailer = [0; TRAILER_BYTES];
         file.read_exact_at(&mut trailer, length_bytes - TRAILER_BYTES as u64)
-            .map_err(&read)?;
+            .map_err(&read_failed)?;
         let (length, stated) = trailer.split_first_chunk().expect("a trailer is longer than a length");
         if u64::from_be_bytes(*length) != length_bytes - (HEADER_BYTES + TRAILER_BYTES) as u64 {
             return Err(damaged("its length does not match"));
         }
         let mut hash = Sha256::new();
         let mut covered = BufReader::with_capacity(CHUNK_BYTES_MAX, (&file).take(length_bytes - DIGEST_BYTES as u64));
-        while io::copy(&mut covered.by_ref().take(CHUNK_BYTES_MAX as u64), &mut hash).map_err(&read)? > 0 {
+        while io::copy(&mut covered.by_ref().take(CHUNK_BYTES_MAX as u64), &mut hash).map_err(&read_failed)? > 0 {
             after_step();
         }
         let sha256: [u8; DIGEST_BYTES] = hash.finalize().into();
@@ -222,17 +223,17 @@ impl SnapshotWriter {
         self.finish_in_steps(&mut || ())
     }
 
-    /// The same, with a call of `after_step` for each chunk that is verified.
+    /// Works like [`SnapshotWriter::finish`], and calls `after_step` for each chunk that it verifies.
     pub fn finish_in_steps(mut self, after_step: &mut dyn FnMut()) -> Result<SnapshotFile, SnapshotError> {
-        let write = failed("write", &self.partial.path);
+        let write_failed = failed("write", &self.partial.path);
         self.buffer.extend(self.content_bytes.to_be_bytes());
-        self.spill().map_err(&write)?;
+        self.write_buffer().map_err(&write_failed)?;
         let digest: [u8; DIGEST_BYTES] = self.hash.clone().finalize().into();
-        self.partial.append(&digest).map_err(&write)?;
+        self.partial.append(&digest).map_err(&write_failed)?;
         self.partial.finish(after_step)
     }
 
-    fn spill(&mut self) -> io::Result<()> {
+    fn write_buffer(&mut self) -> io::Result<()> {
         self.hash.update(&self.buffer);
         self.partial.append(&self.buffer)?;
         self.buffer.clear();
@@ -245,13 +246,13 @@ impl Write for SnapshotWriter {
         self.buffer.extend_from_slice(content);
         self.content_bytes += content.len() as u64;
         if self.buffer.len() >= CHUNK_BYTES_MAX {
-            self.spill()?;
+            self.write_buffer()?;
         }
         Ok(content.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.spill()
+        self.write_buffer()
     }
 }
 
@@ -328,7 +329,8 @@ impl PartialFile {
         self.file.write_all(bytes)?;
         self.length_bytes += bytes.len() as u64;
         if self.length_bytes - self.synced_bytes >= UNSYNCED_BYTES_MAX {
-            self.synced_bytes = self.file.sync_data().map(|()| self.length_bytes)?;
+            self.file.sync_data()?;
+            self.synced_bytes = self.length_bytes;
         }
         Ok(())
     }
@@ -338,7 +340,7 @@ impl PartialFile {
         io::Seek::rewind(&mut self.file).map_err(failed("read", &self.path))?;
         Ok(SnapshotFile {
             _uninstalled: self.uninstalled,
-            ..SnapshotFile::verified(self.file, &self.path, after_step)?
+            ..SnapshotFile::read_and_verify(self.file, &self.path, after_step)?
         })
     }
 }
@@ -357,36 +359,39 @@ fn memory_file() -> io::Result<File> {
 }
 
 /// Reads a pipe into memory, because a snapshot is read twice. Stops after the header if that is not a snapshot's.
-fn spooled(pipe: &File) -> io::Result<File> {
+fn read_pipe_into_memory(pipe: &File) -> io::Result<File> {
     let mut file = memory_file()?;
     io::copy(&mut pipe.take(FRAME_BYTES), &mut file)?;
     let mut magic = [0; MAGIC.len()];
     if file.read_exact_at(&mut magic, 0).is_ok() && magic == *MAGIC {
         io::copy(&mut pipe.take(SNAPSHOT_BYTES_MAX), &mut file)?;
     }
-    io::Seek::rewind(&mut file).map(|()| file)
+    io::Seek::rewind(&mut file)?;
+    Ok(file)
 }
 
 fn parse_header(path: &Path, header: &[u8; HEADER_BYTES]) -> Result<LogPosition, SnapshotError> {
-    let path = || path.to_path_buf();
-    let number = |at: usize| u64::from_be_bytes(header[at..at + 8].try_into().expect("8 bytes are 8 bytes"));
     if header[..8] != *MAGIC || header[8] == 0 {
         return Err(SnapshotError::Damaged {
-            path: path(),
+            path: path.to_path_buf(),
             reason: "it does not begin like a snapshot".into(),
         });
     }
     if header[8] > SNAPSHOT_FORMAT {
         return Err(SnapshotError::NewerFormat {
-            path: path(),
+            path: path.to_path_buf(),
             found: header[8],
             supported: SNAPSHOT_FORMAT,
         });
     }
     Ok(LogPosition {
-        term: number(9),
-        index: number(17),
+        term: number_at(header, 9),
+        index: number_at(header, 17),
     })
+}
+
+fn number_at(header: &[u8; HEADER_BYTES], offset: usize) -> u64 {
+    u64::from_be_bytes(header[offset..offset + 8].try_into().expect("8 bytes are 8 bytes"))
 }
 
 pub(crate) fn failed(operation: &'static str, path: &Path) -> impl Fn(io::Error) -> SnapshotError + use<> {

@@ -34,7 +34,7 @@ pub struct SnapshotFiles {
 struct Inner {
     directory: PathBuf,
     free_space: FreeSpace,
-    /// Never held during disk I/O, because Raft reads it.
+    /// This lock is never held during disk I/O, because Raft takes it.
     kept: Mutex<Generations>,
     /// Held while old files are removed.
     pruning: Mutex<()>,
@@ -45,7 +45,7 @@ struct Inner {
 #[derive(Debug, Default)]
 struct Generations {
     newest: Option<SnapshotFile>,
-    /// Position of the second newest.
+    /// The position of the second newest snapshot.
     older: Option<LogPosition>,
 }
 
@@ -119,7 +119,7 @@ impl SnapshotFiles {
     /// Makes a complete snapshot durable under its final name, and removes old ones. A file from another directory is
     /// copied.
     pub fn install(&self, file: &SnapshotFile) -> Result<SnapshotFile, SnapshotError> {
-        let path = self.inner.directory.join(name(file.position()));
+        let path = self.inner.directory.join(file_name(file.position()));
         if file.path() == path {
             return Ok(file.clone());
         }
@@ -162,8 +162,8 @@ impl SnapshotFiles {
     }
 }
 
-/// File name; names sort like positions.
-fn name(position: LogPosition) -> String {
+/// The name of a complete snapshot's file. The names sort in the order of the positions.
+fn file_name(position: LogPosition) -> String {
     format!("{:020}-{:020}.{COMPLETE}", position.term, position.index)
 }
 
@@ -175,7 +175,8 @@ fn position_of(path: &Path) -> Option<LogPosition> {
     })
 }
 
-/// Files with this extension, in the order of their names. Those that an operator put there have other names.
+/// Returns the files with this extension, in the order of their names. It skips files that an operator put there, which
+/// it recognizes by their names.
 fn list(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, SnapshotError> {
     let mut paths = Vec::new();
     for entry in fs::read_dir(directory).map_err(failed("list", directory))? {
@@ -183,7 +184,7 @@ fn list(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, SnapshotError
         let stem = path.file_stem().unwrap_or_default().to_string_lossy();
         let is_own = match extension {
             PARTIAL => stem.parse::<u64>().is_ok(),
-            _ => position_of(&path).is_some_and(|position| name(position) == format!("{stem}.{COMPLETE}")),
+            _ => position_of(&path).is_some_and(|position| file_name(position) == format!("{stem}.{COMPLETE}")),
         };
         if is_own && path.extension().is_some_and(|found| found == extension) {
             paths.push(path);
@@ -196,11 +197,7 @@ fn list(directory: &Path, extension: &str) -> Result<Vec<PathBuf>, SnapshotError
 fn newest_valid(directory: &Path) -> Result<Option<SnapshotFile>, SnapshotError> {
     for path in list(directory, COMPLETE)?.into_iter().rev() {
         match SnapshotFile::open(&path) {
-            Ok(file)
-                if path
-                    .file_name()
-                    .is_some_and(|found| found == name(file.position()).as_str()) =>
-            {
+            Ok(file) if path.ends_with(file_name(file.position())) => {
                 return Ok(Some(file));
             }
             Ok(_) => set_aside(directory, &path, "its name does not match its position")?,
@@ -225,8 +222,8 @@ fn set_aside(directory: &Path, path: &Path, reason: &str) -> Result<(), Snapshot
 fn prune(directory: &Path, extension: &str, kept_max: usize) -> Result<(), SnapshotError> {
     let paths = list(directory, extension)?;
     let excess = paths.len().saturating_sub(kept_max);
-    paths
-        .iter()
-        .take(excess)
-        .try_for_each(|path| fs::remove_file(path).map_err(failed("remove", path)))
+    for path in &paths[..excess] {
+        fs::remove_file(path).map_err(failed("remove", path))?;
+    }
+    Ok(())
 }

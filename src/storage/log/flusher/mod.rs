@@ -19,26 +19,26 @@ use tokio::sync::{mpsc, oneshot};
 use super::Log;
 use super::sync_watch::{SyncTimes, SyncWatch};
 use crate::error::LogError;
-use crate::error::engine;
+use crate::error::engine_error;
 use crate::fatal::OnFatal;
 use crate::files::presence::WatchedFiles;
 use pilothouse_ops::Latency;
 
-/// Largest number of waiting requests; beyond that, Raft blocks. Large, so that a leader with a hung disk can still
-/// hand over leadership first.
+/// The largest number of waiting requests. Beyond it, Raft blocks. It is large so that a leader with a hung disk can
+/// hand over leadership before the queue fills.
 const QUEUE_MAX: usize = 65_536;
 /// Largest number of requests that share one sync.
 const GROUP_MAX: usize = 4_096;
 /// A sync that takes longer counts as a disk failure.
 pub(crate) const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often the running sync is checked.
+/// How often the watching thread checks whether the running sync has hung.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the queue is read while the disk is full.
 const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long dropping the last handle waits for the thread.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a thread is checked for its end.
+/// How often [`wait_for_thread`] checks whether the thread has ended.
 const THREAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Where blocking disk operations run.
@@ -77,11 +77,15 @@ pub struct Flusher {
 }
 
 enum Request {
+    /// Syncs the log, and passes the result to the callback.
     Sync(SyncCallback),
+    /// Shows that the thread is alive. It causes no write.
     Ping(oneshot::Sender<()>),
+    /// Asks for a [`Log::checkpoint`] and a [`Log::mark`].
     Mark,
 }
 
+/// What all clones of a [`Flusher`] share. With [`IoMode::Inline`], there is no queue and no thread.
 #[derive(Debug)]
 struct Shared {
     syncer: Arc<Syncer>,
@@ -91,6 +95,7 @@ struct Shared {
     _stop_watching: std::sync::mpsc::SyncSender<()>,
 }
 
+/// Runs the syncs, and answers the requests.
 #[derive(Debug)]
 struct Syncer {
     log: Arc<dyn Log>,
@@ -100,8 +105,8 @@ struct Syncer {
     withheld: Withheld,
 }
 
-/// The requests since the loss of the files. An error would stop a leader before it can hand over. They are few, because
-/// Raft is stopped right after that.
+/// The requests that stay unanswered because the log's files are lost. An error would stop a leader before it can hand
+/// over. There are few such requests, because Raft is stopped right after the handover.
 #[derive(Default)]
 struct Withheld(Mutex<Vec<SyncCallback>>);
 
@@ -111,7 +116,7 @@ impl std::fmt::Debug for Withheld {
     }
 }
 
-/// State that the watching thread shares. Does not include the log, which that thread must not keep open.
+/// The state that is shared with the watching thread. It excludes the log, which that thread must not keep open.
 #[derive(Debug)]
 struct Health {
     on_fatal: OnFatal,
@@ -133,11 +138,10 @@ impl Flusher {
         on_fatal: OnFatal,
         timeout: Duration,
     ) -> std::io::Result<Self> {
-        let (stopped, unmarked) = (AtomicBool::new(false), AtomicBool::new(false));
         let health = Arc::new(Health {
             on_fatal,
-            stopped,
-            unmarked,
+            stopped: AtomicBool::new(false),
+            unmarked: AtomicBool::new(false),
             watch: SyncWatch::default(),
         });
         let syncer = Arc::new(Syncer {
@@ -148,25 +152,23 @@ impl Flusher {
             withheld: Withheld::default(),
         });
         let (stop_watching, stop) = std::sync::mpsc::sync_channel(0);
-        let (queue, thread) = match io_mode {
-            IoMode::Inline => (None, None),
-            IoMode::Threads => {
-                let (queue, requests) = mpsc::channel(QUEUE_MAX);
-                let syncer = Arc::clone(&syncer);
-                let syncing = thread::Builder::new().name("flusher".into());
-                let syncing = syncing.spawn(move || syncer.serve(requests))?;
-                let watching = thread::Builder::new().name("disk watch".into());
-                let weak_queue = queue.downgrade();
-                watching.spawn(move || health.watch_syncs(&stop, timeout, &weak_queue))?;
-                (Some(queue), Some(syncing))
-            }
-        };
-        let thread = Mutex::new(thread);
+        let mut queue = None;
+        let mut sync_thread = None;
+        if io_mode == IoMode::Threads {
+            let (sender, requests) = mpsc::channel(QUEUE_MAX);
+            let syncer = Arc::clone(&syncer);
+            let syncing = thread::Builder::new().name("flusher".into());
+            sync_thread = Some(syncing.spawn(move || syncer.serve(requests))?);
+            let watching = thread::Builder::new().name("disk watch".into());
+            let weak_queue = sender.downgrade();
+            watching.spawn(move || health.watch_syncs(&stop, timeout, &weak_queue))?;
+            queue = Some(sender);
+        }
         Ok(Self {
             shared: Arc::new(Shared {
                 syncer,
                 queue,
-                thread,
+                thread: Mutex::new(sync_thread),
                 _stop_watching: stop_watching,
             }),
         })
@@ -180,7 +182,7 @@ impl Flusher {
         &self.shared.syncer.counts
     }
 
-    /// How long syncs take. Never waits for one.
+    /// Returns how long syncs take. It does not wait for a running sync.
     pub fn sync_times(&self) -> SyncTimes {
         self.shared.syncer.health.watch.times()
     }
@@ -190,8 +192,8 @@ impl Flusher {
         &self.shared.syncer.health.watch.latency
     }
 
-    /// Requests a sync of everything written so far. `callback` gets the result, and also the error that this returns.
-    /// Waits only while the queue is full.
+    /// Requests a sync of everything written so far, and waits only while the queue is full. `callback` gets the result
+    /// of the sync. If this function returns an error, `callback` gets that error too.
     pub async fn request_sync(&self, callback: SyncCallback) -> Result<(), LogError> {
         let Some(queue) = &self.shared.queue else {
             let result = self.shared.syncer.sync();
@@ -209,8 +211,8 @@ impl Flusher {
         }
     }
 
-    /// Syncs everything written so far and waits for the result: without limit while the disk is full, and until the
-    /// process exits if it hangs.
+    /// Syncs everything written so far, and waits for the result. While the disk is full, the wait has no limit. If the
+    /// sync hangs, the wait ends when the flusher gives the disk up.
     pub async fn sync(&self) -> Result<(), LogError> {
         let (done, mut result) = oneshot::channel();
         // The receiver may be gone.
@@ -245,33 +247,40 @@ impl Flusher {
 }
 
 impl Syncer {
-    /// Marks are written on another thread: each takes two more fsyncs, for which no vote or entry should wait.
+    /// Serves requests until the queue closes. Marks are written on another thread, because each mark takes two more
+    /// fsyncs, for which no vote or entry should wait.
     fn serve(&self, requests: mpsc::Receiver<Request>) {
-        let (marks, wanted) = std::sync::mpsc::sync_channel(1);
+        let (marks, mark_requests) = std::sync::mpsc::sync_channel(1);
         thread::scope(|scope| {
-            let marking = thread::Builder::new().name("log mark".into());
-            match marking.spawn_scoped(scope, move || wanted.into_iter().for_each(|()| self.mark())) {
+            let builder = thread::Builder::new().name("log mark".into());
+            let spawned = builder.spawn_scoped(scope, move || {
+                for () in mark_requests {
+                    self.mark();
+                }
+            });
+            match spawned {
                 Ok(_) => self.serve_syncs(requests, marks),
-                Err(error) => self.health.fail(&engine("start a thread for the log")(error)),
+                Err(error) => self.health.fail(&engine_error("start a thread for the log")(error)),
             }
         });
     }
 
     fn serve_syncs(&self, mut requests: mpsc::Receiver<Request>, marks: std::sync::mpsc::SyncSender<()>) {
-        let (mut group, mut waiting) = (Vec::new(), Vec::new());
+        let mut group = Vec::new();
+        let mut waiting = Vec::new();
         while requests.blocking_recv_many(&mut group, GROUP_MAX) > 0 {
             if group.iter().any(|request| matches!(request, Request::Mark)) {
-                // If one is waiting already, it covers this one.
+                // If the channel is full, a mark is already requested, which is enough.
                 let _ = marks.try_send(());
             }
-            accept(&mut group, &mut waiting);
+            sort_requests(&mut group, &mut waiting);
             if waiting.is_empty() {
                 continue;
             }
             let mut result = self.sync();
             if let Err(full @ LogError::DiskFull { .. }) = &result {
                 tracing::error!(%full, "the disk is full: writes wait for free space, reads continue");
-                while matches!(result, Err(LogError::DiskFull { .. })) && !requests.is_closed() {
+                while is_disk_full(&result) && !requests.is_closed() {
                     self.wait_for_retry(&mut requests, &mut waiting);
                     result = self.sync();
                 }
@@ -292,7 +301,7 @@ impl Syncer {
                 && let Ok(request) = requests.try_recv()
             {
                 group.push(request);
-                accept(&mut group, waiting);
+                sort_requests(&mut group, waiting);
             }
             thread::sleep(QUEUE_POLL_INTERVAL);
         }
@@ -303,7 +312,7 @@ impl Syncer {
             return Err(LogError::Stopped);
         }
         self.counts.syncs.fetch_add(1, Ordering::Relaxed);
-        let result = self.health.watch.time(|| self.log.sync(), is_full);
+        let result = self.health.watch.time(|| self.log.sync(), is_disk_full);
         self.health.unmarked.store(true, Ordering::Release);
         result
     }
@@ -328,10 +337,8 @@ impl Syncer {
         }
         self.counts.requests.fetch_add(waiting.len() as u64, Ordering::Relaxed);
         // A full disk is not fatal: either the flusher is being dropped, or the writers can retry.
-        if let Some(error) = result
-            .as_ref()
-            .err()
-            .filter(|error| !matches!(error, LogError::DiskFull { .. }))
+        if let Err(error) = result
+            && !is_disk_full(result)
         {
             self.health.fail(error);
         }
@@ -341,12 +348,12 @@ impl Syncer {
     }
 }
 
-fn is_full(result: &Result<(), LogError>) -> bool {
+fn is_disk_full(result: &Result<(), LogError>) -> bool {
     matches!(result, Err(LogError::DiskFull { .. }))
 }
 
 /// Moves sync requests to `waiting` and responds to pings.
-fn accept(group: &mut Vec<Request>, waiting: &mut Vec<SyncCallback>) {
+fn sort_requests(group: &mut Vec<Request>, waiting: &mut Vec<SyncCallback>) {
     for request in group.drain(..) {
         match request {
             Request::Sync(callback) => waiting.push(callback),
@@ -369,28 +376,36 @@ impl Health {
         }
     }
 
-    /// Reports a sync that exceeds its timeout, which the thread that syncs cannot do, and requests marks. Ends with
-    /// the flusher.
+    /// Runs on the watching thread, until the flusher is dropped. It requests marks, and reports a sync that exceeds
+    /// `timeout`. The thread that syncs cannot do that, because it is blocked in the sync.
     fn watch_syncs(
         &self,
         stop: &std::sync::mpsc::Receiver<()>,
         timeout: Duration,
         weak_queue: &mpsc::WeakSender<Request>,
     ) {
-        let (interval, mut hung, mut checked) = (WATCH_INTERVAL.min(timeout), Duration::ZERO, Instant::now());
+        let interval = WATCH_INTERVAL.min(timeout);
+        let mut hung_for = Duration::ZERO;
+        let mut checked_at = Instant::now();
         while stop.recv_timeout(interval) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-            if let Some(queue) = weak_queue.upgrade().filter(|_| self.unmarked.load(Ordering::Acquire)) {
+            if let Some(queue) = weak_queue.upgrade()
+                && self.unmarked.load(Ordering::Acquire)
+            {
                 // If the queue is full, the next round requests it again.
                 drop(queue.try_send(Request::Mark));
             }
-            // Time during which the process was paused or the machine slept does not count.
-            let (elapsed, counted) = (checked.elapsed(), checked.elapsed().min(2 * interval));
-            checked = Instant::now();
-            let same_sync = self.watch.times().in_progress.is_some_and(|running| running >= elapsed);
-            hung = if same_sync { hung + counted } else { Duration::ZERO };
-            if hung > timeout {
+            let elapsed = checked_at.elapsed();
+            checked_at = Instant::now();
+            let is_same_sync = self.watch.times().in_progress.is_some_and(|running| running >= elapsed);
+            if is_same_sync {
+                // Time during which the process was paused or the machine slept does not count.
+                hung_for += elapsed.min(2 * interval);
+            } else {
+                hung_for = Duration::ZERO;
+            }
+            if hung_for > timeout {
                 let timed_out = std::io::Error::new(std::io::ErrorKind::TimedOut, "the disk did not answer in time");
-                self.fail(&engine("sync the log")(timed_out));
+                self.fail(&engine_error("sync the log")(timed_out));
             }
         }
     }
@@ -401,14 +416,17 @@ impl Drop for Shared {
     fn drop(&mut self) {
         self.queue = None;
         let thread = self.thread.lock().take();
-        if let Some(thread) = thread.filter(|thread| thread.thread().id() != thread::current().id()) {
+        // A callback may drop the last handle on the syncing thread, which cannot wait for itself.
+        if let Some(thread) = thread
+            && thread.thread().id() != thread::current().id()
+        {
             wait_for_thread(&thread, STOP_TIMEOUT);
         }
     }
 }
 
-/// Waits for the end of a thread. One that hangs in a disk operation is abandoned; the engine's lock still keeps other
-/// processes out.
+/// Waits for the end of a thread, and returns whether it has ended. A thread that hangs in a disk operation is
+/// abandoned. The engine's lock still keeps other processes out.
 pub(crate) fn wait_for_thread(thread: &JoinHandle<()>, timeout: Duration) -> bool {
     let deadline = Instant::now() + timeout;
     while !thread.is_finished() && Instant::now() < deadline {

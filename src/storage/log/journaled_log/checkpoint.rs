@@ -8,7 +8,8 @@ use crate::files::free_space::SNAPSHOT_LEAVES_BYTES;
 pub(super) const CHECKPOINT_AFTER_S: u32 = 4;
 
 impl JournaledLog {
-    /// Counts one second. Returns whether writes still wait for the store.
+    /// Counts one second of waiting, and moves the journal's writes to the store once they have waited long enough. The
+    /// flusher calls this once a second. Returns whether writes still wait for the store.
     pub(super) fn checkpoint_if_due(&self) -> Result<bool, LogError> {
         // On a full disk, the space that the journal already has must stay in use.
         let free_bytes = self.shared.free_space.free_bytes(&self.shared.directory);
@@ -18,10 +19,11 @@ impl JournaledLog {
             return Ok(false);
         };
         *waited_s = waited_s.saturating_add(1);
-        if *waited_s < CHECKPOINT_AFTER_S || !has_room || !self.shared.wait_for_store(true)? {
+        if *waited_s < CHECKPOINT_AFTER_S || !has_room || !self.shared.is_store_idle()? {
             return Ok(true);
         }
-        // A sync may have switched and then found the disk full. The other file has writes that the store lacks.
+        // A sync may have switched files and then found the disk full. A second switch would then discard writes that
+        // the store lacks.
         if !journal.has_switched() {
             journal.switch_file()?;
         }

@@ -1,13 +1,15 @@
-//! The write-ahead journal: two files used in turn; each group of writes takes one write and one `fdatasync`.
+//! The write-ahead journal. It has two files, which are used in turn. Each group of writes takes one write and one
+//! `fdatasync`.
 //!
-//! Files grow by zeros that are synced before they are used: an ordinary sync then changes no metadata, which is most
-//! of its cost. Groups are numbered without gaps. A reused file still has old groups behind the new ones,
-//! identified by their lower numbers.
+//! A file grows by zeros, which are synced before they are used. An ordinary sync then changes no metadata, which would
+//! be most of its cost. Groups are numbered without gaps. A reused file still has old groups behind the new ones, and
+//! their lower numbers identify them.
 //!
-//! A separate file records once a second which group was last acknowledged, so that the next start detects a lost end.
+//! A separate mark file records once a second which group was last acknowledged, so that the next start detects a lost
+//! end.
 //!
-//! After a crash the last group may be incomplete: it was never acknowledged and is ignored. Any other missing group
-//! was acknowledged, because a group is written only after the previous one was synced; the log is then rejected.
+//! After a crash the last group may be incomplete. It was never acknowledged, and is ignored. Any other missing group
+//! was acknowledged, because a group is written only after the previous group was synced. The log is then rejected.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,20 +19,21 @@ use std::path::{Path, PathBuf};
 
 use super::journal_group::{self, Write};
 use crate::error::LogError;
-use crate::error::engine;
+use crate::error::engine_error;
 use crate::files::disk;
 use crate::files::free_space::FreeSpace;
 use crate::files::free_space::{DISK_RESERVE_BYTES, SNAPSHOT_LEAVES_BYTES};
 use crate::log::record::damaged;
 
-/// Size above which the journal switches to the other file. A file exceeds it only while the store cannot take the
-/// writes of the other one. The store gets this much at once, also during shutdown, which leaves it about a second.
+/// The size above which the journal switches to the other file. A file exceeds it only while the store cannot take the
+/// writes of the other file. The store gets this much at once, also during a shutdown, which allows about a second for
+/// it.
 pub(crate) const JOURNAL_BYTES_MAX: u64 = 8 * 1024 * 1024;
 const _: () = assert!(DISK_RESERVE_BYTES + JOURNAL_BYTES_MAX + GROWTH_BYTES < SNAPSHOT_LEAVES_BYTES);
 /// Files grow in steps of this size.
 const GROWTH_BYTES: u64 = 1024 * 1024;
 pub(crate) const FILES: [&str; 2] = ["journal-0", "journal-1"];
-/// Contains the number of the last group known to be acknowledged. Never ahead of the journal.
+/// This file contains the number of the last group that is known to be acknowledged. It is never ahead of the journal.
 const MARK_FILE: &str = "journal-reaches";
 const MARK_TITLE: &str = "pilothouse journal reaches";
 
@@ -49,15 +52,18 @@ pub(crate) struct Journal {
     switched: bool,
     /// Number in the mark file.
     marked: Option<u64>,
-    /// Seconds since the first group that is not on its way to the store; `None` without such a group.
+    /// For how many seconds the oldest group has waited to be sent to the store. It is `None` if no group waits.
     pub(super) unstored_s: Option<u32>,
 }
 
 #[derive(Debug)]
 struct JournalFile {
     file: File,
+    /// The length of the file, including the zeros at its end.
     allocated: u64,
+    /// The offset at which the next group is written.
     used: u64,
+    /// The step by which the file grows.
     growth_bytes: u64,
 }
 
@@ -77,40 +83,47 @@ impl Journal {
         }
     }
 
-    /// The writes after the group `stored`, up to the first group that is missing or damaged.
-    pub(crate) fn valid_prefix(directory: &Path, key: u64, stored: u64) -> Vec<Write> {
+    /// The writes after the group `last_stored`, up to the first group that is missing or damaged.
+    pub(crate) fn valid_prefix(directory: &Path, key: u64, last_stored: u64) -> Vec<Write> {
         let contents = FILES.map(|name| fs::read(directory.join(name)).unwrap_or_default());
         let groups: BTreeMap<_, _> = contents
             .iter()
             .flat_map(|file| journal_group::find(key, file))
             .collect();
-        let prefix = (stored + 1..).map_while(|number| journal_group::decode(number, groups.get(&number)?).ok());
-        prefix.flatten().collect()
+        let mut writes = Vec::new();
+        for number in last_stored + 1.. {
+            let Some(encoded) = groups.get(&number) else { break };
+            let Ok(group) = journal_group::decode(number, encoded) else {
+                break;
+            };
+            writes.extend(group);
+        }
+        writes
     }
 
-    /// Opens the journal in `directory`. `stored` is the last group that is completely in the store.
+    /// Opens the journal in `directory`. `last_stored` is the last group that is completely in the store.
     pub(crate) fn open(
         directory: &Path,
         key: u64,
-        stored: u64,
+        last_stored: u64,
         free_space: FreeSpace,
         file_bytes_max: u64,
     ) -> Result<(Self, UnstoredWrites), LogError> {
-        let (mut groups, mut begun) = (BTreeMap::new(), 0);
+        let mut groups = BTreeMap::new();
+        let mut begun = 0;
         for name in FILES {
             let content = match fs::read(directory.join(name)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                content => content.map_err(engine("read the journal"))?,
+                content => content.map_err(engine_error("read the journal"))?,
             };
             begun = begun.max(journal_group::last_begun(key, &content));
-            for (number, writes) in journal_group::find(key, &content)
-                .into_iter()
-                .filter(|(number, _)| *number > stored)
-            {
-                groups.insert(number, journal_group::decode(number, writes)?);
+            for (number, writes) in journal_group::find(key, &content) {
+                if number > last_stored {
+                    groups.insert(number, journal_group::decode(number, writes)?);
+                }
             }
         }
-        for (expected, found) in (stored + 1..).zip(groups.keys()) {
+        for (expected, found) in (last_stored + 1..).zip(groups.keys()) {
             if *found != expected {
                 return Err(damaged(
                     "the journal of the log".into(),
@@ -118,7 +131,7 @@ impl Journal {
                 ));
             }
         }
-        let last = stored + groups.len() as u64;
+        let last = last_stored + groups.len() as u64;
         let marked = read_mark(directory)?;
         if marked.is_some_and(|marked| marked > last) {
             return Err(damaged(
@@ -133,9 +146,12 @@ impl Journal {
                  acknowledged, otherwise it may have been: check the disk"
             );
         }
-        let open = |name| JournalFile::open(&directory.join(name), GROWTH_BYTES.min(file_bytes_max));
-        let files = [open(FILES[0])?, open(FILES[1])?];
-        disk::sync_parent(&directory.join(FILES[0])).map_err(engine("sync the directory of the journal"))?;
+        let growth_bytes = GROWTH_BYTES.min(file_bytes_max);
+        let files = [
+            JournalFile::open(&directory.join(FILES[0]), growth_bytes)?,
+            JournalFile::open(&directory.join(FILES[1]), growth_bytes)?,
+        ];
+        disk::sync_parent(&directory.join(FILES[0])).map_err(engine_error("sync the directory of the journal"))?;
         let directory = directory.to_path_buf();
         let journal = Self {
             directory,
@@ -152,7 +168,7 @@ impl Journal {
         Ok((journal, groups.into_values().collect()))
     }
 
-    pub(crate) const fn last(&self) -> u64 {
+    pub(crate) const fn last_group(&self) -> u64 {
         self.last
     }
 
@@ -166,7 +182,8 @@ impl Journal {
     pub(crate) fn switch_file(&mut self) -> Result<(), LogError> {
         let other = 1 - self.active;
         self.files[other].reset()?;
-        (self.active, self.switched) = (other, true);
+        self.active = other;
+        self.switched = true;
         Ok(())
     }
 
@@ -184,7 +201,7 @@ impl Journal {
         let free_bytes = self
             .free_space
             .free_bytes(&self.directory)
-            .map_err(engine("determine the free space"))?;
+            .map_err(engine_error("determine the free space"))?;
         let needed_bytes = kept_free.saturating_add(growth);
         if free_bytes < needed_bytes {
             return Err(LogError::DiskFull {
@@ -199,14 +216,18 @@ impl Journal {
                     needed_bytes,
                 })
             }
-            grown => grown.map_err(engine("extend the journal")),
+            grown => grown.map_err(engine_error("extend the journal")),
         }
     }
 
     /// Writes a group and syncs it. After an error the content of the disk is unknown.
     pub(crate) fn write(&mut self, writes: &[Write]) -> Result<(), LogError> {
-        // The first group of a file goes to the store with those before it.
-        self.unstored_s = (!self.switched).then(|| self.unstored_s.unwrap_or(0));
+        if self.switched {
+            // The first group of a file goes to the store together with the groups before it, so no group waits.
+            self.unstored_s = None;
+        } else {
+            self.unstored_s.get_or_insert(0);
+        }
         self.switched = false;
         if writes.is_empty() {
             return Ok(());
@@ -215,24 +236,26 @@ impl Journal {
         let group = journal_group::encode(self.key, self.last + 1, writes, file.used);
         // Writes may have been added since space was reserved.
         if let Some(growth) = file.growth(group.len() as u64) {
-            file.grow(growth).map_err(engine("extend the journal"))?;
+            file.grow(growth).map_err(engine_error("extend the journal"))?;
         }
         file.file
             .write_all_at(&group, file.used)
-            .map_err(engine("write the journal"))?;
-        file.file.sync_data().map_err(engine("sync the journal"))?;
+            .map_err(engine_error("write the journal"))?;
+        file.file.sync_data().map_err(engine_error("sync the journal"))?;
         file.used += group.len() as u64;
         self.last += 1;
         Ok(())
     }
 
-    /// Returns the work of updating the mark file, if it is behind. If that fails, the mark only stays older.
-    pub(crate) fn mark(&mut self) -> Option<impl FnOnce() + use<>> {
-        let (path, last) = (self.directory.join(MARK_FILE), self.last);
-        (self.marked.replace(last) != Some(last)).then_some(move || {
-            if let Err(error) = disk::replace(&path, format!("{MARK_TITLE} {last}\n").as_bytes()) {
-                tracing::debug!(%error, "cannot update the end mark of the journal");
-            }
+    /// Returns the update that the mark file needs, if it is behind. The caller writes it without holding any lock.
+    pub(crate) fn take_mark_update(&mut self) -> Option<MarkUpdate> {
+        if self.marked == Some(self.last) {
+            return None;
+        }
+        self.marked = Some(self.last);
+        Some(MarkUpdate {
+            path: self.directory.join(MARK_FILE),
+            last_group: self.last,
         })
     }
 
@@ -247,11 +270,26 @@ impl Journal {
     }
 }
 
+/// The new content of the mark file.
+pub(crate) struct MarkUpdate {
+    path: PathBuf,
+    last_group: u64,
+}
+
+impl MarkUpdate {
+    /// A failure is harmless, because the mark may be behind the journal.
+    pub(crate) fn write(self) {
+        let content = format!("{MARK_TITLE} {}\n", self.last_group);
+        if let Err(error) = disk::replace(&self.path, content.as_bytes()) {
+            tracing::debug!(%error, "cannot update the end mark of the journal");
+        }
+    }
+}
 fn read_mark(directory: &Path) -> Result<Option<u64>, LogError> {
     let path = directory.join(MARK_FILE);
     let text = match fs::read_to_string(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        text => text.map_err(engine("read the end mark of the journal"))?,
+        text => text.map_err(engine_error("read the end mark of the journal"))?,
     };
     let marked = text.strip_prefix(MARK_TITLE).and_then(|rest| rest.trim().parse().ok());
     marked
@@ -262,8 +300,8 @@ fn read_mark(directory: &Path) -> Result<Option<u64>, LogError> {
 impl JournalFile {
     fn open(path: &Path, growth_bytes: u64) -> Result<Self, LogError> {
         let file = File::options().create(true).truncate(false).write(true).open(path);
-        let file = file.map_err(engine("open the journal"))?;
-        let allocated = file.metadata().map_err(engine("open the journal"))?.len();
+        let file = file.map_err(engine_error("open the journal"))?;
+        let allocated = file.metadata().map_err(engine_error("open the journal"))?.len();
         Ok(Self {
             file,
             allocated,
@@ -277,7 +315,7 @@ impl JournalFile {
         if self.allocated > JOURNAL_BYTES_MAX {
             self.file
                 .set_len(JOURNAL_BYTES_MAX)
-                .map_err(engine("shorten the journal"))?;
+                .map_err(engine_error("shorten the journal"))?;
             self.allocated = JOURNAL_BYTES_MAX;
         }
         self.used = 0;

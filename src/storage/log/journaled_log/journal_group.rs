@@ -18,10 +18,10 @@ use crate::log::record::damaged;
 use crate::log::{MetaKey, Record};
 use pilothouse_domain::state::LogPosition;
 
-/// Groups that builds up to 0.5 wrote begin at a multiple of this, so a search looks there.
+/// Releases up to 0.5 began their groups at a multiple of this size, so [`find`] searches at those offsets.
 const ALIGNMENT_BYTES: usize = 512;
-/// Unit in which disks lose data. No two groups share one, so that a torn write spares the acknowledged groups; nor do the
-/// two copies of a group with a vote.
+/// The unit in which disks lose data. No two groups share a block, so that a torn write spares the acknowledged groups.
+/// The two copies of a group with a vote do not share a block either.
 pub(crate) const BLOCK_BYTES: usize = 4096;
 const MAGIC: [u8; 4] = *b"PHJ\x01";
 /// Magic, checksum, length, key and number.
@@ -55,7 +55,7 @@ impl Write {
             Self::Entry(Record { index, bytes }) => {
                 group.push(ENTRY);
                 group.extend(index.to_be_bytes());
-                group.extend(length(bytes.len()));
+                group.extend(encode_length(bytes.len()));
                 group.extend_from_slice(bytes);
             }
             Self::RemoveFrom(index) => {
@@ -64,7 +64,7 @@ impl Write {
             }
             Self::Save(key, value) => {
                 group.extend([VALUE, key.byte()]);
-                group.extend(length(value.len()));
+                group.extend(encode_length(value.len()));
                 group.extend_from_slice(value);
             }
             Self::Purge(LogPosition { term, index }) => {
@@ -79,34 +79,34 @@ impl Write {
         let [kind] = take(rest)?;
         Some(match kind {
             ENTRY => Self::Entry(Record {
-                index: number(rest)?,
-                bytes: Bytes::copy_from_slice(content(rest)?),
+                index: take_number(rest)?,
+                bytes: Bytes::copy_from_slice(take_content(rest)?),
             }),
-            REMOVAL => Self::RemoveFrom(number(rest)?),
+            REMOVAL => Self::RemoveFrom(take_number(rest)?),
             VALUE => {
                 let [key] = take(rest)?;
-                Self::Save(MetaKey::from_byte(key)?, content(rest)?.to_vec())
+                Self::Save(MetaKey::from_byte(key)?, take_content(rest)?.to_vec())
             }
             PURGE => Self::Purge(LogPosition {
-                term: number(rest)?,
-                index: number(rest)?,
+                term: take_number(rest)?,
+                index: take_number(rest)?,
             }),
             _ => return None,
         })
     }
 
-    const fn is_vote(&self) -> bool {
+    pub(crate) const fn is_vote(&self) -> bool {
         matches!(self, Self::Save(MetaKey::Vote, _))
     }
 }
 
 /// Largest size in the file of a group with `writes_bytes` of writes.
 pub(crate) const fn bytes_max(writes_bytes: usize, with_vote: bool) -> usize {
-    let single = HEADER_BYTES + writes_bytes;
+    let copy_bytes = HEADER_BYTES + writes_bytes;
     if with_vote {
-        2 * (single + BLOCK_BYTES)
+        2 * (copy_bytes + BLOCK_BYTES)
     } else {
-        single + BLOCK_BYTES
+        copy_bytes + BLOCK_BYTES
     }
 }
 
@@ -118,16 +118,18 @@ pub(crate) fn encode(key: u64, number: u64, writes: &[Write], offset: u64) -> Ve
     let mut group = Vec::with_capacity(bytes_max(writes_bytes, with_vote));
     group.extend(MAGIC);
     group.extend([0; 4]);
-    group.extend(length(writes_bytes));
+    group.extend(encode_length(writes_bytes));
     group.extend(key.to_be_bytes());
     group.extend(number.to_be_bytes());
-    writes.iter().for_each(|write| write.encode(&mut group));
+    for write in writes {
+        write.encode(&mut group);
+    }
     let checksum = crc32c::crc32c(&group[8..]);
     group[4..8].copy_from_slice(&checksum.to_be_bytes());
     if with_vote {
-        let single = group.len();
+        let copy_bytes = group.len();
         pad(&mut group, offset, BLOCK_BYTES);
-        group.extend_from_within(..single);
+        group.extend_from_within(..copy_bytes);
     }
     pad(&mut group, offset, BLOCK_BYTES);
     group
@@ -142,25 +144,36 @@ fn pad(group: &mut Vec<u8>, offset: u64, unit: usize) {
 /// Returns number and encoded writes of each group with this key, in file order. Groups of an earlier use of the file
 /// are included; their numbers are lower.
 pub(crate) fn find(key: u64, file: &[u8]) -> Vec<(u64, &[u8])> {
-    let (mut found, mut at) = (Vec::new(), 0);
-    while let Some(rest) = file.get(at..) {
-        let group = parse(key, rest);
-        let bytes = group.map_or(1, |(_, writes)| HEADER_BYTES + writes.len());
-        found.extend(group);
-        at += bytes.next_multiple_of(ALIGNMENT_BYTES);
+    let mut groups = Vec::new();
+    let mut offset = 0;
+    while let Some(rest) = file.get(offset..) {
+        match parse(key, rest) {
+            Some((number, writes)) => {
+                groups.push((number, writes));
+                offset += (HEADER_BYTES + writes.len()).next_multiple_of(ALIGNMENT_BYTES);
+            }
+            None => offset += ALIGNMENT_BYTES,
+        }
     }
-    found
+    groups
 }
 
 /// The highest number in a header with this key, whether or not its group is complete; 0 without any.
 pub(crate) fn last_begun(key: u64, file: &[u8]) -> u64 {
-    let begun = file.chunks(ALIGNMENT_BYTES).filter_map(|sector| {
-        let mut rest = sector.strip_prefix(&MAGIC)?.get(8..)?;
-        number(&mut rest)
-            .filter(|found| *found == key)
-            .and_then(|_| number(&mut rest))
-    });
-    begun.max().unwrap_or(0)
+    let numbers = file
+        .chunks(ALIGNMENT_BYTES)
+        .filter_map(|sector| number_in_header(key, sector));
+    numbers.max().unwrap_or(0)
+}
+
+/// Returns the group's number if `sector` begins with a header that has this key. It does not verify the checksum.
+fn number_in_header(key: u64, sector: &[u8]) -> Option<u64> {
+    // The checksum and the length take 8 bytes.
+    let mut rest = sector.strip_prefix(&MAGIC)?.get(8..)?;
+    if take_number(&mut rest)? != key {
+        return None;
+    }
+    take_number(&mut rest)
 }
 
 /// Parses the group at the start of `bytes`; `None` if there is no complete one.
@@ -172,10 +185,10 @@ fn parse(key: u64, bytes: &[u8]) -> Option<(u64, &[u8])> {
     let checksum = u32::from_be_bytes(take(&mut rest)?);
     let covered = rest;
     let length = u32::from_be_bytes(take(&mut rest)?) as usize;
-    if number(&mut rest)? != key {
+    if take_number(&mut rest)? != key {
         return None;
     }
-    let number = number(&mut rest)?;
+    let number = take_number(&mut rest)?;
     let writes = rest.get(..length)?;
     let covered = covered.get(..HEADER_BYTES - 8 + length)?;
     (crc32c::crc32c(covered) == checksum).then_some((number, writes))
@@ -184,30 +197,35 @@ fn parse(key: u64, bytes: &[u8]) -> Option<(u64, &[u8])> {
 pub(crate) fn decode(number: u64, mut writes: &[u8]) -> Result<Vec<Write>, LogError> {
     let mut decoded = Vec::new();
     while !writes.is_empty() {
-        let write = Write::decode(&mut writes);
-        decoded
-            .push(write.ok_or_else(|| damaged(format!("group {number} of the journal"), "it has an unknown write"))?);
+        let Some(write) = Write::decode(&mut writes) else {
+            return Err(damaged(
+                format!("group {number} of the journal"),
+                "it has an unknown write",
+            ));
+        };
+        decoded.push(write);
     }
     Ok(decoded)
 }
 
-fn length(bytes: usize) -> [u8; 4] {
+fn encode_length(bytes: usize) -> [u8; 4] {
     u32::try_from(bytes)
         .expect("Overlay limits pending writes to far less")
         .to_be_bytes()
 }
 
+/// Removes `N` bytes from the front of `rest`, and returns them.
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     let (taken, after) = rest.split_first_chunk()?;
     *rest = after;
     Some(*taken)
 }
 
-fn number(rest: &mut &[u8]) -> Option<u64> {
+fn take_number(rest: &mut &[u8]) -> Option<u64> {
     take(rest).map(u64::from_be_bytes)
 }
 
-fn content<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+fn take_content<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = u32::from_be_bytes(take(rest)?) as usize;
     let (taken, after) = rest.split_at_checked(length)?;
     *rest = after;

@@ -1,4 +1,4 @@
-//! Writes that the store does not have yet, in memory, as they change the log in the store.
+//! A memtable holds the writes that the store does not have yet. It keeps only their net effect on the store.
 //!
 //! Writing a memtable to the store is idempotent: after an interruption it starts again from the beginning. A memtable
 //! does not check indexes; [`super::extent`] does.
@@ -32,7 +32,7 @@ impl Memtable {
     pub(crate) fn append(&mut self, record: &Record) {
         if self.entries.is_empty() {
             self.first = record.index;
-            self.hide_from(record.index);
+            self.mark_outdated_from(record.index);
         }
         self.entries.push_back(record.bytes.clone());
     }
@@ -42,10 +42,10 @@ impl Memtable {
             Some(kept) => self.entries.truncate(usize::try_from(kept).unwrap_or(usize::MAX)),
             None => self.entries.clear(),
         }
-        self.hide_from(index);
+        self.mark_outdated_from(index);
     }
 
-    fn hide_from(&mut self, index: u64) {
+    fn mark_outdated_from(&mut self, index: u64) {
         self.removed_from = Some(self.removed_from.map_or(index, |from| from.min(index)));
     }
 
@@ -53,7 +53,9 @@ impl Memtable {
     pub(crate) fn purge(&mut self, position: LogPosition) {
         self.purged = Some(position);
         let next = position.index.saturating_add(1);
-        if let Some(hidden) = next.checked_sub(self.first).filter(|_| !self.entries.is_empty()) {
+        if let Some(hidden) = next.checked_sub(self.first)
+            && !self.entries.is_empty()
+        {
             let hidden = usize::try_from(hidden).unwrap_or(usize::MAX).min(self.entries.len());
             self.entries.drain(..hidden);
             self.first = next;
@@ -91,7 +93,10 @@ impl Memtable {
 
     /// Index of the first entry and the index behind the last one; `None` without entries.
     pub(crate) fn indexes(&self) -> Option<(u64, u64)> {
-        (!self.entries.is_empty()).then(|| (self.first, self.first.saturating_add(self.entries.len() as u64)))
+        if self.entries.is_empty() {
+            return None;
+        }
+        Some((self.first, self.first.saturating_add(self.entries.len() as u64)))
     }
 
     pub(crate) fn entry_bytes(&self) -> u64 {
@@ -110,7 +115,8 @@ impl Memtable {
         if let Some(position) = self.purged {
             store.purge_to(position)?;
         }
-        let (mut records, mut bytes_left) = (Vec::new(), STORED_AT_ONCE_BYTES);
+        let mut records = Vec::new();
+        let mut bytes_left = STORED_AT_ONCE_BYTES;
         for (index, bytes) in (self.first..).zip(&self.entries) {
             if !records.is_empty() && (records.len() == STORED_AT_ONCE_ENTRIES || bytes.len() > bytes_left) {
                 store.append(&std::mem::take(&mut records))?;
@@ -123,7 +129,10 @@ impl Memtable {
             });
         }
         store.append(&records)?;
-        self.values.iter().try_for_each(|(key, value)| store.save(*key, value))
+        for (key, value) in &self.values {
+            store.save(*key, value)?;
+        }
+        Ok(())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The log that a controller uses: a write-ahead journal and memtables in front of a store.
+//! The log that a controller uses. It is a write-ahead journal and memtables in front of a store, which is sled.
 //!
 //! ```text
 //! append, save, truncate, purge ──> memtable ──(sync)──> journal: one write, one fdatasync, then acknowledged
@@ -14,6 +14,7 @@ pub(crate) mod journal;
 pub(crate) mod journal_group;
 pub(crate) mod memtable;
 pub(crate) mod overlay;
+mod start;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use self::journal::{JOURNAL_BYTES_MAX, Journal};
 use self::memtable::Memtable;
 use self::overlay::Overlay;
+use self::start::JournalStart;
 use super::PURGE_STEP_ENTRIES;
 use super::extent::BatchBuilder;
 use super::flusher::IoMode;
@@ -33,13 +35,13 @@ use super::memory_log::check_sizes;
 use super::record::damaged;
 use super::{Log, MetaKey, Record};
 use crate::error::LogError;
-use crate::error::engine;
+use crate::error::engine_error;
 use crate::files::free_space::DISK_RESERVE_BYTES;
 use crate::files::free_space::{FreeSpace, SyncDelay};
 use pilothouse_domain::state::LogPosition;
 
-/// Free space that votes and truncations leave. They may use the rest of the reserve: they are small, and Raft makes no
-/// progress until they are durable.
+/// The free space that votes and truncations must leave. They may use the rest of the disk's reserve, because they are
+/// small, and Raft makes no progress until they are durable.
 const URGENT_RESERVE_BYTES: u64 = 4 * 1024 * 1024;
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long dropping the log waits for the store. The journal has everything that the store misses.
@@ -51,16 +53,16 @@ pub struct JournalSettings {
     pub io_mode: IoMode,
     pub free_space: FreeSpace,
     pub sync_delay: SyncDelay,
+    /// The size above which the journal switches to its other file.
     pub file_bytes_max: u64,
 }
 
 impl Default for JournalSettings {
     fn default() -> Self {
-        let (free_space, sync_delay) = (FreeSpace::of_disk(), SyncDelay::none());
         Self {
             io_mode: IoMode::Threads,
-            free_space,
-            sync_delay,
+            free_space: FreeSpace::of_disk(),
+            sync_delay: SyncDelay::none(),
             // Members have the same writes, and a majority should not move them to the store at the same moment.
             file_bytes_max: rand::random_range(JOURNAL_BYTES_MAX / 2..=JOURNAL_BYTES_MAX),
         }
@@ -76,10 +78,12 @@ pub struct JournaledLog {
     store_thread: Mutex<Option<JoinHandle<()>>>,
 }
 
+/// What the log shares with the thread that writes to the store.
 #[derive(Debug)]
 struct Shared {
     directory: PathBuf,
     store: Arc<dyn Log>,
+    /// The key of all journal groups, see [`journal_group`].
     key: u64,
     free_space: FreeSpace,
     memory: Mutex<Memory>,
@@ -87,13 +91,14 @@ struct Shared {
     changed: Condvar,
 }
 
+/// The part of the log that is in memory. Its lock is never held during a disk operation.
 #[derive(Debug)]
 struct Memory {
     log: Overlay,
     store: StoreState,
     /// Whether a sync or the close waits for the store to become idle.
     store_is_awaited: bool,
-    /// Set once the log accepts no more writes: the error that they return.
+    /// Once the log accepts no more writes, this is the error that they return.
     closed: Option<LogError>,
 }
 
@@ -122,22 +127,7 @@ impl JournaledLog {
             sync_delay,
             file_bytes_max,
         } = settings;
-        let JournalStart { group, key } = match store.load(MetaKey::JournalStart)? {
-            Some(value) if orderly => JournalStart::decode(&value)?,
-            Some(value) => Journal::check_complete(directory).and_then(|()| JournalStart::decode(&value))?,
-            None if Journal::exists(directory) => {
-                return Err(damaged("the log".into(), "its store has lost the start of the journal"));
-            }
-            None => {
-                let first = JournalStart {
-                    group: 0,
-                    key: rand::random(),
-                };
-                store.save(MetaKey::JournalStart, &first.encode())?;
-                store.sync()?;
-                first
-            }
-        };
+        let JournalStart { group, key } = JournalStart::load_or_create(directory, store.as_ref(), orderly)?;
         let (journal, unstored) = Journal::open(directory, key, group, free_space.clone(), file_bytes_max)?;
         if orderly && !unstored.is_empty() {
             return Err(damaged(
@@ -146,7 +136,9 @@ impl JournaledLog {
             ));
         }
         let mut replayed = Memtable::default();
-        unstored.iter().flatten().try_for_each(|write| replayed.replay(write))?;
+        for write in unstored.iter().flatten() {
+            replayed.replay(write)?;
+        }
         let shared = Shared {
             directory: directory.to_path_buf(),
             key,
@@ -161,7 +153,7 @@ impl JournaledLog {
             store,
         };
         if !unstored.is_empty() {
-            shared.write_to_store(&replayed, journal.last())?;
+            shared.write_to_store(&replayed, journal.last_group())?;
             shared.lock().log = Overlay::new(shared.store.as_ref())?;
         }
         while shared.store.purge_step()? {}
@@ -179,47 +171,50 @@ impl JournaledLog {
     pub fn close(&self) -> Result<(), LogError> {
         self.sync()?;
         let mut journal = self.journal.lock();
-        self.shared.wait_for_store(false)?;
-        let (writes, last_table) = {
-            let mut memory = self.shared.lock();
-            memory.closed = Some(LogError::Stopped);
-            (memory.log.take_pending(), memory.log.freeze())
-        };
-        // The store must never be ahead of the journal: after a crash, a replay would not fit.
+        self.shared.wait_for_store()?;
+        let mut memory = self.shared.lock();
+        memory.closed = Some(LogError::Stopped);
+        let writes = memory.log.take_pending();
+        let last_table = memory.log.freeze();
+        drop(memory);
+        // The store must never be ahead of the journal, because a replay after a crash would not fit.
         journal.write(&writes)?;
-        self.shared.write_to_store(&last_table, journal.last())
+        self.shared.write_to_store(&last_table, journal.last_group())
     }
 
-    /// Writes the pending writes to the journal. After a switch of its files, the store gets the memtable.
+    /// Writes the pending writes to the journal. If the journal has just switched its files, this also moves the
+    /// memtable to the store.
     fn write_group(&self, journal: &mut Journal) -> Result<(), LogError> {
-        let (writes, frozen) = {
-            let mut memory = self.shared.lock();
-            let writes = memory.log.take_pending();
-            let frozen = journal.has_switched().then(|| memory.log.freeze());
-            if frozen.is_some() {
-                memory.store = StoreState::Busy;
-            }
-            (writes, frozen)
-        };
+        let mut memory = self.shared.lock();
+        let writes = memory.log.take_pending();
+        let mut frozen = None;
+        if journal.has_switched() {
+            frozen = Some(memory.log.freeze());
+            memory.store = StoreState::Busy;
+        }
+        drop(memory);
         self.sync_delay.wait();
         journal.write(&writes).map_err(|error| self.shared.fail(error))?;
-        // Only now: the frozen memtable includes this group, and the store must never be ahead of the journal.
-        frozen
-            .map_or(Ok(()), |table| self.flush(table, journal.last()))
-            .map_err(|error| self.shared.fail(error))
+        // The frozen memtable includes this group, and the store must never be ahead of the journal. So the store gets
+        // the memtable only now.
+        if let Some(table) = frozen {
+            self.flush(table, journal.last_group())
+                .map_err(|error| self.shared.fail(error))?;
+        }
+        Ok(())
     }
 
     /// Writes a memtable to the store, which then has all groups up to `group`.
     fn flush(&self, table: Arc<Memtable>, group: u64) -> Result<(), LogError> {
         if self.io_mode == IoMode::Inline {
             let result = self.shared.write_to_store(&table, group);
-            self.shared.flushed(result.clone());
+            self.shared.finish_flush(result.clone());
             return result;
         }
         let shared = Arc::clone(&self.shared);
         let thread = thread::Builder::new().name("log store".into());
         let thread = thread.spawn(move || shared.flush_with_retry(&table, group));
-        let thread = thread.map_err(engine("start a thread for the log"))?;
+        let thread = thread.map_err(engine_error("start a thread for the log"))?;
         *self.store_thread.lock() = Some(thread);
         Ok(())
     }
@@ -237,26 +232,37 @@ impl Shared {
         error
     }
 
-    /// Waits until the store is idle. If `urgent`, returns at once whether it is.
-    fn wait_for_store(&self, urgent: bool) -> Result<bool, LogError> {
+    /// Returns whether the store is idle, without waiting for it.
+    fn is_store_idle(&self) -> Result<bool, LogError> {
+        let memory = self.lock();
+        match &memory.closed {
+            Some(error) => Err(error.clone()),
+            None => Ok(matches!(memory.store, StoreState::Idle)),
+        }
+    }
+
+    /// Waits until the store is idle. Fails if the log is closed, or if the store has no space.
+    fn wait_for_store(&self) -> Result<(), LogError> {
         let mut memory = self.lock();
         loop {
-            match (&memory.closed, &memory.store) {
-                (Some(error), _) => return Err(error.clone()),
-                (None, StoreState::Idle) => return Ok(true),
-                (None, _) if urgent => return Ok(false),
-                (None, StoreState::DiskFull(error)) => return Err(error.clone()),
-                (None, StoreState::Busy) => memory.store_is_awaited = true,
+            if let Some(error) = &memory.closed {
+                return Err(error.clone());
+            }
+            match &memory.store {
+                StoreState::Idle => return Ok(()),
+                StoreState::DiskFull(error) => return Err(error.clone()),
+                StoreState::Busy => memory.store_is_awaited = true,
             }
             self.changed.wait(&mut memory);
         }
     }
 
+    /// Writes a memtable to the store, records that the store now has all groups up to `group`, and syncs it.
     fn write_to_store(&self, table: &Memtable, group: u64) -> Result<(), LogError> {
         let free_bytes = self
             .free_space
             .free_bytes(&self.directory)
-            .map_err(engine("determine the free space"))?;
+            .map_err(engine_error("determine the free space"))?;
         let needed_bytes = DISK_RESERVE_BYTES.saturating_add(table.entry_bytes());
         if free_bytes < needed_bytes {
             return Err(LogError::DiskFull {
@@ -270,7 +276,7 @@ impl Shared {
         self.store.sync()
     }
 
-    fn flushed(&self, result: Result<(), LogError>) {
+    fn finish_flush(&self, result: Result<(), LogError>) {
         let mut memory = self.lock();
         memory.store_is_awaited = false;
         match result {
@@ -282,13 +288,12 @@ impl Shared {
         self.changed.notify_all();
     }
 
-    /// Frees the space of purged entries: of at least `written` ones, so that their number does not grow, and of more
-    /// until the store is needed. To free all that a snapshot covers takes seconds, and a sync that long counts as a
-    /// hung disk.
+    /// Frees the space of purged entries. It removes at least as many entries as were just `written`, so that the store
+    /// does not grow. Then it goes on only until the store is needed. Freeing all that a snapshot covers takes seconds,
+    /// and a sync that waits so long counts as a hung disk.
     fn purge(&self, written: u64) -> Result<(), LogError> {
-        let is_needed = |memory: &Memory| memory.store_is_awaited || memory.closed.is_some();
         let mut removed = 0;
-        while (removed < written || !is_needed(&self.lock())) && self.store.purge_step()? {
+        while (removed < written || !self.lock().needs_store()) && self.store.purge_step()? {
             removed += PURGE_STEP_ENTRIES;
         }
         Ok(())
@@ -296,53 +301,61 @@ impl Shared {
 
     /// Writes a memtable to the store, retrying while the disk is full, and then frees the space of purged entries.
     fn flush_with_retry(&self, table: &Memtable, group: u64) {
-        let purge = |()| self.purge(table.entry_count());
         loop {
-            match self.write_to_store(table, group).and_then(purge) {
+            let result = self
+                .write_to_store(table, group)
+                .and_then(|()| self.purge(table.entry_count()));
+            match result {
                 Err(full @ LogError::DiskFull { .. }) => {
                     tracing::warn!(%full, "cannot move the journal to the log store; retrying until the disk has space");
                     let mut memory = self.lock();
                     memory.store = StoreState::DiskFull(full);
                     self.changed.notify_all();
-                    let open = |memory: &mut Memory| memory.closed.is_none();
-                    self.changed.wait_while_for(&mut memory, open, DISK_FULL_RETRY_INTERVAL);
+                    self.changed.wait_while_for(
+                        &mut memory,
+                        |memory| memory.closed.is_none(),
+                        DISK_FULL_RETRY_INTERVAL,
+                    );
                     if memory.closed.is_some() {
                         return;
                     }
                     memory.store = StoreState::Busy;
                 }
-                result => return self.flushed(result),
+                result => return self.finish_flush(result),
             }
         }
     }
 
-    /// Reads a consistent range; `None` if entries were removed meanwhile, and the caller must retry.
+    /// Reads a consistent range, from the store and then from memory. Returns `None` if entries were removed during the
+    /// read, in which case the caller must retry.
     fn range(&self, start: u64, end: u64, bytes_max: usize) -> Result<Option<Vec<Record>>, LogError> {
-        let (wanted, removals) = {
-            let memory = self.lock();
-            (memory.log.extent().clamp(start, end), memory.log.removals())
-        };
+        let memory = self.lock();
+        let wanted = memory.log.extent().clamp(start, end);
+        let removals = memory.log.removals();
+        drop(memory);
         let mut batch = BatchBuilder::new(wanted.start, bytes_max);
         loop {
-            let stored = {
+            let only_in_store = {
                 let memory = self.lock();
                 if memory.log.removals() != removals {
                     return Ok(None);
                 }
                 memory.log.read(&mut batch, wanted.end)?
             };
-            let Some(stored) = stored else {
+            let Some(only_in_store) = only_in_store else {
                 return Ok(Some(batch.finish()));
             };
-            let read = self.store.range(stored.start, stored.end, batch.bytes_left());
+            let read = self
+                .store
+                .range(only_in_store.start, only_in_store.end, batch.bytes_left());
             if self.lock().log.removals() != removals {
                 return Ok(None);
             }
             let records = read?;
             if records.is_empty() {
                 return Err(LogError::Gap {
-                    expected: stored.start,
-                    found: stored.end,
+                    expected: only_in_store.start,
+                    found: only_in_store.end,
                 });
             }
             for record in records {
@@ -379,7 +392,7 @@ impl Log for JournaledLog {
         Ok(())
     }
 
-    /// Nothing to do: the store purges after each memtable.
+    /// There is nothing to do here, because the store purges after each memtable.
     fn purge_step(&self) -> Result<bool, LogError> {
         Ok(false)
     }
@@ -405,8 +418,14 @@ impl Log for JournaledLog {
         let Some(pending) = self.shared.lock().writable()?.pending() else {
             return Ok(());
         };
-        if !journal.fits(pending.bytes) && self.shared.wait_for_store(pending.urgent)? {
-            journal.switch_file()?;
+        if !journal.fits(pending.bytes) {
+            if !pending.urgent {
+                self.shared.wait_for_store()?;
+                journal.switch_file()?;
+            } else if self.shared.is_store_idle()? {
+                // An urgent write never waits for the store. If the store is busy, the active file grows instead.
+                journal.switch_file()?;
+            }
         }
         // The store needs about as much space as its missing writes take in the journal.
         let unstored_bytes = journal.unstored_bytes(matches!(self.shared.lock().store, StoreState::Idle));
@@ -420,28 +439,41 @@ impl Log for JournaledLog {
     }
 
     fn checkpoint(&self) -> bool {
-        self.checkpoint_if_due().unwrap_or_else(|error| {
-            // The next write reports it.
-            self.shared.fail(error);
-            false
-        })
+        match self.checkpoint_if_due() {
+            Ok(writes_wait) => writes_wait,
+            Err(error) => {
+                // The next write reports the error.
+                self.shared.fail(error);
+                false
+            }
+        }
     }
 
     fn mark(&self) {
-        // Without the lock, which syncs need.
-        let write = self.journal.lock().mark();
-        write.into_iter().for_each(|write| write());
+        let update = self.journal.lock().take_mark_update();
+        // The file is written without the journal's lock, which syncs need.
+        if let Some(update) = update {
+            update.write();
+        }
     }
 }
 
 impl Memory {
     fn writable(&mut self) -> Result<&mut Overlay, LogError> {
-        self.closed.clone().map_or(Ok(&mut self.log), Err)
+        match &self.closed {
+            Some(error) => Err(error.clone()),
+            None => Ok(&mut self.log),
+        }
+    }
+
+    /// Whether a sync or the close needs the store's thread to finish.
+    fn needs_store(&self) -> bool {
+        self.store_is_awaited || self.closed.is_some()
     }
 }
 
 impl Drop for JournaledLog {
-    /// Waits a limited time for the store: the journal has all acknowledged writes.
+    /// Waits only a limited time for the store, because the journal has all acknowledged writes.
     fn drop(&mut self) {
         self.shared.fail(LogError::Stopped);
         if let Some(thread) = self.store_thread.get_mut().take() {
@@ -455,35 +487,12 @@ pub(crate) fn salvage(directory: &Path, store: &dyn Log) -> Result<(), LogError>
     let Some(start) = store.load(MetaKey::JournalStart)? else {
         return Ok(());
     };
-    let (JournalStart { group, key }, mut replayed) = (JournalStart::decode(&start)?, Memtable::default());
-    let writes = Journal::valid_prefix(directory, key, group);
-    writes.iter().try_for_each(|write| replayed.replay(write))?;
+    let JournalStart { group, key } = JournalStart::decode(&start)?;
+    let mut replayed = Memtable::default();
+    for write in Journal::valid_prefix(directory, key, group) {
+        replayed.replay(&write)?;
+    }
     replayed.write_to(store)
-}
-
-/// The value of [`MetaKey::JournalStart`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct JournalStart {
-    /// The last group that is completely in the store.
-    group: u64,
-    /// The key of all groups, see [`super::journal_group`].
-    key: u64,
-}
-
-impl JournalStart {
-    fn encode(self) -> Vec<u8> {
-        [self.group.to_be_bytes(), self.key.to_be_bytes()].concat()
-    }
-
-    fn decode(value: &[u8]) -> Result<Self, LogError> {
-        let parsed = value.split_first_chunk().and_then(|(group, key)| {
-            Some(Self {
-                group: u64::from_be_bytes(*group),
-                key: u64::from_be_bytes(key.try_into().ok()?),
-            })
-        });
-        parsed.ok_or_else(|| damaged(MetaKey::JournalStart.to_string(), "its length is wrong"))
-    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The current log: two memtables over the store. In memory only; knows neither files nor threads.
+//! The current content of the log, as two memtables that lie over the store. It knows neither files nor threads.
 //!
 //! The frozen memtable stays until the next one is frozen, even when the store has its writes. Recent entries are
 //! therefore always read from memory.
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::journal_group::{self, Write};
 use super::memtable::Memtable;
 use crate::error::LogError;
-use crate::error::engine;
+use crate::error::engine_error;
 use crate::log::extent::{BatchBuilder, Extent};
 use crate::log::{Log, MetaKey, Record, record};
 use pilothouse_domain::state::LogPosition;
@@ -27,11 +27,12 @@ pub(crate) struct Overlay {
     values: BTreeMap<MetaKey, Vec<u8>>,
     /// Writes since the last [`Overlay::freeze`].
     active: Memtable,
-    /// Writes before that, which the store has or is about to get.
+    /// The writes before the last freeze, which the store has or is about to get.
     frozen: Arc<Memtable>,
+    /// The writes that wait for a sync.
     pending: Vec<Write>,
     pending_bytes: usize,
-    /// How often entries were truncated or purged.
+    /// How often entries were truncated or purged. A reader compares it to detect a removal during its read.
     removals: u64,
 }
 
@@ -49,7 +50,9 @@ impl Overlay {
     pub(crate) fn new(store: &dyn Log) -> Result<Self, LogError> {
         let mut values = BTreeMap::new();
         for key in VALUES {
-            values.extend(store.load(key)?.map(|value| (key, value)));
+            if let Some(value) = store.load(key)? {
+                values.insert(key, value);
+            }
         }
         Ok(Self {
             extent: Extent {
@@ -75,7 +78,7 @@ impl Overlay {
         let extent = self.extent.after_append(records)?;
         if self.pending_bytes > PENDING_BYTES_MAX {
             let full = io::Error::new(io::ErrorKind::TimedOut, "the disk does not keep up with the writes");
-            return Err(engine("append to the log")(full));
+            return Err(engine_error("append to the log")(full));
         }
         self.extent = extent;
         for record in records {
@@ -114,11 +117,13 @@ impl Overlay {
     }
 
     pub(crate) fn pending(&self) -> Option<PendingWrites> {
-        let is_vote = |write: &Write| matches!(write, Write::Save(MetaKey::Vote, _));
-        let with_vote = self.pending.iter().any(is_vote);
+        if self.pending.is_empty() {
+            return None;
+        }
+        let with_vote = self.pending.iter().any(Write::is_vote);
         let urgent = with_vote || self.pending.iter().any(|write| matches!(write, Write::RemoveFrom(_)));
         let bytes = journal_group::bytes_max(self.pending_bytes, with_vote) as u64;
-        (!self.pending.is_empty()).then_some(PendingWrites { bytes, urgent })
+        Some(PendingWrites { bytes, urgent })
     }
 
     pub(crate) fn take_pending(&mut self) -> Vec<Write> {
@@ -126,8 +131,8 @@ impl Overlay {
         std::mem::take(&mut self.pending)
     }
 
-    /// Freezes the active memtable and returns it, to be written to the store, which must already have the previous
-    /// one.
+    /// Freezes the active memtable, and returns it so that the caller writes it to the store. The store must already
+    /// have the memtable that was frozen before.
     pub(crate) fn freeze(&mut self) -> Arc<Memtable> {
         self.frozen = Arc::new(std::mem::take(&mut self.active));
         Arc::clone(&self.frozen)
@@ -148,14 +153,15 @@ impl Overlay {
     /// Index from which on all entries are in memory.
     fn in_memory_from(&self) -> u64 {
         match (self.frozen.indexes(), self.active.indexes()) {
+            // The active memtable continues the frozen one without a gap.
             (Some((first, beyond)), Some((next, _))) if first <= next && next <= beyond => first,
             (_, Some((first, _))) | (Some((first, _)), None) => first,
             (None, None) => u64::MAX,
         }
     }
 
-    /// Adds entries up to `end` to the batch. If the next one is only in the store, returns the range to read from
-    /// there first.
+    /// Adds the entries before `end` to the batch. If the next entry is only in the store, this adds nothing, and
+    /// returns the range that the caller must read from the store first.
     pub(crate) fn read(&self, batch: &mut BatchBuilder, end: u64) -> Result<Option<Range<u64>>, LogError> {
         let in_memory_from = self.in_memory_from();
         if batch.next() < end.min(in_memory_from) {
@@ -163,12 +169,12 @@ impl Overlay {
         }
         for index in batch.next()..end {
             let entry = self.active.entry(index).or_else(|| self.frozen.entry(index));
-            let bytes = entry
-                .ok_or(LogError::Gap {
+            let Some(bytes) = entry.cloned() else {
+                return Err(LogError::Gap {
                     expected: index,
                     found: end,
-                })?
-                .clone();
+                });
+            };
             if !batch.push(Record { index, bytes })? {
                 break;
             }

@@ -1,4 +1,4 @@
-//! `tail`: records next to the sled database how far the log had reached.
+//! The file `tail`, beside the sled database, records how far the log had reached.
 //!
 //! When sled finds a damaged part of its file, it assumes that a crash interrupted the write, and silently drops that
 //! part and everything after it, acknowledged entries included. With this file, the next start rejects a log that
@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::error::LogError;
-use crate::error::engine;
+use crate::error::engine_error;
 use crate::files::disk;
 use crate::log::record::damaged;
 
-/// Shortest interval between two updates while the log grows: each costs three fsyncs.
+/// The shortest interval between two updates while the log grows. Each update costs three fsyncs.
 const MARK_EVERY: Duration = Duration::from_millis(500);
 pub(crate) const FILE: &str = "tail";
 const TITLE: &str = "pilothouse log reaches";
@@ -41,7 +41,7 @@ impl LogEndMark {
         let marked = match fs::read_to_string(&path) {
             Ok(text) => Some(parse(&text).ok_or_else(|| damaged(path.display().to_string(), "it contains no index"))?),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(engine("read the end mark of the log")(error)),
+            Err(error) => return Err(engine_error("read the end mark of the log")(error)),
         };
         Ok(Self {
             path,
@@ -53,7 +53,7 @@ impl LogEndMark {
         })
     }
 
-    /// Rejects a log that ends at `last`, purged entries included, if it had reached further.
+    /// Rejects the log if it had once reached further than `last`, which is its end with purged entries included.
     pub(crate) fn check(&self, last: Option<u64>) -> Result<(), LogError> {
         match self.state.lock().marked {
             Some(marked) if last.is_none_or(|last| last < marked) => Err(LogError::Shortened {
@@ -70,7 +70,8 @@ impl LogEndMark {
         self.state.lock().truncations
     }
 
-    /// The log is durable up to `last`. Updates the mark if it is due; if that fails, the mark only stays older.
+    /// Notes that the log is durable up to `last`, and updates the mark if that is due. A failed update is harmless,
+    /// because the mark may be behind the log.
     pub(crate) fn synced(&self, last: u64, truncations: u64) {
         let mut state = self.state.lock();
         let due = state.truncations == truncations && state.written.is_none_or(|at| at.elapsed() >= MARK_EVERY);
@@ -79,7 +80,7 @@ impl LogEndMark {
         }
     }
 
-    /// The log is closed and ends at `last`.
+    /// Notes that the log is closed, and ends at `last`.
     pub(crate) fn closed(&self, last: u64) {
         let mut state = self.state.lock();
         if state.marked != Some(last) {
@@ -91,17 +92,15 @@ impl LogEndMark {
     pub(crate) fn lower(&self, last: Option<u64>) -> Result<(), LogError> {
         let mut state = self.state.lock();
         state.truncations += 1;
-        if state
-            .marked
-            .is_none_or(|marked| last.is_some_and(|last| marked <= last))
-        {
+        // `None` is less than any index.
+        if state.marked <= last {
             return Ok(());
         }
         let written = match last {
             Some(last) => disk::replace(&self.path, content(last).as_bytes()),
             None => fs::remove_file(&self.path).and_then(|()| disk::sync_parent(&self.path)),
         };
-        written.map_err(engine("lower the end mark of the log"))?;
+        written.map_err(engine_error("lower the end mark of the log"))?;
         state.marked = last;
         Ok(())
     }

@@ -1,30 +1,35 @@
-//! The log on sled 0.34, with workarounds for problems that we met:
+//! The log on sled 0.34. Opening it reads everything once, and checks the header, the checksums, and that no entry is
+//! missing.
 //!
-//! - `flush` does not fsync on Linux: [`Log::sync`] also calls `fdatasync` on the database file.
-//! - A crash while sled writes its recovery snapshot leaves a file that makes the database unopenable: it is removed
-//!   before opening.
-//! - sled moves pages larger than a quarter of a segment to `blobs/`, which it never syncs: entries are split into
-//!   parts, the segment size is chosen for them, and each sync checks that `blobs/` is empty.
-//! - sled silently drops a damaged part of its file and everything after it: `log_end_mark` and `vote_mark` detect lost
-//!   entries and votes.
-//! - The cache defaults to 1 GiB, and only the background flusher collects garbage: both are configured.
-//! - The cache checks its size only after many accesses, so large pages stay by the gigabyte: large entries make
-//!   additional accesses.
-//! - sled's lock can outlive the database, and sled does not wait for a lock: opening first waits in `file_lock`.
+//! This module works around these problems of sled:
 //!
-//! Opening reads everything once and checks header, checksums, and that no entry is missing.
+//! - `flush` does not fsync on Linux. So [`Log::sync`] also calls `fdatasync` on the database file.
+//! - sled moves pages larger than a quarter of a segment to `blobs/`, which it never syncs. So entries are split into
+//!   parts, the segment size is chosen for those parts, and each sync checks that `blobs/` is empty.
+//! - sled silently drops a damaged part of its file, and everything after it. `log_end_mark` and `vote_mark` detect the
+//!   lost entries and votes.
+//! - The cache defaults to 1 GiB, and only sled's background thread collects garbage. Both are configured here.
+//! - The cache checks its size only after many accesses, so gigabytes of large pages can stay in it. So each large
+//!   entry causes additional accesses.
+//! - A crash can leave half-written files with which sled does not open. `leftovers` removes them.
+//! - sled's lock can outlive the database, and sled does not wait for a lock. So opening first waits in `file_lock`.
 
 mod file_lock;
+mod keys;
+mod leftovers;
 pub(crate) mod log_end_mark;
 pub(crate) mod vote_mark;
 
 use std::fs::{self, File};
 use std::io;
+use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 
 use bytes::BytesMut;
 use parking_lot::RwLock;
 
+use self::keys::{KEY_BYTES, batches_of_whole_entries, entry_key, is_key_of, parse_key};
+use self::leftovers::{remove_unfinished_recovery, remove_unfinished_settings};
 use self::log_end_mark::LogEndMark;
 use self::vote_mark::VoteMark;
 use super::extent::{BatchBuilder, Extent};
@@ -32,7 +37,7 @@ use super::memory_log::check_sizes;
 use super::record::{self, damaged};
 use super::{Log, MetaKey, Record};
 use crate::error::LogError;
-use crate::error::engine;
+use crate::error::engine_error;
 use crate::files::disk;
 use crate::files::free_space::DISK_RESERVE_BYTES;
 use crate::files::stored_vote::StoredVote;
@@ -40,8 +45,8 @@ use pilothouse_domain::state::LogPosition;
 
 /// Size of sled's page cache. Small, because recent entries are read from memory, and older ones once and in order.
 const CACHE_BYTES: u64 = 8 * 1024 * 1024;
-/// Bytes of an entry for each additional access to its pages. Each of the cache's 256 shards evicts pages at its 64th
-/// access, so it then holds about two pages.
+/// An entry causes one additional access to its pages for each this many bytes. Each of the cache's 256 shards evicts
+/// pages at its 64th access, so a shard then holds about two pages.
 const BYTES_PER_ACCESS: usize = 2 * 1024;
 /// Interval at which sled's background thread writes and collects garbage. Must never be disabled.
 const FLUSH_EVERY_MS: u64 = 500;
@@ -49,13 +54,13 @@ const FLUSH_EVERY_MS: u64 = 500;
 /// parts of [`record::PART_BYTES_MAX`] (272 KiB) before it is split.
 const SEGMENT_BYTES: usize = 2 * 1024 * 1024;
 
-/// The trees. The numbers are their names on disk: add new ones, never change old ones.
+/// The trees of the database. The numbers are their names on disk: add new ones, never change old ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 enum KeySpace {
-    /// [`MetaKey`] -> value.
+    /// Maps a [`MetaKey`] to its value.
     Meta = 1,
-    /// Index and part -> part of an entry.
+    /// Maps an index and the number of a part to that part of the entry.
     Log = 2,
 }
 
@@ -64,7 +69,7 @@ pub struct SledLog {
     database: sled::Db,
     meta: sled::Tree,
     entries: sled::Tree,
-    /// The database file again, because sled offers no way to sync it.
+    /// A second handle of the database file, because sled offers no way to sync that file.
     file: File,
     extent: RwLock<Extent>,
     end_mark: LogEndMark,
@@ -79,43 +84,29 @@ impl std::fmt::Debug for SledLog {
     }
 }
 
-/// sled writes its settings and then their checksum. After a crash in between, it has to write both again.
-fn remove_unfinished_settings(path: &Path) -> std::io::Result<()> {
-    let is_unfinished = std::fs::read(path).is_ok_and(|text| text.ends_with(b"version: 0.34\n"));
-    if is_unfinished {
-        std::fs::remove_file(path)
-    } else {
-        Ok(())
-    }
-}
-
 impl SledLog {
     /// Opens or creates the log in `directory`, and checks all of it. Leaves a damaged or incomplete log unchanged.
     pub fn open(directory: &Path) -> Result<Self, LogError> {
         check_free_space(directory.parent().unwrap_or(directory))?;
         file_lock::wait_for_release(&directory.join("db"), file_lock::RELEASE_TIMEOUT)
-            .map_err(engine("open the log"))?;
-        remove_unfinished_recovery(directory).map_err(engine("clear an unfinished recovery of the log"))?;
+            .map_err(engine_error("open the log"))?;
+        remove_unfinished_recovery(directory).map_err(engine_error("clear an unfinished recovery of the log"))?;
         let settings = directory.join("conf");
-        remove_unfinished_settings(&settings).map_err(engine("clear the unfinished settings of the log"))?;
+        remove_unfinished_settings(&settings).map_err(engine_error("clear the unfinished settings of the log"))?;
         let database = sled::Config::new()
             .path(directory)
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(Some(FLUSH_EVERY_MS))
             .segment_size(SEGMENT_BYTES)
             .open()
-            .map_err(|error| broken("open the log", error))?;
+            .map_err(|error| sled_error("open the log", error))?;
         // sled never syncs this file, and does not open without the end of it.
         File::open(&settings)
             .and_then(|file| file.sync_all())
-            .map_err(engine("sync the settings of the log"))?;
-        let open_tree = |space: KeySpace| {
-            database
-                .open_tree([space as u8])
-                .map_err(|error| broken("open a key space of the log", error))
-        };
-        let (meta, entries) = (open_tree(KeySpace::Meta)?, open_tree(KeySpace::Log)?);
-        let file = File::open(directory.join("db")).map_err(engine("open the file of the log"))?;
+            .map_err(engine_error("sync the settings of the log"))?;
+        let meta = open_tree(&database, KeySpace::Meta)?;
+        let entries = open_tree(&database, KeySpace::Log)?;
+        let file = File::open(directory.join("db")).map_err(engine_error("open the file of the log"))?;
         let log = Self {
             directory: directory.to_path_buf(),
             database,
@@ -126,20 +117,22 @@ impl SledLog {
             end_mark: LogEndMark::open(directory)?,
             vote_mark: VoteMark::open(directory)?,
         };
-        let extent = log.inspect()?;
+        let extent = log.verify_all()?;
         log.end_mark.check(extent.end())?;
-        let vote = log.load(MetaKey::Vote)?;
-        log.vote_mark
-            .check(vote.map(|vote| StoredVote::decode(&vote)).transpose()?)?;
+        let vote = log
+            .load(MetaKey::Vote)?
+            .map(|vote| StoredVote::decode(&vote))
+            .transpose()?;
+        log.vote_mark.check(vote)?;
         *log.extent.write() = extent;
         // Also updates a vote mark that is behind.
         log.sync()?;
-        disk::sync_parent(directory).map_err(engine("sync the directory of the log"))?;
+        disk::sync_parent(directory).map_err(engine_error("sync the directory of the log"))?;
         Ok(log)
     }
 
     /// Reads the whole log, checks it, and returns its extent.
-    fn inspect(&self) -> Result<Extent, LogError> {
+    fn verify_all(&self) -> Result<Extent, LogError> {
         for key in [MetaKey::Header, MetaKey::Vote, MetaKey::Committed] {
             self.load(key)?;
         }
@@ -150,8 +143,8 @@ impl SledLog {
             purged: purged.transpose()?,
             ..Extent::default()
         };
-        extent.stored_from = self.first_stored()?.unwrap_or(0).min(extent.first());
-        for (expected, record) in (extent.first()..).zip(self.read(key(extent.first(), 0)..)) {
+        extent.stored_from = self.first_stored_index()?.unwrap_or(0).min(extent.first());
+        for (expected, record) in (extent.first()..).zip(self.read_entries(entry_key(extent.first(), 0)..)) {
             let found = record?.index;
             if found != expected {
                 return Err(LogError::Gap { expected, found });
@@ -161,50 +154,55 @@ impl SledLog {
         Ok(extent)
     }
 
-    fn first_stored(&self) -> Result<Option<u64>, LogError> {
-        let first = self.entries.first().map_err(|error| broken("read the log", error))?;
-        first
-            .map(|(found, _)| parse_key(&found).map(|(index, _)| index))
-            .transpose()
+    fn first_stored_index(&self) -> Result<Option<u64>, LogError> {
+        let Some((first_key, _)) = self
+            .entries
+            .first()
+            .map_err(|error| sled_error("read the log", error))?
+        else {
+            return Ok(None);
+        };
+        let (index, _) = parse_key(&first_key)?;
+        Ok(Some(index))
     }
 
     /// Reads the entries in a range of keys: joins their parts and checks them.
-    fn read(
+    fn read_entries(
         &self,
         keys: impl std::ops::RangeBounds<[u8; KEY_BYTES]>,
     ) -> impl Iterator<Item = Result<Record, LogError>> {
         let mut parts = self.entries.range(keys).peekable();
-        std::iter::from_fn(move || {
-            let (index, mut joined) = match parts.next()?.map_err(|error| broken("read the log", error)) {
-                Ok((found, part)) => match parse_key(&found) {
-                    Ok((index, 0)) => (index, BytesMut::from(&part[..])),
-                    Ok((index, _)) => {
-                        return Some(Err(damaged(format!("log entry {index}"), "its first part is missing")));
-                    }
-                    Err(error) => return Some(Err(error)),
-                },
-                Err(error) => return Some(Err(error)),
-            };
-            let next_part = |next: &sled::Result<(sled::IVec, sled::IVec)>| match next {
-                Ok((found, _)) => parse_key(found).is_ok_and(|(of, _)| of == index),
-                Err(_) => true,
-            };
-            while let Some(next) = parts.next_if(next_part) {
-                match next {
-                    Ok((_, part)) => joined.extend_from_slice(&part),
-                    Err(error) => return Some(Err(broken("read the log", error))),
-                }
-            }
-            self.let_cache_evict(index, joined.len());
-            Some(record::decode_entry(index, joined.freeze()).map(|bytes| Record { index, bytes }))
-        })
+        std::iter::from_fn(move || self.next_entry(&mut parts).transpose())
+    }
+
+    /// Takes the parts of the next entry from `parts`, and decodes that entry.
+    fn next_entry(&self, parts: &mut Peekable<sled::Iter>) -> Result<Option<Record>, LogError> {
+        let Some(first) = parts.next() else {
+            return Ok(None);
+        };
+        let (first_key, first_part) = first.map_err(|error| sled_error("read the log", error))?;
+        let (index, part_number) = parse_key(&first_key)?;
+        if part_number != 0 {
+            return Err(damaged(format!("log entry {index}"), "its first part is missing"));
+        }
+        let mut joined = BytesMut::from(&first_part[..]);
+        // An error is taken from the iterator too, so that it is reported.
+        while let Some(next) = parts.next_if(|next| next.as_ref().map_or(true, |(key, _)| is_key_of(key, index))) {
+            let (_, part) = next.map_err(|error| sled_error("read the log", error))?;
+            joined.extend_from_slice(&part);
+        }
+        self.let_cache_evict(index, joined.len());
+        let bytes = record::decode_entry(index, joined.freeze())?;
+        Ok(Some(Record { index, bytes }))
     }
 
     /// Accesses the pages of an entry that was just read or written, in proportion to its size.
     fn let_cache_evict(&self, index: u64, bytes: usize) {
         for offset in (BYTES_PER_ACCESS..bytes).step_by(BYTES_PER_ACCESS) {
             // Only the access matters. The next read or write reports a failure.
-            let _ = self.entries.get(key(index, (offset / record::PART_BYTES_MAX) as u16));
+            let _ = self
+                .entries
+                .get(entry_key(index, (offset / record::PART_BYTES_MAX) as u16));
         }
     }
 
@@ -217,43 +215,36 @@ impl SledLog {
         } else {
             keys.collect()
         };
-        let found = found.map_err(|error| broken("read the log", error))?;
-        for keys in whole_entries(&found, REMOVED_PER_BATCH) {
+        let found = found.map_err(|error| sled_error("read the log", error))?;
+        for keys in batches_of_whole_entries(&found, REMOVED_PER_BATCH) {
             let mut batch = sled::Batch::default();
-            keys.iter().for_each(|key| batch.remove(key));
+            for key in keys {
+                batch.remove(key);
+            }
             self.entries
                 .apply_batch(batch)
-                .map_err(|error| broken("remove entries from the log", error))?;
+                .map_err(|error| sled_error("remove entries from the log", error))?;
         }
         Ok(())
     }
 }
 
-/// Fewest keys in a batch of removals. Small, because a batch blocks all other access to the database.
-const REMOVED_PER_BATCH: usize = 256;
-
-/// Splits keys, in either order, into batches of at least `about` keys without splitting an entry.
-fn whole_entries<K: AsRef<[u8]>>(keys: &[K], about: usize) -> impl Iterator<Item = &[K]> {
-    let mut rest = keys;
-    std::iter::from_fn(move || {
-        let index = |key: &K| key.as_ref().first_chunk::<8>().copied();
-        let least = about.min(rest.len());
-        let same = rest[least..]
-            .iter()
-            .take_while(|key| least > 0 && index(key) == index(&rest[least - 1]))
-            .count();
-        let (piece, after) = rest.split_at(least + same);
-        rest = after;
-        (!piece.is_empty()).then_some(piece)
-    })
+fn open_tree(database: &sled::Db, space: KeySpace) -> Result<sled::Tree, LogError> {
+    database
+        .open_tree([space as u8])
+        .map_err(|error| sled_error("open a key space of the log", error))
 }
+
+/// A batch of removals ends at the first entry boundary after this many keys. The number is small, because a batch
+/// blocks all other access to the database.
+const REMOVED_PER_BATCH: usize = 256;
 
 impl Log for SledLog {
     fn load(&self, key: MetaKey) -> Result<Option<Vec<u8>>, LogError> {
         let value = self
             .meta
             .get([key.byte()])
-            .map_err(|error| broken("read the log", error))?;
+            .map_err(|error| sled_error("read the log", error))?;
         value.map(|value| record::decode_meta(key, &value)).transpose()
     }
 
@@ -262,8 +253,10 @@ impl Log for SledLog {
         let value = record::encode_meta(key, value);
         self.meta
             .insert([key.byte()], value)
-            .map_err(|error| broken("write to the log", error))?;
-        vote.into_iter().for_each(|vote| self.vote_mark.saved(vote));
+            .map_err(|error| sled_error("write to the log", error))?;
+        if let Some(vote) = vote {
+            self.vote_mark.saved(vote);
+        }
         Ok(())
     }
 
@@ -273,18 +266,20 @@ impl Log for SledLog {
         let mut batch = sled::Batch::default();
         for Record { index, bytes } in records {
             for (part, content) in record::parts(&record::encode_entry(*index, bytes)) {
-                batch.insert(&key(*index, part), content);
+                batch.insert(&entry_key(*index, part), content);
             }
         }
         self.entries
             .apply_batch(batch)
-            .map_err(|error| broken("append to the log", error))?;
+            .map_err(|error| sled_error("append to the log", error))?;
         for Record { index, bytes } in records {
             self.let_cache_evict(*index, bytes.len());
         }
-        // Updates only what an append changes: a purge step may have changed the rest meanwhile.
+        // Only the fields that an append changes are updated, because a purge step may have changed the others
+        // meanwhile.
         let mut current = self.extent.write();
-        (current.begin, current.last) = (extent.begin, extent.last);
+        current.begin = extent.begin;
+        current.last = extent.last;
         Ok(())
     }
 
@@ -294,7 +289,7 @@ impl Log for SledLog {
         let next = extent.after_truncation(index);
         self.end_mark.lower(next.end())?;
         let removed_from = next.last.map_or(next.first(), |last| last.saturating_add(1));
-        self.remove(key(removed_from, 0).., true)?;
+        self.remove(entry_key(removed_from, 0).., true)?;
         *extent = next;
         Ok(())
     }
@@ -311,8 +306,8 @@ impl Log for SledLog {
         let Some((from, to)) = self.extent.read().purge_step() else {
             return Ok(false);
         };
-        self.remove(key(from, 0)..key(to, 0), false)?;
-        let stored_from = self.first_stored()?;
+        self.remove(entry_key(from, 0)..entry_key(to, 0), false)?;
+        let stored_from = self.first_stored_index()?;
         let mut extent = self.extent.write();
         extent.stored_from = stored_from.unwrap_or(u64::MAX).max(to).min(extent.first());
         Ok(extent.purge_step().is_some())
@@ -323,7 +318,7 @@ impl Log for SledLog {
         let extent = self.extent.read();
         let wanted = extent.clamp(start, end);
         let mut batch = BatchBuilder::new(wanted.start, bytes_max);
-        for record in self.read(key(wanted.start, 0)..key(wanted.end, 0)) {
+        for record in self.read_entries(entry_key(wanted.start, 0)..entry_key(wanted.end, 0)) {
             if !batch.push(record?)? {
                 break;
             }
@@ -341,25 +336,27 @@ impl Log for SledLog {
 
     fn sync(&self) -> Result<(), LogError> {
         check_free_space(&self.directory)?;
-        // Read before the flush, which does not cover later writes.
-        let (truncations, end, vote) = (
-            self.end_mark.truncations(),
-            self.extent.read().end(),
-            self.vote_mark.unmarked(),
-        );
-        self.database.flush().map_err(|error| broken("write the log", error))?;
-        self.file.sync_data().map_err(engine("sync the log"))?;
-        match has_blobs(&self.directory) {
-            Ok(false) => {
-                end.into_iter().for_each(|end| self.end_mark.synced(end, truncations));
-                vote.map_or(Ok(()), |vote| self.vote_mark.synced(vote))
-            }
-            Ok(true) => Err(damaged(
+        // These values are read before the flush, which does not cover later writes.
+        let truncations = self.end_mark.truncations();
+        let end = self.extent.read().end();
+        let vote = self.vote_mark.unmarked();
+        self.database
+            .flush()
+            .map_err(|error| sled_error("write the log", error))?;
+        self.file.sync_data().map_err(engine_error("sync the log"))?;
+        if has_blobs(&self.directory).map_err(engine_error("list the directory of the log"))? {
+            return Err(damaged(
                 "the log".into(),
                 "sled moved a part of it to blobs/, which it never syncs",
-            )),
-            Err(error) => Err(engine("list the directory of the log")(error)),
+            ));
         }
+        if let Some(end) = end {
+            self.end_mark.synced(end, truncations);
+        }
+        if let Some(vote) = vote {
+            self.vote_mark.synced(vote)?;
+        }
+        Ok(())
     }
 }
 
@@ -367,54 +364,20 @@ impl Drop for SledLog {
     /// Updates the end mark, so that the next start notices even the loss of the last entry.
     fn drop(&mut self) {
         let end = self.extent.read().end();
-        if self.database.flush().is_ok() && self.file.sync_data().is_ok() {
-            end.into_iter().for_each(|end| self.end_mark.closed(end));
+        let is_synced = self.database.flush().is_ok() && self.file.sync_data().is_ok();
+        if is_synced && let Some(end) = end {
+            self.end_mark.closed(end);
         }
     }
 }
 
-const KEY_BYTES: usize = 8 + 2;
-
-/// Index and part, both big-endian, so that keys sort in log order.
-fn key(index: u64, part: u16) -> [u8; KEY_BYTES] {
-    let mut key = [0; KEY_BYTES];
-    key[..8].copy_from_slice(&index.to_be_bytes());
-    key[8..].copy_from_slice(&part.to_be_bytes());
-    key
-}
-
-fn parse_key(key: &[u8]) -> Result<(u64, u16), LogError> {
-    let parsed = key
-        .split_first_chunk()
-        .and_then(|(index, part)| Some((u64::from_be_bytes(*index), u16::from_be_bytes(part.try_into().ok()?))));
-    parsed.ok_or_else(|| damaged("the log".into(), "it has a key that is not an index"))
-}
-
 fn check_free_space(path: &Path) -> Result<(), LogError> {
-    let free_bytes = disk::free_bytes(path).map_err(engine("determine the free space"))?;
+    let free_bytes = disk::free_bytes(path).map_err(engine_error("determine the free space"))?;
     if free_bytes < DISK_RESERVE_BYTES {
         return Err(LogError::DiskFull {
             free_bytes,
             needed_bytes: DISK_RESERVE_BYTES,
         });
-    }
-    Ok(())
-}
-
-/// Removes `snap.*.generating`, which a crash leaves behind and sled takes for corruption. A complete recovery snapshot
-/// still exists: sled removes the old one only after it renamed the new one.
-fn remove_unfinished_recovery(directory: &Path) -> io::Result<()> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
-        let path = entry?.path();
-        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if name.starts_with("snap.") && name.ends_with(".generating") {
-            tracing::warn!(file = %path.display(), "removing an incomplete recovery file of the log, left by a crash");
-            fs::remove_file(&path)?;
-        }
     }
     Ok(())
 }
@@ -426,11 +389,11 @@ fn has_blobs(directory: &Path) -> io::Result<bool> {
     }
 }
 
-fn broken(operation: &'static str, error: sled::Error) -> LogError {
+fn sled_error(operation: &'static str, error: sled::Error) -> LogError {
     match error {
-        sled::Error::Io(source) => engine(operation)(source),
+        sled::Error::Io(source) => engine_error(operation)(source),
         sled::Error::Corruption { .. } => damaged("the log".into(), "sled reports corruption"),
-        other => engine(operation)(io::Error::other(other)),
+        other => engine_error(operation)(io::Error::other(other)),
     }
 }
 
@@ -443,11 +406,11 @@ mod tests {
         // Entry 3 has the largest possible number of parts.
         let parts = |index| if index == 3 { 65 } else { 2 };
         let mut keys: Vec<_> = (0..10)
-            .flat_map(|index| (0..parts(index)).map(move |part| key(index, part)))
+            .flat_map(|index| (0..parts(index)).map(move |part| entry_key(index, part)))
             .collect();
         for _ in 0..2 {
             for about in [1, 7, 10, 1000] {
-                let batches: Vec<_> = whole_entries(&keys, about).collect();
+                let batches: Vec<_> = batches_of_whole_entries(&keys, about).collect();
                 assert_eq!(batches.concat(), keys);
                 for pair in batches.windows(2) {
                     let (last, next) = (pair[0].last().unwrap(), pair[1].first().unwrap());

@@ -1,9 +1,9 @@
-//! `voted`: records next to the sled database the newest acknowledged vote.
+//! The file `voted`, beside the sled database, records the newest acknowledged vote.
 //!
-//! When sled finds a damaged part of its file, it silently drops that part and everything after it. The end mark of the
-//! log does not cover a vote, which is no entry: if a vote came after the last entry, it could be lost, and this
-//! controller could vote for another candidate in the same term. With this file, the next start rejects a log whose
-//! vote is older than the acknowledged one.
+//! When sled finds a damaged part of its file, it silently drops that part and everything after it. The log's end mark
+//! covers only entries. So a vote that came after the last entry could be lost, and this controller could vote for
+//! another candidate in the same term. With this file, the next start rejects a log whose vote is older than the
+//! acknowledged vote.
 //!
 //! The mark is written after the vote is durable in the engine and before it is acknowledged, so it is never ahead. It
 //! may be behind: after a crash between the two, or if an older build, which does not write this file, used the
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 
 use crate::error::LogError;
-use crate::error::engine;
+use crate::error::engine_error;
 use crate::files::disk;
 use crate::files::stored_vote::StoredVote;
 use crate::log::MetaKey;
@@ -67,7 +67,7 @@ impl VoteMark {
                 Some(vote.ok_or_else(|| damaged(path.display().to_string(), "it contains no vote"))?)
             }
             Err(error) if error.kind() == ErrorKind::NotFound => None,
-            Err(error) => return Err(engine("read the vote mark of the log")(error)),
+            Err(error) => return Err(engine_error("read the vote mark of the log")(error)),
         };
         Ok(Self {
             path,
@@ -78,9 +78,8 @@ impl VoteMark {
     /// Rejects a log whose vote `held` is older than the acknowledged one.
     pub(crate) fn check(&self, held: Option<StoredVote>) -> Result<(), LogError> {
         let mut votes = self.votes.lock();
-        if let Some(marked) = votes
-            .marked
-            .filter(|marked| held.is_none_or(|held| !held.covers(*marked)))
+        if let Some(marked) = votes.marked
+            && held.is_none_or(|held| !held.covers(marked))
         {
             return Err(LogError::VoteLost { marked, held });
         }
@@ -88,7 +87,7 @@ impl VoteMark {
         Ok(())
     }
 
-    /// The engine has stored this vote, but not synced it yet.
+    /// Notes that the engine has stored this vote, but has not synced it yet.
     pub(crate) fn saved(&self, vote: StoredVote) {
         self.votes.lock().saved = Some(vote);
     }
@@ -99,14 +98,14 @@ impl VoteMark {
         votes.saved.filter(|saved| votes.marked != Some(*saved))
     }
 
-    /// The engine has synced this vote. Once this returns, the mark covers it, even if a concurrent sync wrote the
-    /// mark.
+    /// Notes that the engine has synced this vote. Once this returns, the mark covers the vote, even if a concurrent
+    /// sync wrote the mark.
     pub(crate) fn synced(&self, vote: StoredVote) -> Result<(), LogError> {
         let mut votes = self.votes.lock();
         if votes.marked.is_some_and(|marked| marked.covers(vote)) {
             return Ok(());
         }
-        disk::replace(&self.path, vote.encode().as_bytes()).map_err(engine("write the vote mark of the log"))?;
+        disk::replace(&self.path, vote.encode().as_bytes()).map_err(engine_error("write the vote mark of the log"))?;
         votes.marked = Some(vote);
         Ok(())
     }
