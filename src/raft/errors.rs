@@ -1,4 +1,4 @@
-//! Errors of this module, one enum for each boundary.
+//! The errors of this crate, with one enum for each boundary.
 
 use std::time::Duration;
 
@@ -19,6 +19,14 @@ pub enum StartError {
     Runtime(#[source] std::io::Error),
     #[error("cannot start Raft from the data directory: {reason}")]
     Storage { reason: String },
+}
+
+impl StartError {
+    pub(crate) fn storage(reason: impl ToString) -> Self {
+        Self::Storage {
+            reason: reason.to_string(),
+        }
+    }
 }
 
 /// Why a proposal or a read has no result.
@@ -57,7 +65,7 @@ fn leader_hint(leader: Option<ControllerId>) -> String {
 pub enum ChangeError {
     #[error("this controller does not lead{}", leader_hint(*leader))]
     NotLeader { leader: Option<ControllerId> },
-    /// It still leads, but its lease has ended.
+    /// This controller still leads, but its lease has ended.
     #[error("no majority of the controllers can be reached: bring them back")]
     NoQuorum,
     #[error("the membership changed since this was planned: look at `pilothouse cluster members`, then try again")]

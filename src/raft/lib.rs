@@ -1,9 +1,9 @@
-//! Raft: log store, state machine, peer protocol, and membership changes. The only module that knows openraft.
+//! Raft's log store, state machine, peer protocol and membership changes. This is the only crate that knows openraft.
 //!
-//! No type of openraft reaches disk or wire: [`types`] sets its type parameters, and conversions write our own messages
-//! (`proto/store.proto`, `proto/peer.proto`). This module does not know routers.
+//! No type of openraft reaches the disk or the wire. [`types`] sets openraft's type parameters, and conversions write
+//! our own messages (`proto/store.proto`, `proto/peer.proto`). This crate does not know routers.
 //!
-//! [`Node`] is the interface for the rest of the daemon. Each row uses only those above it.
+//! [`Node`] is the interface for the rest of the daemon. Each folder in this table uses only the folders above it.
 //!
 //! | folder | content |
 //! |---|---|

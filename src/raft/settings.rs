@@ -186,7 +186,7 @@ impl NodeSettings {
         let id = self.id.ok_or(InvalidSettings::NoId)?;
         let own = members
             .iter()
-            .find(|m| m.id == id)
+            .find(|member| member.id == id)
             .ok_or(InvalidSettings::NotAmongInitialMembers { id })?;
         if own.name != self.name {
             return Err(InvalidSettings::NameDiffers {
@@ -210,11 +210,13 @@ impl NodeSettings {
         Ok(())
     }
 
-    /// openraft's configuration. Its timeouts only limit how late an answer may be: `elections` has the timers.
+    /// Returns openraft's configuration. Its timeouts only limit how late an answer may be, because `elections` has the
+    /// timers.
     ///
-    /// Pre-vote is on, so that a controller that was away cannot depose a working leader. Leader restore is off: the
-    /// log of a restarted leader may lack entries that the others committed in its term, and it would assign the same
-    /// (term, index) again to other entries, which followers cannot tell apart.
+    /// Pre-vote is on, so that a controller that was away cannot depose a working leader.
+    ///
+    /// Leader restore is off, because the log of a restarted leader may lack entries that the others committed in its
+    /// term. It would then assign the same term and index to other entries, which followers cannot tell apart.
     pub(super) fn raft(&self, id: ControllerId) -> Config {
         let limits = Limits::of(self.timing());
         Config {
@@ -237,8 +239,9 @@ impl NodeSettings {
     }
 }
 
-/// A member's own threshold for snapshots: between three quarters of `limit` and all of it. Members have the same log,
-/// and a snapshot slows a disk, so with one threshold every commit would wait for a slow disk meanwhile.
+/// Returns a member's own threshold for snapshots, which is between three quarters of `limit` and all of it. A snapshot
+/// slows a disk, and all members have the same log. With one threshold they would write their snapshots together, and
+/// every commit would wait for a slow disk.
 pub(super) const fn staggered(limit: u64, id: ControllerId) -> u64 {
     limit - limit / 16 * ((id.get() - 1) % 5)
 }
@@ -265,14 +268,9 @@ pub struct Seams {
 
 impl Default for Seams {
     fn default() -> Self {
-        let since_1970 = || {
-            SystemTime::now()
-                .duration_since(SystemTime::UNIX_EPOCH)
-                .unwrap_or_default()
-        };
         Self {
             dialer: Arc::new(Tcp),
-            clock: Arc::new(move || millis(since_1970())),
+            clock: Arc::new(|| millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())),
             random: Arc::new(rand::random::<u32>),
             runtime: None,
             free_space: FreeSpace::of_disk(),

@@ -1,4 +1,5 @@
-//! Commands: domain <-> disk. In `proto/store.proto`, add new field numbers and never change old ones.
+//! Converts commands to and from their stored form. In `proto/store.proto`, add new field numbers and never change old
+//! ones.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -26,7 +27,7 @@ impl From<Command> for EncodedCommand {
 }
 
 /// Decodes a command and keeps its encoding.
-pub(super) fn decode_kept(bytes: Bytes) -> Result<EncodedCommand, CodecError> {
+pub(super) fn decode_keeping_bytes(bytes: Bytes) -> Result<EncodedCommand, CodecError> {
     let command = decode(store::Command::decode(&*bytes)?)?.into();
     Ok(EncodedCommand { command, bytes })
 }
@@ -39,7 +40,10 @@ pub(super) fn encode(command: &Command) -> store::Command {
             level: level.get(),
         }),
         Change::Register(registrations) => Wire::Register(store::Register {
-            registrations: registrations.iter().map(|one| encode_registration(one)).collect(),
+            registrations: registrations
+                .iter()
+                .map(|registration| encode_registration(registration))
+                .collect(),
         }),
         Change::Forget(router) => Wire::Forget(store::Forget {
             router_id: router.to_string(),
@@ -66,15 +70,18 @@ pub(super) fn encode(command: &Command) -> store::Command {
         Change::RevokeToken(id) => Wire::RevokeToken(store::RevokeToken {
             id: id.to_bytes().into(),
         }),
-        Change::Invite(id, one) => Wire::Invite(invitation::encode((id, one))),
-        Change::Define(all) => Wire::Define(definitions::encode(all)),
-        Change::MarkGone(all) => Wire::MarkGone(store::MarkGone {
-            routers: all.iter().map(|(id, since_ms)| (id.to_string(), *since_ms)).collect(),
-        }),
-        Change::NoteRouters(all) => Wire::NoteRouters(store::NoteRouters {
-            routers: all
+        Change::Invite(id, invitation) => Wire::Invite(invitation::encode(id, invitation)),
+        Change::Define(definitions) => Wire::Define(definitions::encode(definitions)),
+        Change::MarkGone(routers) => Wire::MarkGone(store::MarkGone {
+            routers: routers
                 .iter()
-                .map(|(id, one)| (id.to_string(), encode_notes(one)))
+                .map(|(id, since_ms)| (id.to_string(), *since_ms))
+                .collect(),
+        }),
+        Change::NoteRouters(routers) => Wire::NoteRouters(store::NoteRouters {
+            routers: routers
+                .iter()
+                .map(|(id, notes)| (id.to_string(), encode_notes(notes)))
                 .collect(),
         }),
     };
@@ -86,9 +93,10 @@ pub(super) fn encode(command: &Command) -> store::Command {
 
 pub(super) fn decode(command: store::Command) -> Result<Command, CodecError> {
     use store::command::Change as Wire;
-    let change = match command.change.ok_or(CodecError::Absent {
+    let stored_change = command.change.ok_or(CodecError::Absent {
         what: "the command's change",
-    })? {
+    })?;
+    let change = match stored_change {
         Wire::Found(found) => {
             check_level(found.level)?;
             Change::Found {
@@ -100,7 +108,7 @@ pub(super) fn decode(command: store::Command) -> Result<Command, CodecError> {
             let registrations = batch
                 .registrations
                 .into_iter()
-                .map(|one| Ok(decode_registration(one)?.into()));
+                .map(|registration| Ok(decode_registration(registration)?.into()));
             Change::Register(registrations.collect::<Result<_, CodecError>>()?)
         }
         Wire::Forget(forget) => Change::Forget(decode_router_id(forget.router_id)?),
@@ -123,15 +131,22 @@ pub(super) fn decode(command: store::Command) -> Result<Command, CodecError> {
             lift: drain.lift,
         },
         Wire::RevokeToken(revoke) => Change::RevokeToken(token::decode_id(&revoke.id)?),
-        Wire::Invite(one) => invitation::decode(one).map(|(id, one)| Change::Invite(id, one.into()))?,
-        Wire::Define(all) => Change::Define(definitions::decode(all)?.into()),
-        Wire::MarkGone(all) => {
-            let each = |(id, since_ms)| Ok((decode_router_id(id)?, since_ms));
-            Change::MarkGone(all.routers.into_iter().map(each).collect::<Result<_, CodecError>>()?)
+        Wire::Invite(stored) => {
+            let (id, invitation) = invitation::decode(stored)?;
+            Change::Invite(id, invitation.into())
         }
-        Wire::NoteRouters(all) => {
-            let each = |(id, notes)| Ok((decode_router_id(id)?, decode_notes(&notes)));
-            Change::NoteRouters(all.routers.into_iter().map(each).collect::<Result<_, CodecError>>()?)
+        Wire::Define(stored) => Change::Define(definitions::decode(stored)?.into()),
+        Wire::MarkGone(store::MarkGone { routers }) => {
+            let routers = routers
+                .into_iter()
+                .map(|(id, since_ms)| Ok((decode_router_id(id)?, since_ms)));
+            Change::MarkGone(routers.collect::<Result<_, CodecError>>()?)
+        }
+        Wire::NoteRouters(store::NoteRouters { routers }) => {
+            let routers = routers
+                .into_iter()
+                .map(|(id, notes)| Ok((decode_router_id(id)?, decode_notes(&notes))));
+            Change::NoteRouters(routers.collect::<Result<_, CodecError>>()?)
         }
     };
     Ok(Command {
@@ -149,15 +164,18 @@ pub(super) fn encode_identity(identity: &ClusterIdentity) -> store::Identity {
 }
 
 pub(super) fn decode_identity(identity: Option<&store::Identity>) -> Result<ClusterIdentity, CodecError> {
-    let absent = |what| move || CodecError::Absent { what };
-    let identity = identity.ok_or_else(absent("the cluster's identity"))?;
+    let identity = identity.ok_or(CodecError::Absent {
+        what: "the cluster's identity",
+    })?;
     let recovery = match identity.recovery_id.as_slice() {
         [] => None,
-        bytes => Some(RecoveryId::from_slice(bytes).ok_or_else(absent("the recovery id"))?),
+        bytes => Some(RecoveryId::from_slice(bytes).ok_or(CodecError::Absent {
+            what: "the recovery id",
+        })?),
     };
     Ok(ClusterIdentity {
-        cluster: ClusterId::from_slice(&identity.cluster_id).ok_or_else(absent("the cluster id"))?,
-        epoch: Epoch::new(identity.epoch).ok_or_else(absent("the epoch"))?,
+        cluster: ClusterId::from_slice(&identity.cluster_id).ok_or(CodecError::Absent { what: "the cluster id" })?,
+        epoch: Epoch::new(identity.epoch).ok_or(CodecError::Absent { what: "the epoch" })?,
         recovery,
     })
 }
@@ -233,12 +251,12 @@ pub(super) fn decode_boot(bytes: &[u8]) -> Result<BootId, CodecError> {
 }
 
 pub(super) fn decode_admin_id(text: String) -> Result<AdminId, CodecError> {
-    AdminId::new(text).map_err(|error| CodecError::invalid("an admin id")(&error))
+    AdminId::new(text).map_err(|error| CodecError::invalid("an admin id", error))
 }
 
 fn decode_protocols(min: u32, max: u32) -> Result<ProtocolRange, CodecError> {
     let range = ProtocolVersion::new(min)
         .zip(ProtocolVersion::new(max))
         .and_then(|(min, max)| ProtocolRange::new(min, max));
-    range.ok_or_else(|| CodecError::invalid("a range of protocols")(&format_args!("{min} to {max}")))
+    range.ok_or_else(|| CodecError::invalid("a range of protocols", format_args!("{min} to {max}")))
 }

@@ -1,18 +1,19 @@
-//! Definitions of services: domain <-> messages, which the log, snapshots and operators share.
+//! Converts the definitions of services to and from their messages. The log, snapshots and the admin API all use these
+//! messages.
 
 use super::CodecError;
 use pilothouse_domain::services::definitions::{Definition, Definitions, StoredCheck};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin as wire;
 
-pub fn encode(all: &Definitions) -> wire::Definitions {
+pub fn encode(definitions: &Definitions) -> wire::Definitions {
     wire::Definitions {
-        services: all
+        services: definitions
             .services
             .iter()
             .map(|(name, definition)| encode_service(name, definition))
             .collect(),
-        drained: all
+        drained: definitions
             .drained
             .iter()
             .map(|(address, since_ms)| (address.to_string(), *since_ms))
@@ -20,14 +21,18 @@ pub fn encode(all: &Definitions) -> wire::Definitions {
     }
 }
 
-pub(super) fn decode(all: wire::Definitions) -> Result<Definitions, CodecError> {
-    let drained = all
+pub(super) fn decode(definitions: wire::Definitions) -> Result<Definitions, CodecError> {
+    let drained = definitions
         .drained
         .iter()
         .map(|(address, since_ms)| Ok((decode_address(address)?, *since_ms)));
     Ok(Definitions {
         drained: drained.collect::<Result<_, CodecError>>()?,
-        services: all.services.into_iter().map(decode_service).collect::<Result<_, _>>()?,
+        services: definitions
+            .services
+            .into_iter()
+            .map(decode_service)
+            .collect::<Result<_, _>>()?,
     })
 }
 
@@ -45,20 +50,12 @@ pub fn decode_service(wire: wire::Definition) -> Result<(ServiceName, Definition
     let name = wire
         .name
         .parse()
-        .map_err(|why| CodecError::invalid("a service's name")(&why))?;
+        .map_err(|why| CodecError::invalid("a service's name", why))?;
     let definition = Definition {
-        addresses: wire
-            .addresses
-            .iter()
-            .map(|address| decode_address(address))
-            .collect::<Result<_, _>>()?,
+        addresses: decode_addresses(&wire.addresses)?,
         check: wire.check.map(decode_check),
         primary: wire.primary,
-        backups: wire
-            .backups
-            .iter()
-            .map(|address| decode_address(address))
-            .collect::<Result<_, _>>()?,
+        backups: decode_addresses(&wire.backups)?,
     };
     Ok((name, definition))
 }
@@ -89,7 +86,10 @@ pub fn decode_check(check: wire::StoredCheck) -> StoredCheck {
     }
 }
 
+fn decode_addresses<C: FromIterator<Address>>(texts: &[String]) -> Result<C, CodecError> {
+    texts.iter().map(|text| decode_address(text)).collect()
+}
 fn decode_address(text: &str) -> Result<Address, CodecError> {
     text.parse()
-        .map_err(|why| CodecError::invalid("a service's address")(&why))
+        .map_err(|why| CodecError::invalid("a service's address", why))
 }

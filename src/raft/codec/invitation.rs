@@ -1,4 +1,4 @@
-//! Invitations of controllers: domain <-> disk.
+//! Converts the invitations of controllers to and from their stored form.
 
 use super::CodecError;
 use super::membership::decode_id;
@@ -7,7 +7,7 @@ use pilothouse_domain::ids::TokenId;
 use pilothouse_domain::invitation::{Invitation, Opener};
 use pilothouse_proto::store;
 
-pub(super) fn encode((id, invitation): (&TokenId, &Invitation)) -> store::Invitation {
+pub(super) fn encode(id: &TokenId, invitation: &Invitation) -> store::Invitation {
     store::Invitation {
         id: id.to_bytes().into(),
         controller_id: invitation.controller.get(),
@@ -21,16 +21,14 @@ pub(super) fn encode((id, invitation): (&TokenId, &Invitation)) -> store::Invita
 }
 
 pub(super) fn decode(stored: store::Invitation) -> Result<(TokenId, Invitation), CodecError> {
-    let mut invitation = Invitation::new(
-        decode_id(stored.controller_id)?,
-        stored
-            .peer
-            .parse()
-            .map_err(|why| CodecError::invalid("an address")(&why))?,
-        decode_hash(&stored.secret_sha256)?,
-        Opener(decode_hash(&stored.opener)?),
-        stored.expires_ms,
-    );
+    let controller = decode_id(stored.controller_id)?;
+    let peer = stored
+        .peer
+        .parse()
+        .map_err(|why| CodecError::invalid("an address", why))?;
+    let secret_sha256 = decode_hash(&stored.secret_sha256)?;
+    let opener = Opener(decode_hash(&stored.opener)?);
+    let mut invitation = Invitation::new(controller, peer, secret_sha256, opener, stored.expires_ms);
     invitation.is_promoted = stored.is_promoted;
     if !stored.used_by_sha256.is_empty() {
         invitation.used_by = Some(decode_hash(&stored.used_by_sha256)?);
@@ -56,6 +54,6 @@ mod tests {
             (4, 99, [5; 32])
         );
         assert_eq!((read.secret_sha256, read.used_by), ([4; 32], Some([8; 32])));
-        assert_eq!(encode((&id, &read)).encode_to_vec(), bytes);
+        assert_eq!(encode(&id, &read).encode_to_vec(), bytes);
     }
 }

@@ -1,4 +1,4 @@
-//! Memberships and member records: domain <-> disk, and domain <-> openraft.
+//! Converts memberships and member records to and from their stored form, and to and from openraft's types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,23 +14,32 @@ use pilothouse_proto::router::Service;
 use pilothouse_proto::store;
 
 type RaftMembership = openraft::Membership<u64, NodeRecord>;
+// This compiles only if `RaftMembership` is the type that openraft stores.
 const _: fn(openraft::alias::StoredMembershipOf<TypeConfig>) -> RaftMembership = |stored| stored.membership().clone();
 
 #[must_use]
 pub fn membership_from_raft(membership: &RaftMembership) -> Membership {
-    let ids = |set: &BTreeSet<u64>| set.iter().filter_map(|id| ControllerId::new(*id)).collect();
-    let voter_sets = membership.get_joint_config().iter().map(ids).collect();
-    let records = || membership.nodes().map(|(_, record)| record);
-    let services = records().fold(Services::default(), |all, record| all.merged(record.services.clone()));
-    Membership::new(voter_sets, records().map(|record| record.member.clone())).with_services(services)
+    let mut voter_sets = Vec::new();
+    for ids in membership.get_joint_config() {
+        voter_sets.push(ids.iter().filter_map(|id| ControllerId::new(*id)).collect());
+    }
+    let mut members = Vec::new();
+    let mut services = Services::default();
+    for (_, record) in membership.nodes() {
+        members.push(record.member.clone());
+        services = services.merged(record.services.clone());
+    }
+    Membership::new(voter_sets, members).with_services(services)
 }
 
 /// Fails if a voter has no member record.
 pub fn membership_to_raft(membership: &Membership) -> Result<RaftMembership, CodecError> {
-    let ids = |set: &BTreeSet<ControllerId>| set.iter().map(|id| id.get()).collect::<BTreeSet<_>>();
-    let voter_sets = membership.voter_sets().iter().map(ids).collect();
+    let mut voter_sets = Vec::new();
+    for ids in membership.voter_sets() {
+        voter_sets.push(ids.iter().map(|id| id.get()).collect::<BTreeSet<_>>());
+    }
     let nodes = records(membership.members(), membership);
-    RaftMembership::new(voter_sets, nodes).map_err(|error| CodecError::invalid("the membership")(&error))
+    RaftMembership::new(voter_sets, nodes).map_err(|error| CodecError::invalid("the membership", error))
 }
 
 /// openraft's records of these members, with the services that they have in `membership`.
@@ -38,8 +47,10 @@ pub(crate) fn records<'a>(
     members: impl IntoIterator<Item = &'a Member>,
     membership: &Membership,
 ) -> BTreeMap<u64, NodeRecord> {
-    let record = |member: &Member| (member.id.get(), NodeRecord::of(member, membership));
-    members.into_iter().map(record).collect()
+    members
+        .into_iter()
+        .map(|member| (member.id.get(), NodeRecord::of(member, membership)))
+        .collect()
 }
 
 /// Encodes a membership in the format of the file `FORMER`.
@@ -80,15 +91,18 @@ pub(super) fn decode(membership: store::Membership) -> Result<Membership, CodecE
 }
 
 fn decode_services(membership: &store::Membership) -> Result<Services, CodecError> {
-    let (mut services, mut drained) = (Services::default(), BTreeSet::new());
+    let mut services = Services::default();
+    let mut drained = BTreeSet::new();
     for member in &membership.members {
         let id = decode_id(member.id)?;
-        let own = member
+        let addresses = member
             .services
             .iter()
-            .map(|one| (one.name.as_str(), &one.addresses[..]));
-        services = services.with_addresses(id, ServiceAddresses::lenient(own));
-        drained.extend(member.drained.then_some(id));
+            .map(|service| (service.name.as_str(), &service.addresses[..]));
+        services = services.with_addresses(id, ServiceAddresses::lenient(addresses));
+        if member.drained {
+            drained.insert(id);
+        }
     }
     let retired = membership.retired_services.iter().filter_map(|name| name.parse().ok());
     Ok(services.with_drained(drained).with_retired(retired.collect()))
@@ -105,18 +119,20 @@ fn decode_voter_set(set: &store::VoterSet) -> Result<BTreeSet<ControllerId>, Cod
 }
 
 fn encode_member(member: &Member, services: &Services) -> store::Member {
-    let service = |(name, addresses)| Service { name, addresses };
-    let texts = |endpoints: &[Endpoint]| endpoints.iter().map(ToString::to_string).collect();
     store::Member {
         id: member.id.get(),
         name: member.name.to_string(),
         incarnation: member.incarnation.to_bytes().into(),
-        peer: texts(&member.peer),
-        router: texts(&member.router),
-        admin: texts(&member.admin),
+        peer: encode_endpoints(&member.peer),
+        router: encode_endpoints(&member.router),
+        admin: encode_endpoints(&member.admin),
         keys: encode_keys(&member.keys),
         zone: member.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
-        services: services.of(member.id).texts().map(service).collect(),
+        services: services
+            .of(member.id)
+            .texts()
+            .map(|(name, addresses)| Service { name, addresses })
+            .collect(),
         drained: services.drained().contains(&member.id),
     }
 }
@@ -124,7 +140,7 @@ fn encode_member(member: &Member, services: &Services) -> store::Member {
 fn decode_member(member: store::Member) -> Result<Member, CodecError> {
     Ok(Member {
         id: decode_id(member.id)?,
-        name: ControllerName::new(member.name).map_err(|e| CodecError::invalid("a controller's name")(&e))?,
+        name: ControllerName::new(member.name).map_err(|error| CodecError::invalid("a controller's name", error))?,
         incarnation: decode_incarnation(&member.incarnation)?,
         peer: decode_endpoints(&member.peer)?,
         router: decode_endpoints(&member.router)?,
@@ -144,14 +160,18 @@ pub(super) fn decode_incarnation(bytes: &[u8]) -> Result<Incarnation, CodecError
     Incarnation::from_slice(bytes).ok_or(CodecError::Absent { what: "an incarnation" })
 }
 
+pub(crate) fn encode_endpoints(endpoints: &[Endpoint]) -> Vec<String> {
+    endpoints.iter().map(ToString::to_string).collect()
+}
+
 fn decode_endpoints(texts: &[String]) -> Result<Vec<Endpoint>, CodecError> {
     texts
         .iter()
-        .map(|text| text.parse().map_err(|e| CodecError::invalid("an endpoint")(&e)))
+        .map(|text| text.parse().map_err(|error| CodecError::invalid("an endpoint", error)))
         .collect()
 }
 
-pub(super) fn encode_keys(keys: &[PublicKey]) -> Vec<store::PublicKey> {
+pub(crate) fn encode_keys(keys: &[PublicKey]) -> Vec<store::PublicKey> {
     keys.iter()
         .map(|key| store::PublicKey {
             scheme: key.scheme,
@@ -160,7 +180,7 @@ pub(super) fn encode_keys(keys: &[PublicKey]) -> Vec<store::PublicKey> {
         .collect()
 }
 
-pub(super) fn decode_keys(keys: Vec<store::PublicKey>) -> Vec<PublicKey> {
+pub(crate) fn decode_keys(keys: Vec<store::PublicKey>) -> Vec<PublicKey> {
     keys.into_iter()
         .map(|key| PublicKey {
             scheme: key.scheme,

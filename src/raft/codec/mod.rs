@@ -1,8 +1,8 @@
-//! Encoding of Raft's values: log entries, votes, log ids, memberships and snapshots <-> `proto/store.proto`.
+//! Converts Raft's values to and from the messages of `proto/store.proto`. Those values are log entries, votes, log
+//! ids, memberships and snapshots. This module does not know where the bytes are stored or sent.
 //!
 //! Every entry and snapshot states the feature level that it needs. A level above that of this build is an error that
-//! stops the node: protobuf silently drops unknown fields, and replicas that apply half an entry diverge. This module
-//! does not know where the bytes are stored or sent.
+//! stops the node, because protobuf silently drops unknown fields, and replicas that apply half an entry diverge.
 
 mod command;
 #[doc(hidden)]
@@ -24,7 +24,7 @@ use openraft::vote::RaftLeaderId as _;
 use openraft::{EntryPayload, alias};
 use prost::Message;
 
-pub(crate) use self::membership::records;
+pub(crate) use self::membership::{decode_keys, encode_endpoints, encode_keys, records};
 pub use self::membership::{membership_from_bytes, membership_from_raft, membership_to_bytes, membership_to_raft};
 pub use self::snapshot::{SnapshotDecoder, encode_snapshot};
 use super::types::TypeConfig;
@@ -58,15 +58,16 @@ pub enum CodecError {
 }
 
 impl CodecError {
-    fn invalid(what: &'static str) -> impl Fn(&dyn std::fmt::Display) -> Self {
-        move |reason| Self::Invalid {
+    fn invalid(what: &'static str, reason: impl std::fmt::Display) -> Self {
+        Self::Invalid {
             what,
             reason: reason.to_string(),
         }
     }
 }
 
-/// The same as [`store::Entry`] on the wire, but with the command as bytes, which need not be encoded or copied again.
+/// This has the same encoding as [`store::Entry`]. It keeps the command as bytes, so that the command need not be
+/// encoded or copied again.
 #[derive(Clone, PartialEq, Message)]
 struct StoredEntry {
     #[prost(message, optional, tag = "1")]
@@ -130,7 +131,7 @@ fn stored_entry(entry: &Entry) -> StoredEntry {
 pub fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
     let (log_id, entry) = decode_frame(bytes)?;
     let payload = match (entry.command, entry.membership, entry.blank) {
-        (Some(command), ..) => EntryPayload::Normal(command::decode_kept(command)?),
+        (Some(command), ..) => EntryPayload::Normal(command::decode_keeping_bytes(command)?),
         (None, Some(membership), _) => EntryPayload::Membership(membership_to_raft(&membership::decode(membership)?)?),
         (None, None, Some(_)) => EntryPayload::Blank,
         (None, None, None) => {
@@ -142,21 +143,20 @@ pub fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
     Ok(Entry { log_id, payload })
 }
 
-/// The id of an entry, if this build supports its feature level. Its command is not decoded.
+/// Returns the id of an entry, if this build supports the entry's feature level. The command is not decoded.
 pub fn decode_entry_id(bytes: Bytes) -> Result<LogId, CodecError> {
     Ok(decode_frame(bytes)?.0)
 }
 
+/// Decodes everything except the command, and checks the feature level.
 fn decode_frame(bytes: Bytes) -> Result<(LogId, StoredEntry), CodecError> {
     elements::check::<store::Entry>(&bytes)?;
     let entry = StoredEntry::decode(bytes)?;
     check_level(entry.level)?;
-    Ok((
-        decode_log_id(&entry.log_id.ok_or(CodecError::Absent {
-            what: "the entry's log id",
-        })?),
-        entry,
-    ))
+    let log_id = entry.log_id.ok_or(CodecError::Absent {
+        what: "the entry's log id",
+    })?;
+    Ok((decode_log_id(&log_id), entry))
 }
 
 #[must_use]
@@ -204,7 +204,7 @@ pub fn log_id_at(position: LogPosition) -> LogId {
 }
 
 fn decode_router_id(text: String) -> Result<RouterId, CodecError> {
-    RouterId::new(text).map_err(|error| CodecError::invalid("a router id")(&error))
+    RouterId::new(text).map_err(|error| CodecError::invalid("a router id", error))
 }
 
 fn check_level(level: u32) -> Result<(), CodecError> {

@@ -1,24 +1,25 @@
-//! Notes on routers: domain <-> disk. Controllers also send them to the leader in this form.
+//! Converts the notes on a router, such as the state of its certificate, to and from their stored form. Controllers
+//! also send notes to the leader in this form.
 
 use pilothouse_domain::certificates::{RouterCertificate, RouterNotes, Upkeep};
 use pilothouse_proto::store;
 
-/// The message of `proto/store.proto`.
+/// Encodes notes as the message of `proto/store.proto`. An unknown certificate leaves its fields empty.
 #[must_use]
 pub fn encode_notes(notes: &RouterNotes) -> store::RouterNotes {
-    let known = notes.certificate;
+    let certificate = notes.certificate;
     store::RouterNotes {
-        key_sha256: known.map_or_else(Vec::new, |known| known.key_sha256.into()),
-        made_s: known.map_or(0, |known| known.made_s),
-        not_after_s: known.map_or(0, |known| known.not_after_s),
-        issuer_s: known.map_or(0, |known| known.issuer_s),
+        key_sha256: certificate.map_or_else(Vec::new, |known| known.key_sha256.into()),
+        made_s: certificate.map_or(0, |known| known.made_s),
+        not_after_s: certificate.map_or(0, |known| known.not_after_s),
+        issuer_s: certificate.map_or(0, |known| known.issuer_s),
         upkeep: notes.upkeep.to_wire(),
         newest_controller: notes.newest_controller,
         gone_since_ms: notes.gone_since_ms,
     }
 }
 
-/// Without a key of 32 bytes, the certificate is unknown.
+/// Decodes notes. The certificate counts as unknown unless the hash of its key has 32 bytes.
 #[must_use]
 pub fn decode_notes(wire: &store::RouterNotes) -> RouterNotes {
     let key = wire.key_sha256.as_slice().try_into().ok();

@@ -1,5 +1,8 @@
-//! Encodes a `RouterRecord` of `proto/store.proto` straight from the table. A snapshot and each hash of the state have up
-//! to a million, and to fill prost's message first takes most of their time. The bytes are the same as prost's.
+//! Encodes a `RouterRecord` of `proto/store.proto` straight from the table of routers. The bytes are the same as
+//! prost's.
+//!
+//! A snapshot and each hash of the state encode up to a million records. Filling prost's message first would take most
+//! of their time.
 
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -11,7 +14,7 @@ use pilothouse_domain::state::RouterRecord;
 /// Enough for most records, so that encoding allocates once.
 const USUAL_RECORD_BYTES: usize = 512;
 
-/// The record with its length in front.
+/// Encodes the record, with its length in front. The numbers are the field numbers of `proto/store.proto`.
 pub(super) fn encode(record: &RouterRecord<'_>) -> Vec<u8> {
     let mut encoded = Fields(Vec::with_capacity(USUAL_RECORD_BYTES));
     encoded.delimited(|fields| {
@@ -49,7 +52,7 @@ fn encode_registration(record: &RouterRecord<'_>, fields: &mut Fields) {
     }
 }
 
-/// Like proto3, it leaves out zeros and empty bytes.
+/// A buffer to which the fields of a message are appended. Like proto3, it leaves out zeros and empty bytes.
 struct Fields(Vec<u8>);
 
 impl Fields {
@@ -74,6 +77,8 @@ impl Fields {
         self.delimited(content);
     }
 
+    /// Writes `content` with its length in front. The length is known only afterwards, so it is appended, and then
+    /// rotated to the front.
     fn delimited(&mut self, content: impl FnOnce(&mut Self)) {
         let start = self.0.len();
         content(self);

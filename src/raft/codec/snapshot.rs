@@ -1,5 +1,5 @@
-//! Encoding of a snapshot: length-delimited records. First a header, then one record for each router, for each banned
-//! router, and for each join token.
+//! The encoding of a snapshot, which is a sequence of length-delimited records. A header comes first. Then there is one
+//! record for each router, for each router that is or was banned, and for each join token.
 //!
 //! Records are written and read one by one, so that a million routers are never in memory twice. The snapshot file has
 //! the checksums.
@@ -59,12 +59,10 @@ struct RecordCounts {
 
 impl RecordCounts {
     fn present(state: &ClusterState) -> Self {
-        let [routers, banned, tokens] =
-            [state.routers.len(), banned(state), state.tokens.len()].map(|count| count as u64);
         Self {
-            routers,
-            banned,
-            tokens,
+            routers: state.routers.len() as u64,
+            banned: count_ban_records(state) as u64,
+            tokens: state.tokens.len() as u64,
         }
     }
 }
@@ -123,23 +121,27 @@ fn decode_record(state: &mut ClusterState, announced: RecordCounts, record: &[u8
         let (registration, history) = decode_router(record)?;
         // Every build writes them in order.
         if !state.routers.push_with(&registration, &history, &notes) {
-            return Err(CodecError::invalid("the snapshot")(&"its routers are not sorted by id"));
+            return Err(CodecError::invalid("the snapshot", "its routers are not sorted by id"));
         }
     } else if present.banned < announced.banned {
         let store::BannedRouter {
             router_id,
             certified_since_s,
         } = store::BannedRouter::decode(record)?;
-        match (decode_router_id(router_id)?, certified_since_s) {
-            (router, 0) => _ = state.banned.insert(router),
-            (router, since_s) => _ = state.certified_since_s.insert(router, since_s),
+        let router = decode_router_id(router_id)?;
+        if certified_since_s == 0 {
+            state.banned.insert(router);
+        } else {
+            // The router's ban was lifted.
+            state.certified_since_s.insert(router, certified_since_s);
         }
     } else if present.tokens < announced.tokens {
         let (id, record) = token::decode_record(store::TokenRecord::decode(record)?)?;
         state.tokens.insert(id, record);
     } else {
-        return Err(CodecError::invalid("the snapshot")(
-            &"it has more records than its header announces",
+        return Err(CodecError::invalid(
+            "the snapshot",
+            "it has more records than its header announces",
         ));
     }
     Ok(())
@@ -158,13 +160,13 @@ fn split_record(bytes: &[u8]) -> Result<Option<Split<'_>>, CodecError> {
         Err(error) => return Err(error.into()),
     };
     if length > RECORD_BYTES_MAX {
-        return Err(CodecError::invalid("the length of a record")(&length));
+        return Err(CodecError::invalid("the length of a record", length));
     }
     Ok(rest.split_at_checked(length))
 }
 
 /// Number of records for routers that are or were banned.
-fn banned(state: &ClusterState) -> usize {
+fn count_ban_records(state: &ClusterState) -> usize {
     state.banned.len() + state.certified_since_s.len()
 }
 
@@ -192,11 +194,16 @@ fn encode_header(state: &ClusterState) -> store::SnapshotHeader {
         announcements: state.announcements.values().map(encode_announcement).collect(),
         routers: state.routers.len() as u64,
         list_chain: None,
-        banned: banned(state) as u64,
+        banned: count_ban_records(state) as u64,
         tokens: state.tokens.len() as u64,
         drained: state.drained.iter().map(|id| id.get()).collect(),
-        invitations: state.invitations.iter().map(invitation::encode).collect(),
-        // Without any, the bytes and their hash are those of earlier releases.
+        invitations: state
+            .invitations
+            .iter()
+            .map(|(id, invitation)| invitation::encode(id, invitation))
+            .collect(),
+        // The field is left out if no service is defined, so that the bytes and their hash equal those of earlier
+        // releases.
         definitions: (!state.definitions.services.is_empty()).then(|| definitions::encode(&state.definitions)),
         banned_admins: state.banned_admins.iter().map(ToString::to_string).collect(),
     }
@@ -224,7 +231,10 @@ fn decode_header(header: store::SnapshotHeader) -> Result<ClusterState, CodecErr
             .transpose()?,
         membership: header.membership.map(decode_applied_membership).transpose()?,
         used_ids: header.used_ids.into_iter().map(decode_id).collect::<Result<_, _>>()?,
-        announcements: announcements.into_iter().map(|a| (a.controller, a)).collect(),
+        announcements: announcements
+            .into_iter()
+            .map(|announcement| (announcement.controller, announcement))
+            .collect(),
         banned_admins: header
             .banned_admins
             .into_iter()
@@ -242,14 +252,16 @@ fn decode_header(header: store::SnapshotHeader) -> Result<ClusterState, CodecErr
 }
 
 fn decode_applied_membership(applied: store::AppliedMembership) -> Result<AppliedMembership, CodecError> {
-    let absent = |what| move || CodecError::Absent { what };
+    let position = applied.position.ok_or(CodecError::Absent {
+        what: "the membership's position",
+    })?;
+    let membership = applied
+        .membership
+        .ok_or(CodecError::Absent { what: "the membership" })?;
     Ok(AppliedMembership {
-        position: applied
-            .position
-            .map(decode_position)
-            .ok_or_else(absent("the membership's position"))?,
+        position: decode_position(position),
         previous_log_index: applied.previous_log_index,
-        membership: membership::decode(applied.membership.ok_or_else(absent("the membership"))?)?,
+        membership: membership::decode(membership)?,
     })
 }
 
@@ -277,7 +289,7 @@ fn decode_router(record: store::RouterRecord) -> Result<(Registration, RouterHis
         superseded_boots: record
             .superseded_boots
             .iter()
-            .map(|b| decode_boot(b))
+            .map(|boot| decode_boot(boot))
             .collect::<Result<_, _>>()?,
     };
     Ok((decode_registration(registration)?, history))

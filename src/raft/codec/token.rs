@@ -1,4 +1,4 @@
-//! Join tokens: domain <-> disk. Only hashes of secrets are stored.
+//! Converts join tokens to and from their stored form. Only the hash of a token's secret is stored.
 
 use std::num::NonZeroU32;
 
@@ -94,5 +94,5 @@ pub(super) fn decode_hash(bytes: &[u8]) -> Result<Sha256, CodecError> {
 }
 
 fn decode_role(text: &str) -> Result<RoleKind, CodecError> {
-    text.parse().map_err(|why| CodecError::invalid("a role")(&why))
+    text.parse().map_err(|why| CodecError::invalid("a role", why))
 }

@@ -1,9 +1,12 @@
 //! When a leader that cannot do its work hands over to another voter, or steps down.
 //!
-//! With a slow or full disk, it still commits entries on the disks of the others, but it can neither publish controller
-//! lists nor vote. Without a quorum, its heartbeats keep the voters that it still reaches from electing another leader
-//! (Raft thesis, 6.2). If heartbeats pass but entries do not, it commits nothing. After a transfer that failed,
-//! openraft would stay mute for good.
+//! There are four such cases:
+//! - With a slow or full disk, the leader still commits entries on the disks of the others, but it can neither publish
+//!   controller lists nor vote.
+//! - Without a quorum, its heartbeats keep the voters that it still reaches from electing another leader (Raft thesis,
+//!   6.2).
+//! - If heartbeats pass but entries do not, it commits nothing.
+//! - After a transfer that failed, openraft would stay mute for good.
 //!
 //! A leader asks only one successor, because two would split the votes. The successor must have caught up with the log,
 //! or only with its committed part while commits stall. A leader that steps down drops the entries that it has not sent
@@ -17,13 +20,13 @@ use super::limits::{
     COMMITS_STALL_MIN, DISK_BEHIND_COMMITS, DISK_BEHIND_MIN, Limits, SLOW_LINKS_MIN, SLOW_LINKS_PAUSE,
 };
 
-/// What a leader sees.
+/// What a leader knows about its own condition.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seen {
     pub(crate) term: u64,
-    /// When it began to transfer leadership.
+    /// When the leader began to transfer leadership.
     pub(crate) resigned: Option<Instant>,
-    /// Typical duration of its syncs.
+    /// The typical duration of the leader's syncs.
     pub(crate) sync: Duration,
     pub(crate) disk_is_full: bool,
     pub(crate) log: Log,
@@ -53,8 +56,9 @@ pub(crate) enum Followers {
     Timely,
     /// A majority answers, but not within the lease.
     Slow,
+    /// Some voters answer, but no majority.
     Minority,
-    /// A leader that no voter hears blocks no election. It stays, and reports the lost quorum.
+    /// No voter answers. Such a leader blocks no election, so it stays, and reports the lost quorum.
     Silent,
 }
 
@@ -82,7 +86,7 @@ pub(crate) struct Reign {
     waits_since: Option<Instant>,
     /// Since when no majority has been timely.
     late_since: Option<Instant>,
-    /// When it last handed over because of slow links. This outlasts the term.
+    /// When this controller last handed over because of slow links. This is kept across terms.
     left_slow_links: Option<Instant>,
 }
 
@@ -112,18 +116,19 @@ impl Reign {
         if (self.disk_is_behind(seen.log, now) || seen.disk_is_full) && seen.has_successor {
             return BAD_DISK;
         }
-        let late_for = now - *self.late_since.get_or_insert(now);
+        let late_since = *self.late_since.get_or_insert(now);
+        let late_for = now - late_since;
         let has_paused = self.left_slow_links.is_none_or(|at| now >= at + SLOW_LINKS_PAUSE);
-        match self.followers(seen, now) {
+        match self.judge_followers(seen, now) {
             Followers::Timely => {
                 self.late_since = None;
-                // A log that waits for nothing proves that the trouble is over.
+                // If no entry waits for its commit, the links are no longer slow.
                 if self.uncommitted.is_none() {
                     self.left_slow_links = None;
                 }
                 Decision::Stay
             }
-            // It may be a stall. The answers were overdue for a lease before they were seen as late.
+            // This may be a short stall. The answers had been overdue for a lease before they counted as late.
             _ if late_for + limits.lease < limits.silence => Decision::Stay,
             Followers::Slow if late_for >= SLOW_LINKS_MIN && has_paused && seen.has_successor => {
                 self.left_slow_links = Some(now);
@@ -141,10 +146,14 @@ impl Reign {
     }
 
     /// Heartbeats are small, and need no disk. So the followers also count as slow while one entry keeps waiting.
-    fn followers(&mut self, seen: &Seen, now: Instant) -> Followers {
+    fn judge_followers(&mut self, seen: &Seen, now: Instant) -> Followers {
         let before = std::mem::replace(&mut self.uncommitted, seen.log.oldest_uncommitted());
         let keeps_waiting = before.is_some() && before == self.uncommitted;
-        self.waits_since = keeps_waiting.then_some(self.waits_since.unwrap_or(now));
+        self.waits_since = if keeps_waiting {
+            self.waits_since.or(Some(now))
+        } else {
+            None
+        };
         match seen.followers {
             Followers::Timely if keeps_waiting => Followers::Slow,
             others => others,
@@ -158,13 +167,16 @@ impl Reign {
             appended: now,
             committed: None,
         });
-        let mut known = [self.unsynced, newest].into_iter().flatten();
-        self.unsynced = known.find(|entry| entry.index >= log.durable_below);
-        let is_committed = |entry: &&mut Unsynced| log.committed >= Some(entry.index);
-        self.unsynced.as_mut().filter(is_committed).is_some_and(|entry| {
-            let committed = *entry.committed.get_or_insert(now);
-            now - committed > DISK_BEHIND_MIN.max((committed - entry.appended) * DISK_BEHIND_COMMITS)
-        })
+        // The leader watches one entry until that entry is on its disk, and then the newest entry.
+        let mut candidates = [self.unsynced, newest].into_iter().flatten();
+        self.unsynced = candidates.find(|entry| entry.index >= log.durable_below);
+        let Some(entry) = &mut self.unsynced else { return false };
+        if log.committed < Some(entry.index) {
+            return false;
+        }
+        let committed_at = *entry.committed.get_or_insert(now);
+        let commit_took = committed_at - entry.appended;
+        now - committed_at > DISK_BEHIND_MIN.max(commit_took * DISK_BEHIND_COMMITS)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Limits of the terms and indexes in messages from peers. openraft accepts any value: it would grant and save a vote
 //! of the highest term, and no leader could ever be elected again.
 //!
-//! Pure functions. `convert` checks each value that it parses.
+//! These are pure functions. `network::convert` calls them for each value that it parses.
 
 use std::time::{Duration, Instant};
 
@@ -11,16 +11,17 @@ use pilothouse_domain::state::LogPosition;
 const VALUE_MAX: u64 = 1 << 62;
 /// How far the highest accepted term rises at once: two years of one election every second.
 const TERMS_AHEAD_MAX: u64 = 1 << 26;
-/// It rises at most this often, so that it takes 2,000 years to reach [`VALUE_MAX`].
+/// The highest accepted term rises at most this often, so that it takes 2,000 years to reach [`VALUE_MAX`].
 const TERM_STEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How far an index may be ahead of this controller's log: ninety years of 100,000 entries every second.
 const ENTRIES_AHEAD_MAX: u64 = 1 << 48;
 
-/// The term from which [`TermAndIndexBounds`] count. It follows the terms that peers claim at a limited pace, also
-/// rejected ones.
+/// The term from which [`TermAndIndexBounds`] count. It follows the terms that peers claim, even rejected terms, but at
+/// a limited pace.
 ///
-/// If it were this controller's own term, a liar could lift one member step by step beyond what the others accept, and
-/// they would never agree on a term again. This way they catch up in as many steps as the liar took.
+/// If this controller's own term were the base, a faulty peer could lift one member step by step beyond what the other
+/// members accept. They would then never agree on a term again. With this base, the others catch up in as many steps as
+/// the faulty peer took.
 #[derive(Debug, Default)]
 pub(crate) struct BaseTerm {
     term: u64,
@@ -32,7 +33,8 @@ impl BaseTerm {
         Self { term, raised: None }
     }
 
-    pub(crate) fn follow(&mut self, own: u64, claimed: u64, now: Instant) -> u64 {
+    /// Raises the base term by one step if `claimed` is out of its reach and a step is due. Returns the base term.
+    pub(crate) fn advance(&mut self, own: u64, claimed: u64, now: Instant) -> u64 {
         self.term = self.term.max(own.saturating_sub(TERMS_AHEAD_MAX));
         let next = self.term.saturating_add(TERMS_AHEAD_MAX);
         if claimed > next && self.raised.is_none_or(|raised| now >= raised + TERM_STEP_INTERVAL) {
@@ -80,11 +82,10 @@ impl TermAndIndexBounds {
     /// Limits for a controller with this [`BaseTerm`] and last log entry. A controller without entries is new and may
     /// join an old cluster.
     pub(crate) fn new(base_term: u64, last_index: Option<u64>) -> Self {
-        let ahead = |own: u64, by| own.saturating_add(by).min(VALUE_MAX);
         match last_index {
             Some(last) => Self {
-                term: ahead(base_term, TERMS_AHEAD_MAX),
-                index: ahead(last, ENTRIES_AHEAD_MAX),
+                term: base_term.saturating_add(TERMS_AHEAD_MAX).min(VALUE_MAX),
+                index: last.saturating_add(ENTRIES_AHEAD_MAX).min(VALUE_MAX),
             },
             None => Self {
                 term: VALUE_MAX,
@@ -94,16 +95,16 @@ impl TermAndIndexBounds {
     }
 
     pub(crate) fn check_term(&self, term: u64) -> Result<(), OutOfBounds> {
-        within("term", term, self.term)
+        check_limit("term", term, self.term)
     }
 
     pub(crate) fn check_position(&self, at: LogPosition) -> Result<(), OutOfBounds> {
-        within("the term of a log entry,", at.term, self.term)?;
-        within("log index", at.index, self.index)
+        check_limit("the term of a log entry,", at.term, self.term)?;
+        check_limit("log index", at.index, self.index)
     }
 }
 
-fn within(what: &'static str, value: u64, limit: u64) -> Result<(), OutOfBounds> {
+fn check_limit(what: &'static str, value: u64, limit: u64) -> Result<(), OutOfBounds> {
     if value <= limit {
         Ok(())
     } else {
@@ -170,7 +171,7 @@ mod tests {
     fn members_that_a_liar_drove_apart_agree_again() {
         let began = Instant::now();
         let accepts = |base: &mut BaseTerm, own, term, ms| {
-            let base = base.follow(own, term, began + Duration::from_millis(ms));
+            let base = base.advance(own, term, began + Duration::from_millis(ms));
             TermAndIndexBounds::new(base, Some(1)).check_term(term).is_ok()
         };
         let (mut lifted, mut other, mut term) = (BaseTerm::default(), BaseTerm::default(), 7);

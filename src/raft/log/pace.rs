@@ -1,4 +1,5 @@
-//! Pauses in background work: a snapshot, a hash of the state, or old entries for a member that catches up.
+//! Slows down background work while the log is busy. That work is a snapshot, a hash of the state, or the reading of
+//! old entries for a member that catches up.
 //!
 //! At full speed, such work takes a core and the disk for seconds, and on two cores the p99 of writes rises fourfold. A
 //! lower priority for its thread would need a system call that the systemd unit forbids, and would not spare the disk.
@@ -12,21 +13,23 @@ use crate::types::LogId;
 
 /// How long the work runs between two pauses.
 const TURN: Duration = Duration::from_millis(1);
-/// Leaves the work an eighth of a core.
+/// The pause between two turns. It leaves the work an eighth of a core.
 const PAUSE: Duration = Duration::from_millis(7);
-/// The log counts as busy for this long after a write. That is far longer than a commit within one region, or work that
-/// slows commits down would take the log for idle.
+/// The log counts as busy for this long after a write. This is far longer than a commit within one region, because work
+/// that slows commits down would otherwise mistake the log for idle.
 const BUSY_FOR: Duration = Duration::from_millis(100);
-/// A snapshot that has taken this long continues at full speed: the log grows until it is complete.
+/// A snapshot that has taken this long continues at full speed, because the log grows until the snapshot is complete.
 pub(crate) const SNAPSHOT_PACED_MAX: Duration = Duration::from_secs(40);
-/// The same for a hash, for which an operator may be waiting.
+/// A hash that has taken this long continues at full speed, because an operator may be waiting for it.
 pub(crate) const HASH_PACED_MAX: Duration = Duration::from_secs(20);
 /// A member that catches up gets at least this many entries for each new one, so pauses cannot keep it behind.
 const CATCH_UP_RATIO_MIN: u64 = 3;
 
-/// Returns a function to call after each small step. During `paced_max`, it blocks the thread for a moment if the result
-/// of `writes` has changed within [`BUSY_FOR`]. So work beside an idle log is not delayed.
-pub(crate) fn beside<T: PartialEq>(writes: impl Fn() -> T, paced_max: Duration) -> impl FnMut() {
+/// Returns a function that the work calls after each small step. That function blocks the thread for a moment if the
+/// log is busy, and never after `paced_max`.
+///
+/// `writes` returns a value that changes with each write, such as the last applied position.
+pub(crate) fn pause_while_busy<T: PartialEq>(writes: impl Fn() -> T, paced_max: Duration) -> impl FnMut() {
     let mut pace = Pace::new(writes(), paced_max);
     let began = Instant::now();
     move || {
@@ -36,7 +39,7 @@ pub(crate) fn beside<T: PartialEq>(writes: impl Fn() -> T, paced_max: Duration) 
     }
 }
 
-/// Times count from the beginning of the work.
+/// Decides when the work pauses. All times count from the beginning of the work.
 struct Pace<T> {
     writes: T,
     busy_until: Duration,
@@ -58,11 +61,16 @@ impl<T: PartialEq> Pace<T> {
         if now < self.turn_ends || now >= self.paced_max {
             return false;
         }
-        if std::mem::replace(&mut self.writes, writes()) != self.writes {
+        let latest_writes = writes();
+        if latest_writes != self.writes {
+            self.writes = latest_writes;
             self.busy_until = now + BUSY_FOR;
         }
         let pauses = now < self.busy_until;
-        self.turn_ends = now + TURN + if pauses { PAUSE } else { Duration::ZERO };
+        self.turn_ends = now + TURN;
+        if pauses {
+            self.turn_ends += PAUSE;
+        }
         pauses
     }
 }
@@ -71,14 +79,14 @@ impl<T: PartialEq> Pace<T> {
 /// the log is idle, and a commit that needs this member waits for at most one pause.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CatchUp {
-    /// The index behind the log when the turn began.
+    /// The index that followed the log's last entry when the turn began.
     end: u64,
     /// Entries that were read since then.
     read: u64,
 }
 
 impl CatchUp {
-    /// Call it after each read. It may wait for at most [`PAUSE`].
+    /// Counts the entries of one read. If the log has grown meanwhile, this waits for at most [`PAUSE`].
     pub(crate) async fn after_read(&mut self, entries: u64, mut appended: watch::Receiver<Option<LogId>>) {
         self.read += entries;
         if appended.borrow().next_index() == self.end {
@@ -86,7 +94,8 @@ impl CatchUp {
         }
         let resume_at = self.end.saturating_add(self.read / CATCH_UP_RATIO_MIN);
         let _ = tokio::time::timeout(PAUSE, appended.wait_for(|last| last.next_index() >= resume_at)).await;
-        (self.end, self.read) = (appended.borrow().next_index(), 0);
+        self.end = appended.borrow().next_index();
+        self.read = 0;
     }
 }
 
@@ -99,7 +108,7 @@ mod tests {
     #[test]
     fn a_pause_blocks_the_thread() {
         let (began, turns) = (Instant::now(), std::cell::Cell::new(0));
-        let mut after_step = beside(|| turns.replace(turns.get() + 1), Duration::MAX);
+        let mut after_step = pause_while_busy(|| turns.replace(turns.get() + 1), Duration::MAX);
         while turns.get() < 2 {
             after_step();
         }

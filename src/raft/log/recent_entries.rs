@@ -1,5 +1,4 @@
-//! [`RecentEntries`]: the end of the log in memory, because each entry is read again soon: to apply it, and for each
-//! follower.
+//! Keeps the end of the log in memory. Each entry is read again soon, once to apply it, and once for each follower.
 
 use std::collections::VecDeque;
 
@@ -7,7 +6,7 @@ use crate::types::{Entry, LogId};
 
 /// Most bytes of encoded entries that are kept. A follower that lags further behind is served from the log.
 const RECENT_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Most memory of an entry beside its encoded bytes.
+/// The most memory that an entry needs beside its encoded bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 
 /// The newest entries without a gap, with the size of each.
@@ -36,22 +35,25 @@ impl RecentEntries {
     pub(crate) fn range(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let first = self.first()?;
         let skipped = usize::try_from(start.checked_sub(first)?).ok()?;
+        let mut entries = Vec::new();
         let mut bytes = 0;
-        let wanted = self.entries.iter().skip(skipped).take_while(|(entry, size)| {
+        for (entry, size) in self.entries.iter().skip(skipped) {
             bytes += size;
-            entry.log_id.index < end && (bytes <= bytes_max || bytes == *size)
-        });
-        Some(wanted.map(|(entry, _)| entry.clone()).collect())
+            if entry.log_id.index >= end || (bytes > bytes_max && !entries.is_empty()) {
+                break;
+            }
+            entries.push(entry.clone());
+        }
+        Some(entries)
     }
 
     /// Removes all entries after this one; all entries if it is `None`.
     pub(crate) fn truncate_after(&mut self, last: Option<LogId>) {
-        while self
-            .end()
-            .is_some_and(|end| last.is_none_or(|last| end > last.index + 1))
-        {
-            let removed = self.entries.pop_back();
-            self.bytes -= removed.map_or(0, |(_, bytes)| bytes);
+        let kept_below = last.map_or(0, |last| last.index + 1);
+        while self.end().is_some_and(|end| end > kept_below) {
+            if let Some((_, bytes)) = self.entries.pop_back() {
+                self.bytes -= bytes;
+            }
         }
     }
 
@@ -71,8 +73,9 @@ impl RecentEntries {
     }
 
     fn remove_first(&mut self) {
-        let removed = self.entries.pop_front();
-        self.bytes -= removed.map_or(0, |(_, bytes)| bytes);
+        if let Some((_, bytes)) = self.entries.pop_front() {
+            self.bytes -= bytes;
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! [`LogSizes`]: how many bytes the entries of the log have.
+//! Estimates how many bytes a part of the log has. Instead of the size of each entry, it keeps one mark for each MiB.
 
 use std::collections::VecDeque;
 
@@ -14,6 +14,7 @@ pub(crate) struct LogSizes {
 
 #[derive(Debug, Default)]
 struct Sizes {
+    /// The bytes of all entries that were ever added.
     total: u64,
     /// An index, and the number of bytes before it.
     marks: VecDeque<(u64, u64)>,
@@ -24,7 +25,8 @@ impl LogSizes {
     pub(crate) fn appended(&self, index: u64, bytes: usize) {
         let mut sizes = self.inner.lock();
         let before = sizes.total;
-        // The log was truncated: marks stay in the order of their indexes.
+        // After a truncation, the marks of the replaced entries go, so that the marks stay in the order of their
+        // indexes.
         while sizes.marks.back().is_some_and(|(marked, _)| *marked >= index) {
             sizes.marks.pop_back();
         }

@@ -2,10 +2,12 @@
 
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
-/// Worker threads of Raft. An entry passes its tasks one after the other, so a second worker would only be woken for each
-/// step: that cost a seventh of the writes. Whatever may wait for the disk has to use [`off_worker`] or a blocking thread.
+/// The number of Raft's worker threads. An entry passes its tasks one after the other, so a second worker would only be
+/// woken for each step, which costs a seventh of the writes. Code that may wait for the disk must use [`off_worker`] or
+/// a blocking thread.
 pub(crate) const RAFT_WORKERS: usize = 1;
-/// Further work waits for one of these threads. Without a limit, a quick series of short steps starts a thread for each.
+/// The most blocking threads. Further work waits for one of them. Without a limit, a quick series of short steps would
+/// start a thread for each step.
 const BLOCKING_THREADS_MAX: usize = 24;
 
 /// Runs a step that takes long or waits for the disk, while another thread continues the other tasks of this worker.
@@ -16,7 +18,7 @@ pub fn off_worker<T>(step: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Ends its tasks when it is dropped, unless it only borrows a runtime.
+/// A tokio runtime. Dropping this value ends the runtime's tasks, unless the runtime is only borrowed.
 #[derive(Debug)]
 pub struct Threads {
     pub handle: Handle,

@@ -1,7 +1,8 @@
 //! The client side of log replication: one long-lived stream that serves many sessions of openraft.
 //!
-//! openraft opens a session for each heartbeat and for each change of what it replicates. Opening a stream can take longer
-//! than a heartbeat, so the stream outlives the sessions. openraft enforces no deadline on streams, so this module does.
+//! openraft opens a session for each heartbeat, and for each change of what it replicates. Opening a stream can take
+//! longer than a heartbeat, so the stream outlives the sessions. openraft enforces no deadline on streams, so this
+//! module does.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -40,6 +41,7 @@ pub(super) struct AppendStream {
     responses: Responses,
     /// Requests without a response, oldest first.
     pending: VecDeque<PendingRequest>,
+    /// How many bytes of entries may be in flight. It adapts to the speed of the link.
     window: Window,
     /// Whether the first message was sent, which has the full header.
     introduced: bool,
@@ -95,9 +97,10 @@ impl AppendStream {
 
 impl PendingRequest {
     fn new(message: &AppendRequest, earlier: &VecDeque<Self>, is_open: bool) -> Self {
-        let (bytes, sent) = (entry_bytes(message), Instant::now());
+        let bytes = entry_bytes(message);
+        let sent = Instant::now();
         let in_flight_bytes = bytes + in_flight_bytes(earlier);
-        // Enough time for the slowest supported link.
+        // The deadline allows enough time for the slowest supported link.
         let transfer = Duration::from_secs(in_flight_bytes / WINDOW_BYTES_MIN);
         let deadline = sent + Duration::from_millis(APPEND_RESPONSE_MS_MAX) + transfer;
         let is_probe = is_open && message.entries.is_empty() && earlier.is_empty();
@@ -119,21 +122,24 @@ fn in_flight_bytes(pending: &VecDeque<PendingRequest>) -> u64 {
     pending.iter().map(|request| request.bytes).sum()
 }
 
-/// One of openraft's sessions.
+/// One of openraft's sessions. It takes requests from `input`, sends them on the stream, and yields their results.
 pub(super) struct AppendSession<'s, S> {
     pool: &'s ChannelPool,
     channel: &'s PeerChannel,
     stream: &'s mut Option<AppendStream>,
     input: S,
     input_ended: bool,
+    /// Messages that were taken from `input`, and wait for room in the window.
     unsent: VecDeque<AppendRequest>,
 }
 
+/// What a session has waited for.
 enum Event {
     Request(Option<AppendEntriesRequest<TypeConfig>>),
     Response(Result<Option<AppendResponse>, Status>),
     Sent,
     Timeout,
+    /// There is a message to send, but no stream.
     NotConnected,
 }
 
@@ -167,7 +173,7 @@ where
     /// Returns the next result for openraft, and the session unless it has ended.
     async fn step(mut self) -> Option<(SessionResult, Option<Self>)> {
         loop {
-            if self.input_ended && self.unsent.is_empty() && self.pending() == 0 {
+            if self.input_ended && self.unsent.is_empty() && self.pending_count() == 0 {
                 return None;
             }
             if self.has_outlived_its_term() {
@@ -175,11 +181,12 @@ where
                 let reason = "this controller no longer leads".to_owned();
                 return Some((Err(convert::unreachable(reason).into()), None));
             }
-            match self.next().await {
+            match self.next_event().await {
                 Event::Request(Some(request)) => {
                     let window = self.stream.as_ref().map_or(Window::FIRST, |stream| stream.window);
                     let bytes_max = usize::try_from(window.bytes()).unwrap_or(usize::MAX);
-                    let (header, time_ms) = (self.channel.brief_header(), self.pool.time_ms());
+                    let header = self.channel.brief_header();
+                    let time_ms = self.pool.time_ms();
                     self.unsent
                         .extend(convert::append(&request, &header, time_ms, bytes_max));
                 }
@@ -190,11 +197,11 @@ where
                     *self.stream = Some(AppendStream::open(self.channel));
                 }
                 // The member has closed an idle stream. The next request opens another one.
-                Event::Response(Ok(None)) if self.pending() == 0 => *self.stream = None,
+                Event::Response(Ok(None)) if self.pending_count() == 0 => *self.stream = None,
                 Event::Response(response) => match self.receive(response) {
                     Ok(result) => {
-                        let continues = result.is_ok();
-                        return Some((Ok(result), continues.then_some(self)));
+                        let session = if result.is_ok() { Some(self) } else { None };
+                        return Some((Ok(result), session));
                     }
                     Err(status) => {
                         let reason = self.channel.failure(&status);
@@ -212,7 +219,7 @@ where
         }
     }
 
-    async fn next(&mut self) -> Event {
+    async fn next_event(&mut self) -> Event {
         let Self {
             channel,
             stream,
@@ -237,8 +244,10 @@ where
         };
         let in_flight = in_flight_bytes(pending);
         // A message larger than the window is sent alone.
-        let fits = |next: &AppendRequest| in_flight == 0 || in_flight + entry_bytes(next) <= window.bytes();
-        let may_send = pending.len() < APPENDS_UNANSWERED_MAX && unsent.front().is_some_and(fits);
+        let next_fits = unsent
+            .front()
+            .is_some_and(|next| in_flight == 0 || in_flight + entry_bytes(next) <= window.bytes());
+        let may_send = pending.len() < APPENDS_UNANSWERED_MAX && next_fits;
         let deadline = pending.front().map(|request| request.deadline);
         let is_open = matches!(responses, Responses::Open(_));
         tokio::select! {
@@ -247,7 +256,8 @@ where
             // If this fails, the server has ended the stream; the next response has the reason.
             Ok(permit) = requests.reserve(), if may_send => {
                 if let Some(mut request) = unsent.pop_front() {
-                    if !std::mem::replace(introduced, true) {
+                    if !*introduced {
+                        *introduced = true;
                         request.header = Some(channel.header());
                     }
                     let sent = PendingRequest::new(&request, pending, is_open);
@@ -268,11 +278,12 @@ where
         vote.is_some_and(|vote| vote.term < self.pool.term())
     }
 
-    fn pending(&self) -> usize {
+    fn pending_count(&self) -> usize {
         self.stream.as_ref().map_or(0, |stream| stream.pending.len())
     }
 
-    /// A result that ends the session also closes the stream, because the server has ended it or its state is unknown.
+    /// Checks a response, and converts it for openraft. A result that ends the session also closes the stream, because
+    /// the server has ended the stream, or its state is unknown.
     fn receive(
         &mut self,
         response: Result<Option<AppendResponse>, Status>,

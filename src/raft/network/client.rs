@@ -68,7 +68,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Client {
     pool: Arc<ChannelPool>,
     node: Member,
-    /// Traffic of the append stream.
+    /// The kind of traffic that the append stream carries.
     traffic: Traffic,
     channel: Option<Arc<PeerChannel>>,
     /// The append stream, which outlives openraft's sessions.
@@ -76,12 +76,12 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    fn control(&self) -> Arc<PeerChannel> {
+    fn control_channel(&self) -> Arc<PeerChannel> {
         self.pool.channel(&self.node, Traffic::Control)
     }
 
-    /// Sends one request, and waits for the response within this time. It skips the backoff: votes and transfers
-    /// have their own pace, and writes wait for them.
+    /// Sends one request, and waits for the response for at most `within`. It skips the backoff, because votes and
+    /// transfers have their own pace, and writes wait for them.
     async fn request<T>(
         &self,
         action: RPCTypes,
@@ -128,7 +128,8 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
-        let (prev, input) = (rpc.prev_log_id, Box::pin(stream::once(async { rpc })));
+        let prev = rpc.prev_log_id;
+        let input = Box::pin(stream::once(async { rpc }));
         let mut answers = self.stream_append(input, option).await?;
         let mut last = Ok(prev);
         while let Some(answer) = answers.next().await {
@@ -167,7 +168,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let channel = self.control();
+        let channel = self.control_channel();
         let message = convert::vote_request(&rpc, channel.header());
         let call = async {
             let answer = channel.client().vote(message).await?.into_inner();
@@ -182,7 +183,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let channel = self.control();
+        let channel = self.control_channel();
         let message = convert::vote_request(&rpc, channel.header());
         let call = async {
             let answer = channel.client().pre_vote(message).await?.into_inner();
@@ -212,7 +213,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let channel = self.control();
+        let channel = self.control_channel();
         let message = convert::transfer(&req, channel.header());
         let call = async {
             let answer = channel.client().transfer_leader(message).await?.into_inner();
@@ -223,7 +224,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             .await
     }
 
-    /// Short, because each channel has its own backoff, which grows with every failure.
+    /// This backoff is short, because each channel has its own backoff, which grows with every failure.
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(retry::Backoff::PEER.base)))
     }
@@ -245,7 +246,7 @@ async fn send_snapshot(
         Ok(mut response) => {
             attempt.succeeded();
             if response.vote != *vote {
-                response.vote = channel.deposing(response.vote);
+                response.vote = channel.deposing_vote(response.vote);
             }
             Ok(response)
         }

@@ -1,7 +1,8 @@
-//! Lets the commit of registrations travel with the next entry.
+//! Delays the announcement that registrations are committed, so that it can travel with the next entry.
 //!
 //! openraft announces each commit in a message of its own, unless another entry is waiting. That doubles the messages
-//! for a client that writes one registration after the other. No client waits until a follower applies a registration.
+//! for a client that writes one registration after the other. The delay is harmless, because no client waits until a
+//! follower applies a registration.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use pilothouse_domain::command::Change;
 const COMMIT_DELAY: Duration = Duration::from_millis(5);
 
 /// Pauses after each request that has only registrations, until the log has grown. openraft builds a request only when
-/// it is asked for one, so none is changed or dropped.
+/// it is polled, so no request is changed or dropped.
 pub(super) fn delayed(
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     appended: watch::Receiver<Option<LogId>>,
@@ -29,17 +30,15 @@ pub(super) fn delayed(
                 let _ = tokio::time::timeout(COMMIT_DELAY, appended.wait_for(|last| *last != Some(sent))).await;
             }
             let request = requests.next().await?;
-            let pause_at = request
-                .entries
-                .last()
-                .map(|last| last.log_id)
-                .filter(|_| request.entries.iter().all(registers));
+            let has_only_registrations = request.entries.iter().all(is_registration);
+            let last_entry = request.entries.last().map(|last| last.log_id);
+            let pause_at = if has_only_registrations { last_entry } else { None };
             Some((request, (requests, appended, pause_at)))
         },
     )
 }
 
-fn registers(entry: &Entry) -> bool {
+fn is_registration(entry: &Entry) -> bool {
     matches!(&entry.payload, EntryPayload::Normal(command) if matches!(command.change, Change::Register(_)))
 }
 

@@ -24,7 +24,7 @@ pub(crate) enum MalformedMessage {
     Missing(&'static str),
     #[error("entry {nth} of the message cannot be read: {reason}")]
     Entry { nth: usize, reason: String },
-    /// Same text as when this entry stops a start.
+    /// This has the same text as the error when such an entry stops a start.
     #[error("log entry {index} cannot be read: {reason}")]
     NewerLevel { index: u64, reason: String },
     #[error("entry {nth} of the message has {bytes} bytes, the limit is {ENTRY_BYTES_MAX}: the message was rejected")]
@@ -82,7 +82,7 @@ pub(crate) fn append(
     leader_time_ms: u64,
     bytes_max: usize,
 ) -> Vec<peer::AppendRequest> {
-    let message = |prev: Option<LogId>, entries| peer::AppendRequest {
+    let message_after = |prev: Option<LogId>, entries| peer::AppendRequest {
         header: Some(header.clone()),
         vote: Some(vote(&request.vote)),
         prev: prev.as_ref().map(encode_log_id),
@@ -90,19 +90,24 @@ pub(crate) fn append(
         commit: request.leader_commit.as_ref().map(encode_log_id),
         leader_time_ms,
     };
-    let (mut messages, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
-    let (mut prev, mut last) = (request.prev_log_id, request.prev_log_id);
+    let mut messages = Vec::new();
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    // `prev` is the entry before the current batch, and `last` is the newest entry of any batch.
+    let mut prev = request.prev_log_id;
+    let mut last = request.prev_log_id;
     for entry in &request.entries {
         let encoded = codec::encode_entry(entry);
         if !batch.is_empty() && bytes + encoded.len() > bytes_max.min(APPEND_BYTES_MAX) {
-            messages.push(message(prev, std::mem::take(&mut batch)));
-            (prev, bytes) = (last, 0);
+            messages.push(message_after(prev, std::mem::take(&mut batch)));
+            prev = last;
+            bytes = 0;
         }
         bytes += encoded.len();
         batch.push(encoded);
         last = Some(entry.log_id);
     }
-    messages.push(message(prev, batch));
+    messages.push(message_after(prev, batch));
     messages
 }
 
@@ -115,7 +120,7 @@ pub(crate) fn parse_append(
     let leader_commit = parse_own_log_id(message.commit.as_ref(), &vote, bounds)?;
     // Cannot overflow: the index is within its bounds.
     let first = prev_log_id.map_or(0, |prev| prev.index() + 1);
-    let mut before = prev_log_id.map_or(0, |prev| position(&prev).term);
+    let mut previous_term = prev_log_id.map_or(0, |prev| position(&prev).term);
     let mut entries = Vec::with_capacity(message.entries.len());
     for (nth, (expected, bytes)) in (first..).zip(&message.entries).enumerate() {
         if bytes.len() > ENTRY_BYTES_MAX {
@@ -124,7 +129,8 @@ pub(crate) fn parse_append(
                 bytes: bytes.len(),
             });
         }
-        // A copy, because the message shares its memory with others, which the entry would keep.
+        // The bytes are copied, because the message shares its buffer with other messages, which the entry would keep
+        // in memory.
         let entry: Entry = codec::decode_entry(Bytes::copy_from_slice(bytes)).map_err(|error| match error {
             CodecError::NewerLevel { .. } => MalformedMessage::NewerLevel {
                 index: expected,
@@ -140,15 +146,15 @@ pub(crate) fn parse_append(
             return Err(MalformedMessage::OutOfOrder { nth, found, expected });
         }
         let at = position(&entry.log_id);
-        if at.term < before {
+        if at.term < previous_term {
             return Err(MalformedMessage::OlderTerm {
                 nth,
                 found: at.term,
-                before,
+                before: previous_term,
             });
         }
         bounds::check_against_vote(at, vote.leader_id.term)?;
-        before = at.term;
+        previous_term = at.term;
         entries.push(entry);
     }
     Ok(AppendEntriesRequest {
@@ -198,8 +204,9 @@ pub(crate) fn vote_request(request: &VoteRequest<TypeConfig>, header: Header) ->
     }
 }
 
-/// The wire does not say which leader has transferred its leadership. It is taken to be that of `own`, the receiver's vote,
-/// if the candidate stands for the next term. So a delayed request cannot end the lease of a later leader.
+/// A request does not say which leader has transferred its leadership. This function assumes the leader in `own`, the
+/// receiver's vote, if the candidate stands for the very next term. So a delayed request cannot end the lease of a
+/// later leader.
 pub(crate) fn parse_vote_request(
     message: &peer::VoteRequest,
     own: Option<Vote>,
@@ -207,8 +214,13 @@ pub(crate) fn parse_vote_request(
 ) -> Result<VoteRequest<TypeConfig>, MalformedMessage> {
     let vote = parse_vote(message.vote.as_ref(), bounds)?;
     let mut request = VoteRequest::new(vote, parse_own_log_id(message.last_log_id.as_ref(), &vote, bounds)?);
-    let is_predecessor = |own: &Vote| own.committed && own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
-    request.leadership_transfer_from = own.filter(|own| message.leadership_transfer && is_predecessor(own));
+    if message.leadership_transfer
+        && let Some(own) = own
+        && own.committed
+        && own.leader_id.term.checked_add(1) == Some(vote.leader_id.term)
+    {
+        request.leadership_transfer_from = Some(own);
+    }
     Ok(request)
 }
 

@@ -25,8 +25,8 @@ pub(crate) async fn identify(
     expected: Option<ControllerId>,
     at: &Endpoint,
 ) -> Result<PeerRecord, PeerError> {
-    let mut client = super::limited(connected(dialer, expected, at).await?);
-    let answer = within(IDENTIFY_MS_MAX, at, client.identify(IdentifyRequest {})).await?;
+    let mut client = super::client_with_limits(connected(dialer, expected, at).await?);
+    let answer = ask_within(IDENTIFY_MS_MAX, at, client.identify(IdentifyRequest {})).await?;
     PeerRecord::from_wire(answer.into_inner()).map_err(|what| PeerError::Unusable { at: at.clone(), what })
 }
 
@@ -36,17 +36,17 @@ pub(crate) async fn identify_any(
     expected: ControllerId,
     addresses: &[Endpoint],
 ) -> Result<PeerRecord, PeerError> {
-    let mut last = PeerError::Unreachable {
+    let mut last_error = PeerError::Unreachable {
         at: "the controller".to_owned(),
         reason: "it has no address".to_owned(),
     };
     for at in addresses {
         match identify(dialer, Some(expected), at).await {
             Ok(record) => return Ok(record),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Assigns an id and a cluster to the blank controller at an address. Returns once both are on its disk.
@@ -56,8 +56,8 @@ pub(crate) async fn enlist(
     at: &Endpoint,
     header: Header,
 ) -> Result<(), PeerError> {
-    let mut client = super::limited(connected(dialer, Some(expected), at).await?);
-    within(ENLIST_MS_MAX, at, client.enlist(EnlistRequest { header: Some(header) }))
+    let mut client = super::client_with_limits(connected(dialer, Some(expected), at).await?);
+    ask_within(ENLIST_MS_MAX, at, client.enlist(EnlistRequest { header: Some(header) }))
         .await
         .map(drop)
 }
@@ -67,14 +67,15 @@ async fn connected(
     expected: Option<ControllerId>,
     at: &Endpoint,
 ) -> Result<Channel, PeerError> {
-    let unreachable = |reason: std::io::Error| PeerError::Unreachable {
-        at: at.to_string(),
-        reason: reason.to_string(),
-    };
-    dial::connected(dialer, expected, at).await.map_err(unreachable)
+    dial::connected(dialer, expected, at)
+        .await
+        .map_err(|reason| PeerError::Unreachable {
+            at: at.to_string(),
+            reason: reason.to_string(),
+        })
 }
 
-async fn within<T>(
+async fn ask_within<T>(
     ms_max: u64,
     at: &Endpoint,
     question: impl Future<Output = Result<T, Status>>,

@@ -13,7 +13,7 @@ use crate::settings::InitialMember;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership_change::Unfoundable;
 
-/// Longest delay of a first start by founders that are silent, or whose names resolve slowly.
+/// The longest time by which silent founders, or slow lookups of their names, can delay a first start.
 const FOUNDER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A founder whose response proves that the cluster was already formed.
@@ -26,7 +26,8 @@ pub enum RunningFounder {
 }
 
 impl RunningFounder {
-    /// Asks all these founders at once, for a controller that has not started yet.
+    /// Asks all these founders at once, and returns one that proves that the cluster exists. A controller calls this
+    /// before it starts.
     pub async fn find(dialer: Arc<dyn Dial>, founders: &[InitialMember]) -> Option<Self> {
         let asked = founders.iter().map(|founder| async {
             let asking = identify(&dialer, Some(founder.id), &founder.peer);
@@ -118,6 +119,6 @@ impl Obstacle {
 }
 
 fn with_reasons(missing: &[(ControllerId, PeerError)]) -> String {
-    let each = missing.iter().map(|(id, reason)| format!("controller {id}: {reason}"));
-    Vec::from_iter(each).join("; and for ")
+    let descriptions = missing.iter().map(|(id, reason)| format!("controller {id}: {reason}"));
+    Vec::from_iter(descriptions).join("; and for ")
 }

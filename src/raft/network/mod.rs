@@ -8,6 +8,7 @@ use tonic::transport::Channel;
 use pilothouse_proto::peer::raft_peer_client::RaftPeerClient;
 
 pub(crate) mod append;
+mod backoff_gate;
 pub(crate) mod client;
 mod commit_delay;
 pub(crate) mod convert;
@@ -26,8 +27,8 @@ pub use crate::peers::dial;
 
 pub const PEER_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// A client with the size limits of messages.
-fn limited(channel: Channel) -> RaftPeerClient<Channel> {
+/// A client of the peer protocol, with the size limits of its messages.
+fn client_with_limits(channel: Channel) -> RaftPeerClient<Channel> {
     RaftPeerClient::new(channel)
         .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)

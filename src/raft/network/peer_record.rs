@@ -1,5 +1,6 @@
 //! [`PeerRecord`]: how a controller identifies itself to its peers.
 
+use crate::codec::{decode_keys, encode_endpoints, encode_keys};
 use crate::peers::identity::{earlier_boots, parse_start};
 use crate::peers::links::{timing_from_wire, timing_to_wire};
 use crate::settings::InitialMember;
@@ -86,11 +87,12 @@ impl PeerRecord {
     /// The announcement in a cluster at this feature level. From [`FeatureLevel::FOUR`] on it includes the start.
     #[must_use]
     pub fn announcement_at(&self, controller: ControllerId, level: Option<FeatureLevel>) -> Announcement {
-        let start = self
-            .start
-            .as_ref()
-            .map(|lineage| lineage.start)
-            .filter(|_| level >= Some(FeatureLevel::FOUR));
+        let own_start = self.start.as_ref().map(|lineage| lineage.start);
+        let start = if level >= Some(FeatureLevel::FOUR) {
+            own_start
+        } else {
+            None
+        };
         Announcement {
             start,
             ..self.announcement(controller)
@@ -98,12 +100,6 @@ impl PeerRecord {
     }
 
     pub(crate) fn to_wire(&self) -> IdentifyResponse {
-        let texts = |endpoints: &[Endpoint]| endpoints.iter().map(ToString::to_string).collect();
-        let key = |key: &PublicKey| pilothouse_proto::store::PublicKey {
-            scheme: key.scheme,
-            value: key.bytes.clone(),
-        };
-        let next = |index: Option<u64>| index.map_or(0, |index| index.saturating_add(1));
         IdentifyResponse {
             incarnation: self.incarnation.to_bytes().to_vec(),
             id: self.id.map_or(0, ControllerId::get),
@@ -112,19 +108,19 @@ impl PeerRecord {
                 .map_or_else(Vec::new, |(cluster, _)| cluster.to_bytes().to_vec()),
             epoch: self.cluster.map_or(0, |(_, epoch)| epoch.get()),
             name: self.name.as_str().to_owned(),
-            peer: texts(&self.peer),
-            router: texts(&self.router),
-            admin: texts(&self.admin),
+            peer: encode_endpoints(&self.peer),
+            router: encode_endpoints(&self.router),
+            admin: encode_endpoints(&self.admin),
             joins: self.joins,
             software_version: self.software_version.clone(),
             level_min: self.level_min.get(),
             level_max: self.level_max.get(),
             protocol_min: self.protocols.min().get(),
             protocol_max: self.protocols.max().get(),
-            keys: self.keys.iter().map(key).collect(),
-            last_log_index: next(self.last_log),
-            applied_index: next(self.applied),
-            free_mib: next(self.free_bytes.map(|free| free / MIB)),
+            keys: encode_keys(&self.keys),
+            last_log_index: encode_optional(self.last_log),
+            applied_index: encode_optional(self.applied),
+            free_mib: encode_optional(self.free_bytes.map(|free| free / MIB)),
             timing: self.timing.map(timing_to_wire),
             start: self.start.as_ref().map_or(0, |start| start.start.number),
             boot: self
@@ -138,45 +134,27 @@ impl PeerRecord {
 
     /// The error is the name of the missing or malformed field.
     pub(crate) fn from_wire(wire: IdentifyResponse) -> Result<Self, &'static str> {
-        let cluster = match (
-            wire.cluster_id.is_empty(),
-            ClusterId::from_slice(&wire.cluster_id),
-            Epoch::new(wire.epoch),
-        ) {
-            (true, ..) => None,
-            (false, Some(cluster), Some(epoch)) => Some((cluster, epoch)),
-            (false, ..) => return Err("cluster id"),
+        let cluster = if wire.cluster_id.is_empty() {
+            None
+        } else {
+            let cluster = ClusterId::from_slice(&wire.cluster_id).ok_or("cluster id")?;
+            let epoch = Epoch::new(wire.epoch).ok_or("cluster id")?;
+            Some((cluster, epoch))
         };
-        let endpoints = |texts: Vec<String>, what| {
-            texts
-                .iter()
-                .map(|text| text.parse())
-                .collect::<Result<Vec<Endpoint>, _>>()
-                .map_err(|_| what)
-        };
-        let protocol = |number| ProtocolVersion::new(number).ok_or("protocol range");
         Ok(Self {
             incarnation: Incarnation::from_slice(&wire.incarnation).ok_or("incarnation")?,
             id: ControllerId::new(wire.id),
             cluster,
             name: ControllerName::new(wire.name).map_err(|_| "name")?,
-            peer: endpoints(wire.peer, "peer address")?,
-            router: endpoints(wire.router, "router address")?,
-            admin: endpoints(wire.admin, "admin address")?,
+            peer: parse_endpoints(&wire.peer).ok_or("peer address")?,
+            router: parse_endpoints(&wire.router).ok_or("router address")?,
+            admin: parse_endpoints(&wire.admin).ok_or("admin address")?,
             joins: wire.joins,
             software_version: wire.software_version,
             level_min: FeatureLevel::new(wire.level_min).ok_or("feature level")?,
             level_max: FeatureLevel::new(wire.level_max).ok_or("feature level")?,
-            protocols: ProtocolRange::new(protocol(wire.protocol_min)?, protocol(wire.protocol_max)?)
-                .ok_or("protocol range")?,
-            keys: wire
-                .keys
-                .into_iter()
-                .map(|key| PublicKey {
-                    scheme: key.scheme,
-                    bytes: key.value,
-                })
-                .collect(),
+            protocols: parse_protocols(wire.protocol_min, wire.protocol_max).ok_or("protocol range")?,
+            keys: decode_keys(wire.keys),
             last_log: wire.last_log_index.checked_sub(1),
             applied: wire.applied_index.checked_sub(1),
             free_bytes: wire.free_mib.checked_sub(1).map(|free| free.saturating_mul(MIB)),
@@ -192,6 +170,19 @@ impl PeerRecord {
     }
 }
 
+/// On the wire, 0 means that a number is absent. So a present number is sent as one more.
+fn encode_optional(number: Option<u64>) -> u64 {
+    number.map_or(0, |number| number.saturating_add(1))
+}
+
+fn parse_endpoints(texts: &[String]) -> Option<Vec<Endpoint>> {
+    texts.iter().map(|text| text.parse().ok()).collect()
+}
+
+fn parse_protocols(min: u32, max: u32) -> Option<ProtocolRange> {
+    ProtocolRange::new(ProtocolVersion::new(min)?, ProtocolVersion::new(max)?)
+}
+
 impl InitialMember {
     fn to_wire(&self) -> peer::InitialMember {
         peer::InitialMember {
@@ -202,11 +193,10 @@ impl InitialMember {
     }
 
     fn from_wire(wire: peer::InitialMember) -> Option<Self> {
-        let (name, peer) = (ControllerName::new(wire.name).ok()?, wire.peer.parse().ok()?);
         Some(Self {
             id: ControllerId::new(wire.id)?,
-            name,
-            peer,
+            name: ControllerName::new(wire.name).ok()?,
+            peer: wire.peer.parse().ok()?,
         })
     }
 }

@@ -1,5 +1,5 @@
-//! For `tests/fuzz`: parses peer messages with the functions that a node uses, and encodes the result again. It does
-//! not know the members, so it checks only the form of a header.
+//! Parses peer messages with the functions that a node uses, and encodes the result again. `tests/fuzz` calls these
+//! functions. They do not know the members, so they check only the form of a header.
 #![allow(clippy::result_large_err, reason = "tonic's error type")]
 
 use openraft::raft::TransferLeaderRequest;
@@ -33,7 +33,7 @@ pub fn append_response(message: peer::AppendResponse) -> Result<peer::AppendResp
 pub fn vote(message: peer::VoteRequest) -> Result<peer::VoteRequest, Status> {
     let header = header(message.header.as_ref())?;
     let mut request = convert::parse_vote_request(&message, None, &bounds())?;
-    // Any vote stands for the flag.
+    // The wire has only a flag here, so any vote will do.
     request.leadership_transfer_from = message.leadership_transfer.then_some(request.vote);
     Ok(convert::vote_request(&request, header))
 }
@@ -79,7 +79,7 @@ fn header(header: Option<&Header>) -> Result<Header, Status> {
     Ok(header)
 }
 
-/// Those of a new controller, which are the widest.
+/// The limits of a new controller, which are the widest.
 fn bounds() -> TermAndIndexBounds {
     TermAndIndexBounds::new(0, None)
 }

@@ -1,6 +1,6 @@
-//! Snapshot transfer in pieces with a response to each: the sender. Pieces are small on a slow link, the deadline
-//! applies to progress and not to the whole transfer, and an interrupted transfer is resumed. Older builds use
-//! `snapshot_stream`.
+//! Sends a snapshot in pieces, each of which gets a response. Pieces are small on a slow link, and an interrupted
+//! transfer is resumed. The deadline applies to progress, and not to the whole transfer. Older builds use
+//! `snapshot_stream` instead.
 
 use std::time::Duration;
 
@@ -34,13 +34,17 @@ pub(super) async fn send(
 ) -> Result<SnapshotResponse<TypeConfig>, Status> {
     // The member continues with the log behind the snapshot. If that were purged, it would need another snapshot.
     let _pin = pool.context.links.transfers.pin_log(file.position().index);
-    let (total, mut window) = (file.length_bytes(), Window::FIRST);
-    // What the member has; `None` if unknown: at the start, and after each failure.
+    let total = file.length_bytes();
+    let mut window = Window::FIRST;
+    // How many bytes the member has. This is unknown at the start, and after each failure.
     let mut received = None;
-    let (mut progressed, mut reporter) = (Instant::now(), None);
-    while progressed.elapsed() < STALL_TIMEOUT {
-        let piece = piece(channel, vote, file, received, window).await?;
-        let (sent, bytes) = (Instant::now(), piece.data.len() as u64);
+    let mut progressed_at = Instant::now();
+    let mut reporter = None;
+    while progressed_at.elapsed() < STALL_TIMEOUT {
+        let piece = next_piece(channel, vote, file, received, window).await?;
+        let sent = Instant::now();
+        let bytes = piece.data.len() as u64;
+        // The member sends its vote once it has installed the snapshot.
         match request(channel, piece).await {
             Ok(SnapshotPieceResponse { vote: Some(vote), .. }) => {
                 return Ok(SnapshotResponse::new(convert::parse_vote(
@@ -48,21 +52,28 @@ pub(super) async fn send(
                     &channel.bounds(),
                 )?));
             }
-            Ok(SnapshotPieceResponse { received: has, .. }) => {
+            Ok(SnapshotPieceResponse {
+                received: member_bytes, ..
+            }) => {
                 channel.backoff.succeeded();
                 if bytes > 0 {
                     window = window.after(bytes, millis(sent.elapsed()));
                 }
-                if received.is_none_or(|before| has > before) {
-                    progressed = Instant::now();
+                if received.is_none_or(|before| member_bytes > before) {
+                    progressed_at = Instant::now();
                 } else {
                     // The member did not accept what it had asked for: another leader may be sending it a snapshot.
                     tokio::time::sleep(Backoff::PEER.base).await;
                 }
                 reporter
-                    .get_or_insert_with(|| pool.context.links.transfers.begin(channel.member(), has, total))
-                    .received(has);
-                received = Some(has);
+                    .get_or_insert_with(|| {
+                        pool.context
+                            .links
+                            .transfers
+                            .begin(channel.member(), member_bytes, total)
+                    })
+                    .received(member_bytes);
+                received = Some(member_bytes);
             }
             Err(status) if is_transient(&status) => {
                 channel.backoff.failed(&super::reason(&status));
@@ -91,12 +102,17 @@ async fn request(channel: &PeerChannel, piece: SnapshotPieceRequest) -> Result<S
     let timeout_ms = if piece.install { INSTALL_MS_MAX } else { PIECE_MS_MAX };
     let mut client = channel.client();
     let answer = tokio::time::timeout(Duration::from_millis(timeout_ms), client.snapshot_piece(piece)).await;
-    let late = |_| Status::deadline_exceeded(format!("no answer to a piece of a snapshot within {timeout_ms} ms"));
-    Ok(answer.map_err(late)??.into_inner())
+    match answer {
+        Ok(response) => Ok(response?.into_inner()),
+        Err(_) => Err(Status::deadline_exceeded(format!(
+            "no answer to a piece of a snapshot within {timeout_ms} ms"
+        ))),
+    }
 }
 
-/// Creates the next request: a question how much the member has, the next piece, or the order to install.
-async fn piece(
+/// Creates the next request. It asks how much the member has, carries the next piece, or tells the member to install
+/// the snapshot.
+async fn next_piece(
     channel: &PeerChannel,
     vote: &Vote,
     file: &SnapshotFile,
@@ -127,6 +143,6 @@ async fn piece(
         offset,
         crc32c: crc32c::crc32c(&data),
         data: data.into(),
-        install: received.is_some_and(|has| has >= total),
+        install: received.is_some_and(|member_bytes| member_bytes >= total),
     })
 }

@@ -1,5 +1,5 @@
-//! Snapshot transfer as a stream of chunks: the sender, for builds before 0.3. Each chunk and the whole snapshot have a
-//! checksum. An interrupted transfer starts again. Newer builds use `snapshot_pieces` with each other.
+//! Sends a snapshot as a stream of chunks, to builds before 0.3. Each chunk and the whole snapshot have a checksum. An
+//! interrupted transfer starts again. Newer builds use `snapshot_pieces` with each other.
 
 use std::time::Duration;
 
@@ -47,17 +47,20 @@ pub(crate) async fn send(
     Ok(convert::parse_snapshot_response(&answer, &channel.bounds())?)
 }
 
+/// Reads the file, and puts its chunks into the queue of the call.
 async fn feed(
     channel: &PeerChannel,
     vote: &Vote,
     file: &SnapshotFile,
     chunks: mpsc::Sender<SnapshotChunk>,
 ) -> Result<(), Status> {
-    let (mut offset, mut sha256) = (0, Sha256::new());
+    let mut offset = 0;
+    let mut sha256 = Sha256::new();
     loop {
         let data = read(file, offset).await?;
         sha256.update(&data);
-        let (length, first) = (data.len() as u64, offset == 0);
+        let length = data.len() as u64;
+        let first = offset == 0;
         let last = offset + length >= file.length_bytes();
         let chunk = SnapshotChunk {
             header: first.then(|| channel.header()),
@@ -91,6 +94,7 @@ pub(crate) async fn read(file: &SnapshotFile, offset: u64) -> Result<Bytes, Stat
     blocking(move || file.read_chunk(offset)).await
 }
 
+/// Runs `work` on a blocking thread, and turns its error into an internal status.
 pub(crate) async fn blocking<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, Status>
 where
     T: Send + 'static,

@@ -27,18 +27,18 @@ const CHANGE_MS_MAX: u64 = 10_000;
 /// How long a leader waits for its lease before each entry. A busy machine loses it for a moment without an election,
 /// which would leave a plan half done.
 const LEASE_WAIT_MS_MAX: u64 = 4_000;
-/// How often the change is tried meanwhile.
+/// How often the change is tried during that wait.
 const LEASE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait until a member has applied an entry.
 const APPLIED_MS_MAX: u64 = 5_000;
-/// How often the member is asked meanwhile.
+/// How often the member is asked during that wait.
 const APPLIED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this many failed requests in a row, the member is not waited for.
 const FAILED_REQUESTS_MAX: u32 = 3;
 
 /// How long to wait until a member responds at a new address. Covers a restart.
 const CONFIRM_MS_MAX: u64 = 5_000;
-/// How often the address is tried meanwhile.
+/// How often the address is tried during that wait.
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 type MemberChanges = ChangeMembers<u64, NodeRecord>;
@@ -55,7 +55,8 @@ impl Node {
     }
 
     async fn execute(&self, step: &Step, last: LogPosition) -> Result<LogPosition, ChangeError> {
-        // If this is outdated, so is `last`: the steps of one plan do not change the services between them.
+        // If this membership is outdated, so is `last`, because the steps of one plan do not change the services
+        // between them.
         let current = self
             .read(|state| state.membership.clone())
             .map(|applied| applied.membership);
@@ -64,37 +65,40 @@ impl Node {
             Step::HandOver { to } => self.transfer_leadership(*to).await.map(|()| last),
             Step::AddLearner(member) => {
                 enlist(self, member).await?;
-                change(self, MemberChanges::AddNodes(records([member], &current)), last).await
+                change_members(self, MemberChanges::AddNodes(records([member], &current)), last).await
             }
             Step::SetVoters(voters) => {
                 let voters: BTreeSet<u64> = voters.iter().map(|id| id.get()).collect();
-                change(self, MemberChanges::ReplaceAllVoters(voters), last).await
+                change_members(self, MemberChanges::ReplaceAllVoters(voters), last).await
             }
             Step::AwaitApplied(id) => {
                 await_applied(self, *id, last).await;
                 Ok(last)
             }
             Step::ReplaceMember(member) => {
-                change(self, MemberChanges::SetNodes(records([member], &current)), last).await
+                change_members(self, MemberChanges::SetNodes(records([member], &current)), last).await
             }
             Step::ConfirmAddresses {
                 id,
                 incarnation,
                 peer,
                 services,
-            } => confirm(self, (*id, *incarnation), peer, services).await.map(|()| last),
-            Step::RemoveLearner(id) => change(self, MemberChanges::RemoveNodes([id.get()].into()), last).await,
+            } => confirm_addresses(self, *id, *incarnation, peer, services)
+                .await
+                .map(|()| last),
+            Step::RemoveLearner(id) => change_members(self, MemberChanges::RemoveNodes([id.get()].into()), last).await,
             Step::SetServices(services) => {
                 let next = current.with_services(services.clone());
-                change(self, MemberChanges::SetNodes(records(next.members(), &next)), last).await
+                change_members(self, MemberChanges::SetNodes(records(next.members(), &next)), last).await
             }
             Step::NotifyRemoved(_) => Err(ChangeError::NotHere),
         }
     }
 }
 
-/// Runs in a separate task to the end, so that a cancelled caller does not leave a change half done.
-async fn change(node: &Node, members: MemberChanges, last: LogPosition) -> Result<LogPosition, ChangeError> {
+/// Makes one change of the membership. It runs to its end in a separate task, so that a cancelled caller does not leave
+/// it half done.
+async fn change_members(node: &Node, members: MemberChanges, last: LogPosition) -> Result<LogPosition, ChangeError> {
     let raft = node.running().map_err(|reason| ChangeError::NotRunning { reason })?;
     let _changing = node.inner.changing.read().await;
     let task = node.runtime().spawn(write_change(raft, members, log_id_at(last)));
@@ -115,7 +119,8 @@ async fn write_change(raft: RaftHandle, members: MemberChanges, last: LogId) -> 
     let Some(joint) = own_joint_entry(&raft, &members, last).await else {
         return Err(error);
     };
-    // A joint entry that takes longer than the lease to commit is followed by a rejected second entry.
+    // If the joint entry took longer than the lease to commit, openraft has rejected the second entry. An empty change
+    // writes that entry.
     let finished = match error {
         ChangeError::NoQuorum => write_with_lease(&raft, &MemberChanges::AddVoterIds([].into()), joint).await,
         error => Err(error),
@@ -146,7 +151,7 @@ async fn write_with_lease(raft: &RaftHandle, members: &MemberChanges, last: LogI
     }
 }
 
-/// The newest membership entry, if it follows `last` and is the joint entry on the way to these voters.
+/// Returns the newest membership entry, if it follows `last` and is the joint entry on the way to these voters.
 async fn own_joint_entry(raft: &RaftHandle, members: &MemberChanges, last: LogId) -> Option<LogId> {
     let MemberChanges::ReplaceAllVoters(voters) = members else {
         return None;
@@ -184,20 +189,21 @@ fn change_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> C
 /// enlisted.
 async fn enlist(node: &Node, member: &Member) -> Result<(), PeerError> {
     let record = discovery::identify_any(node.dialer(), member.id, &member.peer).await?;
-    let at = || member.peer.first().map_or_else(String::new, ToString::to_string);
-    let rejected = |reason: String| PeerError::Refused { at: at(), reason };
+    let at = member.peer.first().map_or_else(String::new, ToString::to_string);
     if record.incarnation != member.incarnation {
-        return Err(rejected(
-            "its data directory was replaced since the change was planned: try again".to_owned(),
-        ));
+        let reason = "its data directory was replaced since the change was planned: try again".to_owned();
+        return Err(PeerError::Refused { at, reason });
     }
     match record.cluster {
         None => node.enlist(member).await,
         Some(theirs) if node.me().cluster == Some(theirs) && record.id == Some(member.id) => Ok(()),
-        Some((cluster, _)) => Err(rejected(format!(
-            "it already belongs to cluster {cluster}{}: wipe its data directory, and start it with `join = true`",
-            record.id.map_or_else(String::new, |id| format!(" as controller {id}"))
-        ))),
+        Some((cluster, _)) => {
+            let reason = format!(
+                "it already belongs to cluster {cluster}{}: wipe its data directory, and start it with `join = true`",
+                record.id.map_or_else(String::new, |id| format!(" as controller {id}"))
+            );
+            Err(PeerError::Refused { at, reason })
+        }
     }
 }
 
@@ -209,8 +215,8 @@ async fn await_applied(node: &Node, id: ControllerId, entry: LogPosition) {
     let deadline = Instant::now() + Duration::from_millis(APPLIED_MS_MAX);
     let mut failed = 0;
     while Instant::now() < deadline && failed < FAILED_REQUESTS_MAX {
-        let own = node.me().id == Some(id);
-        let response = if own {
+        let is_this_controller = node.me().id == Some(id);
+        let response = if is_this_controller {
             Ok(node.record())
         } else {
             discovery::identify_any(node.dialer(), id, &member.peer).await
@@ -229,42 +235,44 @@ async fn await_applied(node: &Node, id: ControllerId, entry: LogPosition) {
     );
 }
 
-/// The controller that must respond: its id and incarnation.
-type ExpectedPeer = (ControllerId, Incarnation);
-
-/// Waits until the member responds at each of these addresses. Tries each at least once.
-async fn confirm(
+/// Waits until the member responds at each of its peer addresses, and accepts a connection at each address in
+/// `services`. Each address is tried at least once.
+async fn confirm_addresses(
     node: &Node,
-    expected: ExpectedPeer,
+    id: ControllerId,
+    incarnation: Incarnation,
     peer: &[Endpoint],
     services: &[Endpoint],
 ) -> Result<(), ChangeError> {
     let deadline = Instant::now() + Duration::from_millis(CONFIRM_MS_MAX);
-    let peers = peer.iter().map(|at| (at, true));
-    for (at, is_peer) in peers.chain(services.iter().map(|at| (at, false))) {
-        loop {
-            let response = if is_peer {
-                responds_as(node, at, expected).await
-            } else {
-                node.dial(at, expected.0).await.map_err(|error| error.to_string())
-            };
-            match response {
-                Ok(()) => break,
-                Err(reason) if Instant::now() >= deadline => {
-                    return Err(ChangeError::Unconfirmed {
-                        id: expected.0,
-                        at: at.clone(),
-                        reason,
-                    });
-                }
-                Err(_) => tokio::time::sleep(CONFIRM_RETRY_INTERVAL).await,
-            }
+    for at in peer {
+        while let Err(reason) = check_responder(node, at, id, incarnation).await {
+            wait_for_retry(deadline, id, at, reason).await?;
+        }
+    }
+    for at in services {
+        while let Err(error) = node.dial(at, id).await {
+            wait_for_retry(deadline, id, at, error.to_string()).await?;
         }
     }
     Ok(())
 }
 
-async fn responds_as(node: &Node, at: &Endpoint, (id, incarnation): ExpectedPeer) -> Result<(), String> {
+/// Waits until the next attempt to confirm an address. Fails with `reason` once the deadline has passed.
+async fn wait_for_retry(deadline: Instant, id: ControllerId, at: &Endpoint, reason: String) -> Result<(), ChangeError> {
+    if Instant::now() >= deadline {
+        return Err(ChangeError::Unconfirmed {
+            id,
+            at: at.clone(),
+            reason,
+        });
+    }
+    tokio::time::sleep(CONFIRM_RETRY_INTERVAL).await;
+    Ok(())
+}
+
+/// Checks that this very controller responds at `at`. The error says who responds instead, or why nobody does.
+async fn check_responder(node: &Node, at: &Endpoint, id: ControllerId, incarnation: Incarnation) -> Result<(), String> {
     let record = discovery::identify(node.dialer(), Some(id), at)
         .await
         .map_err(|error| error.to_string())?;

@@ -1,5 +1,5 @@
-//! What raising the feature level needs from a node: the builds of the members, hashes of the state at one log position,
-//! and a trial whether this build can write and read the state at the new level.
+//! What a node does before the feature level is raised. It asks for the builds of the members, compares hashes of the
+//! state at one log position, and tries whether this build can write and read the state at the new level.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +17,8 @@ use pilothouse_domain::membership::Member;
 use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_domain::state_digest::{Checkpoint, Checkpoints};
 
-/// Longest time to wait for a hash after its announcement: a million routers take about a second, without the pauses
-/// for writes.
+/// The longest wait for a hash after its announcement. A million routers take about a second, without the pauses for
+/// writes.
 pub const STATE_HASH_TIMEOUT: Duration = Duration::from_secs(10).saturating_add(crate::log::pace::HASH_PACED_MAX);
 
 impl Node {
@@ -63,10 +63,11 @@ impl Node {
     /// is running.
     pub async fn try_level(&self, level: FeatureLevel) -> Result<Trial, snapshot::Error> {
         let files = self.inner.directory.snapshots();
-        let state = || self.read(ClusterState::clone);
-        run_trial(&self.inner.trials, state, move |state| {
-            snapshot::try_level(&files, &state, level)
-        })
+        run_trial(
+            &self.inner.trials,
+            || self.read(ClusterState::clone),
+            move |state| snapshot::try_level(&files, &state, level),
+        )
         .await
     }
 }

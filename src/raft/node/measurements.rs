@@ -27,7 +27,7 @@ impl Node {
         self.inner.log.sizes().after(purged.unwrap_or(0), purged)
     }
 
-    /// Bytes that the log takes on the disk. It lists a directory.
+    /// Bytes that the log takes on the disk. This call lists a directory, so it may block.
     pub fn log_file_bytes(&self) -> u64 {
         self.inner.directory.log_file_bytes()
     }
@@ -35,14 +35,7 @@ impl Node {
     /// Time since the newest snapshot was written; `None` before the first.
     pub fn snapshot_age(&self) -> Option<Duration> {
         let file = self.inner.directory.snapshots().newest()?;
-        Some(
-            file.path()
-                .metadata()
-                .ok()?
-                .modified()
-                .ok()?
-                .elapsed()
-                .unwrap_or_default(),
-        )
+        let written_at = file.path().metadata().ok()?.modified().ok()?;
+        Some(written_at.elapsed().unwrap_or_default())
     }
 }

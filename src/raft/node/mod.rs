@@ -3,7 +3,8 @@
 //! A blank node has a data directory and accepts only `Identify` and `Enlist`. Raft starts once the node has an
 //! identity, without a restart of the process. Raft and the peer connections have their own tokio runtime.
 //!
-//! This file has what a node knows, and its requests to other controllers. What it does is in the files that use this one.
+//! This file has the accessors of a node, and its requests to other controllers. Its operations, such as proposals and
+//! membership changes, are in the other files of this folder.
 
 pub(crate) mod execute_plan;
 pub(crate) mod inner;
@@ -86,8 +87,8 @@ impl Node {
         }
     }
 
-    /// Raft's condition at this moment. The value holds no lock: a reader that kept one and read again would wait for
-    /// the writer that waits for it.
+    /// Returns Raft's condition at this moment. The value holds no lock. If it did, a reader that kept one value and
+    /// asked for another could deadlock with the writer.
     pub fn status(&self) -> Arc<Status> {
         self.inner.status.borrow().clone()
     }
@@ -209,16 +210,20 @@ impl Node {
         self.inner.directory.have_files_returned()
     }
 
-    /// The member with the least free space, if that is too little. A follower knows only its own disk.
+    /// Returns the member with the least free space, if that space is too little. A follower knows only its own disk.
     #[must_use]
     pub fn disk_shortage(&self) -> Option<Shortage> {
         self.disk_shortages().into_iter().min_by_key(|short| short.free_mib)
     }
 
-    /// A voter that is short of space, if the live voters with room are no majority. New registrations must then wait.
+    /// Returns a voter that is short of space, if the live voters with enough space are no majority. New registrations
+    /// must then wait.
     #[must_use]
     pub fn majority_disk_shortage(&self) -> Option<Shortage> {
-        let shortages = Some(self.disk_shortages()).filter(|all| !all.is_empty())?;
+        let shortages = self.disk_shortages();
+        if shortages.is_empty() {
+            return None;
+        }
         let live = self.status().live(self.limits().silence).collect();
         self.read(|state| disk_space::of_majority(&state.membership.as_ref()?.membership, &live, &shortages))
     }
@@ -251,7 +256,7 @@ impl Node {
         };
         let (core, log) = tokio::join!(core, flusher.responds());
         // A restart by the watchdog would destroy what may be the last copy of the state.
-        core && log || self.lost_file().is_some()
+        (core && log) || self.lost_file().is_some()
     }
 
     /// openraft's handle, or the reason why Raft does not run.
@@ -277,12 +282,12 @@ impl Node {
     /// Assigns its id and this cluster to a blank controller. Returns once both are on its disk. `Step::AddLearner`
     /// includes this.
     pub async fn enlist(&self, member: &Member) -> Result<(), PeerError> {
-        let (id, header) = (member.id, self.me().header_to(self.inner.peers.own(), member));
-        let nowhere = PeerError::Unreachable {
+        let id = member.id;
+        let header = self.me().header_to(self.inner.peers.own(), member);
+        let mut result = Err(PeerError::Unreachable {
             at: format!("controller {id}"),
             reason: "it has no address".to_owned(),
-        };
-        let mut result = Err(nowhere);
+        });
         for at in &member.peer {
             result = discovery::enlist(self.dialer(), id, at, header.clone()).await;
             if !matches!(result, Err(PeerError::Unreachable { .. })) {
@@ -331,7 +336,9 @@ impl Node {
 
     /// The response of this controller to `Identify`.
     pub(super) fn record(&self) -> PeerRecord {
-        let (settings, me, log) = (self.settings(), self.me(), self.inner.directory.log());
+        let settings = self.settings();
+        let me = self.me();
+        let log = self.inner.directory.log();
         PeerRecord {
             incarnation: me.incarnation,
             // A joining controller may know its future id from its certificate.
@@ -368,9 +375,10 @@ impl Node {
         self.spawn_boxed(name, Box::pin(task));
     }
 
-    /// Has one type for all tasks. Otherwise tokio's code for tasks would be compiled again for each of them.
+    /// This takes one type for all tasks. Otherwise tokio's code for tasks would be compiled again for each task.
     fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
-        let (node, stop) = (self.clone(), self.inner.stop.clone());
+        let node = self.clone();
+        let stop = self.inner.stop.clone();
         let task = self.runtime().spawn(async move {
             stop.run_until_cancelled(task).await;
         });
@@ -389,23 +397,25 @@ impl Node {
         self.inner.fatal.send_replace(Some(Fatal::Stopped { at, reason }));
     }
 
-    /// The sender of `vote` sends data that only a newer build can read. If it leads, the process must exit. If it kept
-    /// running, it would still receive heartbeats and serve routers, but with a list that never changes again. If it
-    /// restarted, the same entry in its log would stop it.
+    /// Reports that the sender of `vote` sends data that only a newer build can read. If that sender leads, this
+    /// process must exit. If it kept running, it would still receive heartbeats and serve routers, but with a list that
+    /// never changes again.
     pub(super) fn report_outdated(&self, vote: &Vote, reason: String) {
         if !vote.committed || vote.leader_id.term < self.status().term {
             return;
         }
         let at = self.read(|state| state.applied);
-        let set_first = |fatal: &mut Option<Fatal>| {
-            let first = fatal.is_none();
-            fatal.get_or_insert(Fatal::Outdated {
+        let is_first_failure = self.inner.fatal.send_if_modified(|fatal| {
+            if fatal.is_some() {
+                return false;
+            }
+            *fatal = Some(Fatal::Outdated {
                 at,
                 reason: reason.clone(),
             });
-            first
-        };
-        if self.inner.fatal.send_if_modified(set_first) {
+            true
+        });
+        if is_first_failure {
             tracing::error!(%reason, "the cluster was upgraded beyond this build: the process exits");
         }
     }

@@ -19,19 +19,7 @@ impl Node {
     /// Every service for controllers calls this first.
     #[allow(clippy::result_large_err, reason = "tonic's error type")]
     pub fn admit(&self, caller: &Caller, header: Option<&Header>) -> Result<ControllerId, Status> {
-        let (me, live_leader) = (self.me(), self.live_leader());
-        let admitted = self.read(|state| {
-            let sender = identity::admit(&me, MembershipView::new(state, live_leader), caller, header)?;
-            Ok::<_, PeerRejected>((sender.id, state.started(sender.id)))
-        });
-        let checked = admitted.and_then(|(id, announced)| {
-            let start = identity::start_of(header.and_then(|header| header.sender.as_ref()))?;
-            self.inner
-                .peers
-                .check_request(id, start.as_ref(), announced, Instant::now())
-                .map(|()| id)
-        });
-        match checked {
+        match self.check_sender(caller, header) {
             Ok(id) => {
                 let timing = header.and_then(|header| header.timing.as_ref());
                 self.links().record_timing(id, timing_from_wire(timing));
@@ -44,6 +32,20 @@ impl Node {
         }
     }
 
+    fn check_sender(&self, caller: &Caller, header: Option<&Header>) -> Result<ControllerId, PeerRejected> {
+        let me = self.me();
+        let live_leader = self.live_leader();
+        let (id, announced) = self.read(|state| {
+            let sender = identity::admit(&me, MembershipView::new(state, live_leader), caller, header)?;
+            Ok::<_, PeerRejected>((sender.id, state.started(sender.id)))
+        })?;
+        let start = identity::start_of(header.and_then(|header| header.sender.as_ref()))?;
+        self.inner
+            .peers
+            .check_request(id, start.as_ref(), announced, Instant::now())?;
+        Ok(id)
+    }
+
     /// Members whose messages are rejected because they run on an older copy of their data directory, or lost
     /// entries that they had acknowledged.
     #[must_use]
@@ -51,7 +53,8 @@ impl Node {
         self.inner.peers.rejected(Instant::now())
     }
 
-    /// A leader whose log contradicts entries that are committed here. It is unknown which of the two is right.
+    /// Returns a leader whose log contradicts entries that are committed here. It is unknown which of the two logs is
+    /// right.
     #[must_use]
     pub fn conflicting_leader(&self) -> Option<ControllerId> {
         self.inner.peers.conflicting_leader(Instant::now())
@@ -76,9 +79,9 @@ impl Node {
             // term.
             return Ok(());
         }
-        let comparable = |at: &&crate::types::LogId| committed.is_some_and(|committed| at.index <= committed);
         let entries = request.entries.iter().map(|entry| &entry.log_id);
-        let Some(last) = request.prev_log_id.iter().chain(entries).take_while(comparable).last() else {
+        let positions = request.prev_log_id.iter().chain(entries);
+        let Some(last) = positions.take_while(|at| Some(at.index) <= committed).last() else {
             return Ok(());
         };
         if !self.inner.log.contradicts(last) {
@@ -93,8 +96,8 @@ impl Node {
         Err(rejection.into())
     }
 
-    /// Called when the sender of log entries was rejected. If it leads all the same, a majority has lost the same
-    /// entries.
+    /// Notes that the sender of log entries was rejected. If that sender leads all the same, a majority has lost the
+    /// same entries.
     pub(crate) fn note_rejected_leader(&self, message: &AppendRequest) {
         let sender = message
             .header

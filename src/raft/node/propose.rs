@@ -55,22 +55,22 @@ impl Node {
         raft: &RaftHandle,
         mut command: EncodedCommand,
     ) -> Result<(LogPosition, Outcome), ProposeError> {
-        let is_new = || self.status().leads_without_answers();
         let quorum_deadline = Instant::now() + Duration::from_millis(self.settings().election_max_ms);
         loop {
             self.check_leads()?;
-            // openraft's lease is longer, and the outcome of each write in it would be unknown.
-            if self.status().leads() && !is_new() && self.live_leader().is_none() {
+            // The write fails early here. openraft's lease is longer, and the outcome of each write during that lease
+            // would be unknown.
+            if self.status().leads() && !self.is_new_leader() && self.live_leader().is_none() {
                 return Err(ProposeError::NoQuorum);
             }
-            // Read before as well, because the first responses may arrive right after the rejection.
-            let was_new = is_new();
+            // This is read before the write too, because the first responses may arrive right after the rejection.
+            let was_new = self.is_new_leader();
             match raft.client_write(command.clone()).await {
                 Ok(written) => return Ok((codec::position(&written.log_id), written.data)),
                 Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
                     let error = forward_error(&forward);
-                    let new = error == ProposeError::NoQuorum && (was_new || is_new());
-                    if !new || Instant::now() >= quorum_deadline {
+                    let awaits_quorum = error == ProposeError::NoQuorum && (was_new || self.is_new_leader());
+                    if !awaits_quorum || Instant::now() >= quorum_deadline {
                         return Err(error);
                     }
                     tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
@@ -93,14 +93,18 @@ impl Node {
         }
     }
 
-    /// Fails for a follower, and for a leader that is handing over. openraft would say so only after it has saved its
-    /// vote for the successor.
+    fn is_new_leader(&self) -> bool {
+        self.status().leads_without_answers()
+    }
+
+    /// Fails for a follower, and for a leader that is handing over, while a sync is in progress. openraft would refuse
+    /// the request too, but only after it has saved its vote for the successor.
     fn check_leads(&self) -> Result<(), ProposeError> {
         let status = self.status();
-        let follows = status.leader.filter(|leader| Some(*leader) != status.id);
-        let is_saving = || self.sync_times().in_progress.is_some();
-        if (follows.is_some() || self.resigned(status.term).is_some()) && is_saving() {
-            return Err(ProposeError::NotLeader { leader: follows });
+        let other_leader = status.leader.filter(|leader| Some(*leader) != status.id);
+        let has_given_up = other_leader.is_some() || self.resigned(status.term).is_some();
+        if has_given_up && self.sync_times().in_progress.is_some() {
+            return Err(ProposeError::NotLeader { leader: other_leader });
         }
         Ok(())
     }
@@ -122,8 +126,10 @@ impl Node {
                 }
                 Err(RaftError::Fatal(_)) => return Err(ProposeError::NotRunning { reason: STOPPED }),
             };
-            let stopped = |_| ProposeError::NotRunning { reason: STOPPED };
-            position.await_ready(&raft).await.map(drop).map_err(stopped)
+            match position.await_ready(&raft).await {
+                Ok(_) => Ok(()),
+                Err(_) => Err(ProposeError::NotRunning { reason: STOPPED }),
+            }
         };
         Box::pin(async move {
             let confirmed = tokio::time::timeout(deadline, barrier).await;

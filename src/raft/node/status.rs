@@ -1,6 +1,6 @@
 //! [`Status`]: Raft's condition in domain types, for `cluster status`, metrics and health checks.
 //!
-//! It does not determine the list of the routers, which follows only from the applied membership: see `Node::lists`.
+//! The routers' list does not depend on this status. It follows only from the applied membership, see `Node::lists`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::codec::position;
 use crate::peers::links::Links;
-use crate::types::{LogId, TypeConfig, Vote};
+use crate::types::{TypeConfig, Vote};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_domain::state::LogPosition;
@@ -101,27 +101,27 @@ impl Status {
 
     /// Members that responded to this leader within `timeout`, including itself.
     pub fn live(&self, timeout: Duration) -> impl Iterator<Item = ControllerId> {
-        let recent = move |progress: &Progress| progress.contact.is_some_and(|at| at.elapsed() <= timeout);
-        self.members
-            .iter()
-            .filter(move |(id, progress)| Some(**id) == self.id || recent(progress))
-            .map(|(id, _)| *id)
+        self.members.iter().filter_map(move |(id, progress)| {
+            let has_responded = progress.contact.is_some_and(|at| at.elapsed() <= timeout);
+            (Some(*id) == self.id || has_responded).then_some(*id)
+        })
     }
 
     /// Live members that can confirm the next entry quickly, because they lack only a few entries.
     pub fn caught_up(&self, timeout: Duration) -> impl Iterator<Item = ControllerId> {
-        let near = |id: &ControllerId| {
-            self.lag_entries(*id)
-                .is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX)
-        };
-        self.live(timeout).filter(move |id| Some(*id) == self.id || near(id))
+        self.live(timeout).filter(move |id| {
+            let is_near = self
+                .lag_entries(*id)
+                .is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX);
+            Some(*id) == self.id || is_near
+        })
     }
 
     /// Records that Raft has stopped in a process that goes on.
     pub(crate) fn withdraw(&mut self) {
         self.role = RaftRole::Stopped;
         self.leader = None;
-        // A former leader has no contact of this kind, but it took part until now.
+        // A former leader has never heard from a leader, but it took part in the cluster until now.
         self.leader_contact.get_or_insert_with(Instant::now);
         self.members.clear();
     }
@@ -144,7 +144,8 @@ impl Status {
         };
         // The metrics stand still while a vote is saved. Requests must find a new leader without waiting for this disk.
         if let Some(vote) = contact.vote().filter(|vote| *vote > metrics.vote) {
-            (status.leader, status.term) = (ControllerId::new(vote.leader_id.voted_for), vote.leader_id.term);
+            status.leader = ControllerId::new(vote.leader_id.voted_for);
+            status.term = vote.leader_id.term;
             if matches!(status.role, RaftRole::Leader | RaftRole::Candidate) {
                 status.role = RaftRole::Follower;
             }
@@ -157,21 +158,27 @@ impl Status {
 
     /// When a majority of each set of voters had last responded to this leader.
     fn majority_contact(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<Instant> {
-        let contact = |id: &u64| match ControllerId::new(*id) {
-            id if id == self.id => Some(Instant::now()),
-            id => self.members.get(&id?)?.contact,
-        };
-        let of_majority = |voters: &BTreeSet<u64>| {
-            let mut contacts: Vec<_> = voters.iter().map(contact).collect();
-            contacts.sort_unstable();
-            *contacts.get(contacts.len().checked_sub(1)? / 2)?
-        };
-        metrics
-            .membership_config
-            .get_joint_config()
+        let voter_sets = metrics.membership_config.get_joint_config();
+        voter_sets
             .iter()
-            .map(of_majority)
+            .map(|voters| self.contact_with_majority_of(voters))
             .min()?
+    }
+
+    fn contact_with_majority_of(&self, voters: &BTreeSet<u64>) -> Option<Instant> {
+        let mut contacts: Vec<_> = voters.iter().map(|id| self.contact_with(*id)).collect();
+        contacts.sort_unstable();
+        // The voters from this place on are a majority, and none of them has an older contact.
+        let place = contacts.len().checked_sub(1)? / 2;
+        contacts[place]
+    }
+
+    fn contact_with(&self, voter: u64) -> Option<Instant> {
+        let id = ControllerId::new(voter);
+        if id == self.id {
+            return Some(Instant::now());
+        }
+        self.members.get(&id?)?.contact
     }
 }
 
@@ -194,19 +201,20 @@ fn progress(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> BTreeMap<Contro
     let Some(replication) = &metrics.replication else {
         return BTreeMap::new();
     };
-    // openraft knows when the answered request was sent, which on a slow link is much earlier.
-    let contact = |id: &u64| {
-        let sent = instant(metrics.heartbeat.as_ref()?.get(id)?.as_ref()?);
-        Some(sent).max(links.answered(ControllerId::new(*id)?))
-    };
-    let known = |(id, matched): (&u64, &Option<LogId>)| {
-        let progress = Progress {
-            matched: matched.as_ref().map(position),
-            contact: contact(id),
-        };
-        Some((ControllerId::new(*id)?, progress))
-    };
-    replication.iter().filter_map(known).collect()
+    let mut members = BTreeMap::new();
+    for (id, matched) in replication {
+        let Some(id) = ControllerId::new(*id) else { continue };
+        let matched = matched.as_ref().map(position);
+        let contact = last_response(metrics, links, id);
+        members.insert(id, Progress { matched, contact });
+    }
+    members
+}
+
+/// openraft only knows when the answered request was sent. On a slow link, the response arrives much later.
+fn last_response(metrics: &RaftMetrics<TypeConfig>, links: &Links, member: ControllerId) -> Option<Instant> {
+    let sent = instant(metrics.heartbeat.as_ref()?.get(&member.get())?.as_ref()?);
+    Some(sent).max(links.answered(member))
 }
 
 /// When a leader last sent a message, which openraft's metrics do not include.
@@ -224,7 +232,7 @@ impl LeaderContact {
         self.heard.notify_waiters();
     }
 
-    /// A message of the leader with this vote has arrived, which openraft has yet to process.
+    /// Notes a message from the leader with this vote, which openraft has yet to process.
     pub(crate) fn received(&self, vote: Vote) {
         *self.vote.lock() = Some(vote);
         self.heard();
@@ -238,7 +246,7 @@ impl LeaderContact {
         *self.at.lock()
     }
 
-    /// The connection over which a leader sent its messages has ended.
+    /// Notes that the connection over which a leader sent its messages has ended.
     pub(crate) fn lose(&self) {
         self.lost.notify_one();
     }

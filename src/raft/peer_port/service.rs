@@ -36,7 +36,7 @@ const APPEND_IDLE_MS_MAX: u64 = 60_000;
 pub struct PeerService {
     node: Node,
     incoming: IncomingSnapshot,
-    /// Number of the newest stream with a snapshot.
+    /// The number of the newest stream that carries a snapshot.
     newest_stream: watch::Sender<u64>,
 }
 
@@ -66,7 +66,7 @@ impl PeerService {
         let sender = self.node.admit(caller, header)?;
         let bounds = self.node.inner.log.bounds_for(vote);
         let vote = convert::parse_vote(vote, &bounds)?;
-        own_vote(sender.get(), &vote)?;
+        check_own_vote(sender.get(), &vote)?;
         if let Some(pool) = self.node.pool() {
             pool.reset_backoff(sender);
         }
@@ -100,7 +100,7 @@ fn split<T>(request: Request<T>) -> (Caller, T) {
 
 /// Checks that the sender of a vote is its candidate.
 #[allow(clippy::result_large_err, reason = "tonic's error type")]
-fn own_vote(sender: u64, vote: &Vote) -> Result<(), Status> {
+fn check_own_vote(sender: u64, vote: &Vote) -> Result<(), Status> {
     if vote.leader_id.voted_for == sender {
         return Ok(());
     }
@@ -162,7 +162,7 @@ impl RaftPeer for PeerService {
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
         let request = convert::parse_vote_request(&message, self.node.inner.log.vote(), &bounds)?;
         self.node.inner.end_lapsed_lease(&raft).await;
-        let answer = answered(raft.vote(request)).await?;
+        let answer = await_answer(raft.vote(request)).await?;
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
     }
 
@@ -171,9 +171,10 @@ impl RaftPeer for PeerService {
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
         let request = convert::parse_vote_request(&message, self.node.inner.log.vote(), &bounds)?;
         self.node.inner.end_lapsed_lease(&raft).await;
-        let (candidate, last_log) = (request.vote.leader_id.voted_for, request.last_log_id);
-        let mut answer = answered(raft.pre_vote(request)).await?;
-        // Only now, because the request may have waited while a vote was saved.
+        let candidate = request.vote.leader_id.voted_for;
+        let last_log = request.last_log_id;
+        let mut answer = await_answer(raft.pre_vote(request)).await?;
+        // The candidacy is asked only now, because the request may have waited while a vote was saved.
         if answer.vote_granted {
             let seen = self.node.inner.seen(answer.vote);
             let mut candidacy = self.node.inner.candidacy.lock();
@@ -207,7 +208,7 @@ impl RaftPeer for PeerService {
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         let (caller, message) = split(request);
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.from.as_ref())?;
-        let answer = answered(raft.handle_transfer_leader(convert::parse_transfer(&message, &bounds)?)).await?;
+        let answer = await_answer(raft.handle_transfer_leader(convert::parse_transfer(&message, &bounds)?)).await?;
         Ok(Response::new(convert::transfer_response(&answer, self.node.party())))
     }
 }
@@ -217,6 +218,7 @@ struct Input {
     node: Node,
     caller: Caller,
     messages: Streaming<AppendRequest>,
+    /// Receives the reason why the stream has ended, which is sent to the leader.
     refusal: Arc<OnceLock<Status>>,
     /// Sender of the previous message. Only the first message of a stream has the sender's earlier boot ids.
     sender: Party,
@@ -228,9 +230,13 @@ impl Input {
         let message = tokio::time::timeout(idle, self.messages.message()).await.ok()?;
         let parsed = match message {
             Ok(Some(message)) => self.parse(message),
-            ended => {
+            Ok(None) => {
                 self.node.inner.contact.lose();
-                Err(ended.err()?)
+                return None;
+            }
+            Err(status) => {
+                self.node.inner.contact.lose();
+                Err(status)
             }
         };
         match parsed {
@@ -255,7 +261,7 @@ impl Input {
         self.sender = sender_of(&mut message).map(std::mem::take).unwrap_or_default();
         let bounds = self.node.inner.log.bounds_for(message.vote.as_ref());
         let vote = convert::parse_vote(message.vote.as_ref(), &bounds)?;
-        own_vote(sender.get(), &vote)?;
+        check_own_vote(sender.get(), &vote)?;
         self.node.clocks().record_request(sender, message.leader_time_ms);
         let request = convert::parse_append(&message, &bounds);
         if let Err(newer @ MalformedMessage::NewerLevel { .. }) = &request {
@@ -274,7 +280,7 @@ fn sender_of(message: &mut AppendRequest) -> Option<&mut Party> {
     message.header.as_mut()?.sender.as_mut()
 }
 
-async fn answered<T, E: std::fmt::Display>(response: impl Future<Output = Result<T, E>>) -> Result<T, Status> {
+async fn await_answer<T, E: std::fmt::Display>(response: impl Future<Output = Result<T, E>>) -> Result<T, Status> {
     match tokio::time::timeout(VOTE_TIMEOUT, response).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(error)) => Err(Status::unavailable(error.to_string())),

@@ -21,7 +21,7 @@ use pilothouse_storage::{SnapshotFiles, SnapshotReceiver};
 
 /// A partial snapshot is removed this long after its last piece.
 const PARTIAL_KEPT_FOR: Duration = Duration::from_secs(600);
-/// How often that is checked.
+/// How often a partial snapshot is checked for its age.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The snapshot that is being received, if any.
@@ -59,8 +59,8 @@ pub(crate) async fn receive(
         .index;
     let total = piece.total;
     if node.read(|state| state.applied.is_some_and(|applied| applied.index >= last)) {
-        // Either the response to the installation was lost, or the log arrived first.
-        // Not from the metrics, which may lack a vote that was just granted: this response confirms the leader.
+        // Either the response to the installation was lost, or the log arrived first. The vote comes from the log,
+        // because this response confirms the leader, and the metrics may lack a vote that was just granted.
         let own = node.inner.log.vote().unwrap_or(vote);
         return Ok(SnapshotPieceResponse {
             received: total,
@@ -68,15 +68,16 @@ pub(crate) async fn receive(
         });
     }
     let mut incoming = Arc::clone(incoming).lock_owned().await;
-    let (files, term) = (node.inner.directory.snapshots(), vote.leader_id.term);
-    // Completes even if the caller is cancelled, so that nothing received is lost.
+    let files = node.inner.directory.snapshots();
+    let term = vote.leader_id.term;
+    // This task completes even if the caller is cancelled, so that nothing received is lost.
     let appending = tokio::task::spawn_blocking(move || (append(&mut incoming, &files, term, &piece), incoming));
     let (progress, incoming) = appending.await.map_err(internal)?;
     match progress? {
         ReceiveProgress::Partial(received) => Ok(SnapshotPieceResponse { received, vote: None }),
         ReceiveProgress::Complete(receiver) => {
-            // Completes even if the connection is lost: the leader then asks again, waits for the lock, and finds the
-            // snapshot installed.
+            // This task completes even if the connection is lost. The leader then asks again, waits for the lock, and
+            // finds the snapshot installed.
             let install = install(node.clone(), raft.clone(), vote, receiver);
             let installing = node.runtime().spawn(async move {
                 let _incoming = incoming;

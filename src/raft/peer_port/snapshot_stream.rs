@@ -31,8 +31,8 @@ pub(crate) async fn next_chunk(chunks: &mut Streaming<SnapshotChunk>) -> Result<
     }
 }
 
-/// Receives, verifies and installs a snapshot. A newer stream aborts this one, because a lost connection can leave an old
-/// one behind; `newest` is the number of the newest.
+/// Receives, verifies and installs a snapshot. `newest` holds the number of the newest stream. A newer stream aborts
+/// this one, because a lost connection can leave an old stream behind.
 pub(crate) async fn receive(
     node: &Node,
     raft: &RaftHandle,
@@ -41,13 +41,13 @@ pub(crate) async fn receive(
     first: SnapshotChunk,
     mut chunks: Streaming<SnapshotChunk>,
 ) -> Result<SnapshotResponse<TypeConfig>, Status> {
-    let mut own = 0;
+    let mut own_number = 0;
     newest.send_modify(|newest| {
         *newest += 1;
-        own = *newest;
+        own_number = *newest;
     });
     let superseded = async {
-        let _ = newest.subscribe().wait_for(|newest| *newest != own).await;
+        let _ = newest.subscribe().wait_for(|newest| *newest != own_number).await;
     };
     let receive = async {
         let files = node.inner.directory.snapshots();
@@ -103,13 +103,10 @@ async fn check_snapshot(node: &Node, raft: &RaftHandle, snapshot: LogPosition) -
         .with_raft_state(|state| state.local_committed().map(codec::position))
         .await;
     let committed = committed.map_err(|fatal| Status::unavailable(fatal.to_string()))?;
-    let judged = node
-        .inner
-        .log
-        .bounds()
-        .check_position(snapshot)
-        .and_then(|()| bounds::check_snapshot(snapshot, committed));
-    judged.map_err(|error| MalformedMessage::from(error).into())
+    let bounds = node.inner.log.bounds();
+    bounds.check_position(snapshot).map_err(MalformedMessage::from)?;
+    bounds::check_snapshot(snapshot, committed).map_err(MalformedMessage::from)?;
+    Ok(())
 }
 
 fn open(receiver: SnapshotReceiver) -> Result<RaftSnapshot, snapshot::Error> {

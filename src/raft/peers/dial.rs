@@ -115,9 +115,12 @@ pub(crate) async fn connected(
     at: &Endpoint,
 ) -> io::Result<Channel> {
     let stream = Mutex::new(Some(dialer.dial(at, expected).await?));
-    let (dialer, at) = (Arc::clone(dialer), at.clone());
+    let dialer = Arc::clone(dialer);
+    let at = at.clone();
     let connector = tower::service_fn(move |_| {
-        let (opened, dialing) = (stream.lock().take(), dialer.dial(&at, expected));
+        // The first use takes the open stream. Only a later use runs the future that dials again.
+        let opened = stream.lock().take();
+        let dialing = dialer.dial(&at, expected);
         async move {
             match opened {
                 Some(opened) => Ok(TokioIo::new(opened)),

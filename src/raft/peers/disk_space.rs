@@ -16,6 +16,7 @@ pub(crate) struct MemberDisks {
 #[derive(Debug, Default)]
 struct Disks {
     free_bytes: BTreeMap<ControllerId, u64>,
+    /// The shortages that were found last. A disk that was short needs more space to count as sufficient again.
     short: Vec<Shortage>,
 }
 
@@ -29,16 +30,18 @@ impl MemberDisks {
         };
     }
 
-    /// The members whose disks are nearly full. Forgets all but `members`.
+    /// Returns the members whose disks are nearly full. `own` is this controller with its free space. Controllers that
+    /// are not in `members` are forgotten.
     pub(crate) fn shortages(&self, members: &[ControllerId], own: Option<(ControllerId, u64)>) -> Vec<Shortage> {
         let mut disks = self.inner.lock();
         disks.free_bytes.retain(|id, _| members.contains(id));
         disks.free_bytes.extend(own);
-        let was_short = |id| disks.short.iter().any(|short| short.controller == id);
-        let all = disks.free_bytes.iter();
-        disks.short = all
-            .filter_map(|(id, free)| disk_space::shortage(was_short(*id), [(*id, *free)]))
-            .collect();
-        disks.short.clone()
+        let mut shortages = Vec::new();
+        for (id, free_bytes) in &disks.free_bytes {
+            let was_short = disks.short.iter().any(|short| short.controller == *id);
+            shortages.extend(disk_space::shortage(was_short, [(*id, *free_bytes)]));
+        }
+        disks.short.clone_from(&shortages);
+        shortages
     }
 }

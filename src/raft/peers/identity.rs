@@ -1,10 +1,10 @@
 //! Identification of peers. Every peer message names its sender and its target, and reaches Raft only after the checks
 //! here.
 //!
-//! Pure functions. This controller's own membership can only *reject* a sender: one that was removed, or that has
-//! another incarnation. It cannot require that the sender is known, because a controller that was away must accept a
-//! leader that was added meanwhile. Only while a controller hears from a leader that it knows, its membership is
-//! current, and unknown senders are rejected.
+//! These are pure functions. This controller's own membership can only *reject* a sender, because the sender was
+//! removed or has another incarnation. In general it cannot require that the sender is known, because a controller that
+//! was away must accept a leader that was added meanwhile. Unknown senders are rejected only while this controller
+//! hears from a leader that it knows, because its membership is then current.
 
 use std::collections::BTreeSet;
 
@@ -182,12 +182,12 @@ pub(crate) struct ParsedHeader {
 
 impl ParsedHeader {
     pub(crate) fn new(header: Option<&Header>) -> Result<Self, PeerRejected> {
-        let missing = |what| PeerRejected::Incomplete { what };
-        let header = header.ok_or(missing("header"))?;
-        let cluster = ClusterId::from_slice(&header.cluster_id).ok_or(missing("cluster id"))?;
-        let epoch = Epoch::new(header.epoch).ok_or(missing("epoch"))?;
-        let (id, incarnation) = parse(header.sender.as_ref()).ok_or(missing("sender"))?;
-        let target = parse(header.target.as_ref()).ok_or(missing("target"))?;
+        let header = header.ok_or(PeerRejected::Incomplete { what: "header" })?;
+        let cluster =
+            ClusterId::from_slice(&header.cluster_id).ok_or(PeerRejected::Incomplete { what: "cluster id" })?;
+        let epoch = Epoch::new(header.epoch).ok_or(PeerRejected::Incomplete { what: "epoch" })?;
+        let (id, incarnation) = parse(header.sender.as_ref()).ok_or(PeerRejected::Incomplete { what: "sender" })?;
+        let target = parse(header.target.as_ref()).ok_or(PeerRejected::Incomplete { what: "target" })?;
         Ok(Self {
             sender: Sender {
                 id,
@@ -246,7 +246,10 @@ pub(crate) fn admit(
     if sender.id == id {
         return Err(PeerRejected::DuplicateId { id });
     }
-    check_membership(view, &sender).map_or(Ok(sender), Err)
+    match check_membership(view, &sender) {
+        Some(rejection) => Err(rejection),
+        None => Ok(sender),
+    }
 }
 
 /// Why the membership excludes a sender; `None` if it does not.
@@ -274,24 +277,25 @@ pub(crate) fn earlier_boots(start: &Lineage) -> Vec<Vec<u8>> {
     start.earlier.iter().map(|boot| boot.to_bytes().to_vec()).collect()
 }
 
-/// Parses a start; `None` for 0, which builds without start counting send.
+/// Parses a start. Returns `None` for the number 0, which a build sends if it does not count its starts.
 pub(crate) fn parse_start(number: u64, boot: &[u8], earlier: &[Vec<u8>]) -> Result<Option<Lineage>, PeerRejected> {
     if number == 0 {
         return Ok(None);
     }
-    let parse = |boot: &[u8]| BootId::from_slice(boot).ok_or(PeerRejected::Incomplete { what: "boot id" });
     let from = earlier.len().saturating_sub(EARLIER_BOOTS_MAX);
     let earlier = earlier[from..]
         .iter()
-        .map(|boot| parse(boot))
+        .map(|boot| parse_boot(boot))
         .collect::<Result<_, _>>()?;
-    Ok(Some(Lineage {
-        start: Start {
-            number,
-            boot: parse(boot)?,
-        },
-        earlier,
-    }))
+    let start = Start {
+        number,
+        boot: parse_boot(boot)?,
+    };
+    Ok(Some(Lineage { start, earlier }))
+}
+
+fn parse_boot(boot: &[u8]) -> Result<BootId, PeerRejected> {
+    BootId::from_slice(boot).ok_or(PeerRejected::Incomplete { what: "boot id" })
 }
 
 pub(crate) fn start_of(party: Option<&Party>) -> Result<Option<Lineage>, PeerRejected> {

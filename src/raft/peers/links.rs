@@ -14,7 +14,7 @@ use pilothouse_proto::peer;
 
 /// Round trips that are kept for each member, to take their median.
 const ROUND_TRIPS_KEPT: usize = 16;
-/// Fewer give no median: the first ones after an election are slow on every network.
+/// Fewer round trips give no median, because the first ones after an election are slow on every network.
 const ROUND_TRIPS_MIN: usize = 8;
 /// Older observations are ignored. Longer than several elections, during which nothing is measured.
 const OBSERVATION_MAX_AGE: Duration = Duration::from_secs(30);
@@ -48,6 +48,7 @@ pub struct RoundTrip {
 struct Link {
     round_trips: VecDeque<(Instant, u64)>,
     answered: Option<Instant>,
+    /// The round trip that was reported last. A small change is not reported, so that messages about it stay the same.
     reported_ms: Option<i64>,
     timing: Option<(Instant, Timing)>,
 }
@@ -85,10 +86,10 @@ impl Links {
     /// Records that a member has accepted a message of this leader.
     pub(crate) fn record_answer(&self, member: ControllerId) {
         let now = Instant::now();
-        self.observe(now, member, |link| link.answered = Some(now));
+        self.update_link(now, member, |link| link.answered = Some(now));
     }
 
-    /// When a member last did so.
+    /// When a member last accepted a message of this leader.
     pub(crate) fn answered(&self, member: ControllerId) -> Option<Instant> {
         self.observed.lock().get(&member)?.answered
     }
@@ -99,7 +100,7 @@ impl Links {
     }
 
     fn record_round_trip_at(&self, now: Instant, member: ControllerId, round_trip: Duration) {
-        self.observe(now, member, |link| {
+        self.update_link(now, member, |link| {
             if link.round_trips.len() >= ROUND_TRIPS_KEPT {
                 link.round_trips.pop_front();
             }
@@ -114,7 +115,7 @@ impl Links {
 
     fn record_timing_at(&self, now: Instant, member: ControllerId, timing: Option<Timing>) {
         if let Some(timing) = timing {
-            self.observe(now, member, |link| link.timing = Some((now, timing)));
+            self.update_link(now, member, |link| link.timing = Some((now, timing)));
         }
     }
 
@@ -129,13 +130,16 @@ impl Links {
     }
 
     fn round_trips_at(&self, now: Instant) -> Vec<RoundTrip> {
-        let typical = |(member, link): (&ControllerId, &mut Link)| {
-            Some(RoundTrip {
-                member: *member,
-                typical_ms: link.typical_ms(now)?,
-            })
-        };
-        self.observed.lock().iter_mut().filter_map(typical).collect()
+        let mut round_trips = Vec::new();
+        for (member, link) in self.observed.lock().iter_mut() {
+            if let Some(typical_ms) = link.typical_ms(now) {
+                round_trips.push(RoundTrip {
+                    member: *member,
+                    typical_ms,
+                });
+            }
+        }
+        round_trips
     }
 
     /// Timing settings of all members that sent them recently.
@@ -145,21 +149,25 @@ impl Links {
     }
 
     fn timings_at(&self, now: Instant) -> Vec<(ControllerId, Timing)> {
-        let stated = |(member, link): (&ControllerId, &Link)| {
-            let (at, timing) = link.timing?;
-            is_recent(at, now).then_some((*member, timing))
-        };
-        self.observed.lock().iter().filter_map(stated).collect()
+        let mut timings = Vec::new();
+        for (member, link) in self.observed.lock().iter() {
+            if let Some((at, timing)) = link.timing
+                && is_recent(at, now)
+            {
+                timings.push((*member, timing));
+            }
+        }
+        timings
     }
 
-    fn observe(&self, now: Instant, member: ControllerId, what: impl FnOnce(&mut Link)) {
+    fn update_link(&self, now: Instant, member: ControllerId, update: impl FnOnce(&mut Link)) {
         let mut links = self.observed.lock();
         if links.len() >= LINKS_MAX && !links.contains_key(&member) {
             links.retain(|_, link| link.is_recent(now));
         }
         // A cluster never has this many recent links, so additional ones are ignored.
         if links.len() < LINKS_MAX || links.contains_key(&member) {
-            what(links.entry(member).or_default());
+            update(links.entry(member).or_default());
         }
     }
 }
@@ -212,8 +220,8 @@ pub(crate) fn timing_from_wire(timing: Option<&peer::Timing>) -> Option<Timing> 
         election_min_ms,
         election_max_ms,
     } = timing?;
-    let whole = heartbeat_ms > 0 && election_min_ms > 0 && election_max_ms > 0;
-    whole.then_some(Timing {
+    let is_complete = heartbeat_ms > 0 && election_min_ms > 0 && election_max_ms > 0;
+    is_complete.then_some(Timing {
         heartbeat_ms,
         election_min_ms,
         election_max_ms,

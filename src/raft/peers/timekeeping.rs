@@ -1,5 +1,5 @@
-//! The time that this controller writes to the log as leader, and what it knows about the members' clocks. Only
-//! reads and stores the clocks; [`pilothouse_domain::clocks`] decides.
+//! The time that this controller writes to the log as leader, and what it knows about the members' clocks. This file
+//! only reads and stores the clocks. [`pilothouse_domain::clocks`] makes the decisions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,9 @@ pub struct Timekeeper {
 struct Readings {
     own: OwnClock,
     others: BTreeMap<ControllerId, (Instant, Reading)>,
+    /// The skew of each member that was reported last, in seconds. A small change is not reported.
     reported_s: BTreeMap<ControllerId, i64>,
+    /// By how many seconds the time in the log was last reported to be ahead.
     ahead_s: Option<i64>,
 }
 
@@ -65,7 +67,7 @@ impl Timekeeper {
     /// The time for proposals, in milliseconds since 1970: this machine's clock, limited by the other members' clocks.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
-        let now_ms = self.steady_ms();
+        let now_ms = self.monotonic_ms();
         let own_ms = offset_ms(self.shown_ms(), now_ms);
         let mut readings = self.readings.lock();
         let held_ms = readings.own.look(own_ms, now_ms);
@@ -87,18 +89,17 @@ impl Timekeeper {
         if shows_ms == 0 {
             return;
         }
-        let then_ms = self.steady_ms().saturating_sub(uncertainty_ms);
+        let then_ms = self.monotonic_ms().saturating_sub(uncertainty_ms);
         let reading = Reading {
             offset_ms: offset_ms(shows_ms, then_ms),
             uncertainty_ms,
         };
         let mut readings = self.readings.lock();
-        let better = |(at, known): &(Instant, Reading)| {
-            known.uncertainty_ms < reading.uncertainty_ms
-                && at.elapsed() < PRECISE_READING_KEPT_FOR
-                && known.agrees_with(reading)
-        };
-        if readings.others.get(&member).is_some_and(better) {
+        if let Some((read_at, known)) = readings.others.get(&member)
+            && known.uncertainty_ms < reading.uncertainty_ms
+            && read_at.elapsed() < PRECISE_READING_KEPT_FOR
+            && known.agrees_with(reading)
+        {
             return;
         }
         if readings.others.len() >= CLOCKS_MAX {
@@ -112,16 +113,14 @@ impl Timekeeper {
     /// Members whose clocks are wrong, and by how many seconds. `own` is this controller.
     #[must_use]
     pub fn skewed(&self, own: ControllerId) -> Vec<(ControllerId, i64)> {
-        let now_ms = self.steady_ms();
+        let now_ms = self.monotonic_ms();
         let own_ms = offset_ms(self.shown_ms(), now_ms);
         let mut readings = self.readings.lock();
         let held_ms = readings.own.look(own_ms, now_ms);
         let mut clocks: BTreeMap<_, _> = readings.recent().collect();
         // Without other clocks, this one is compared with its own past, to detect jumps.
-        let jumped = clocks
-            .is_empty()
-            .then_some((own, own_ms.saturating_sub(held_ms)))
-            .filter(|(_, by_ms)| *by_ms != 0);
+        let jump_ms = own_ms.saturating_sub(held_ms);
+        let jumped = (clocks.is_empty() && jump_ms != 0).then_some((own, jump_ms));
         clocks.insert(
             own,
             Reading {
@@ -129,10 +128,11 @@ impl Timekeeper {
                 uncertainty_ms: 0,
             },
         );
-        let off = clocks_off(&clocks).into_iter().chain(jumped);
-        let before = std::mem::take(&mut readings.reported_s);
-        let reported = off.map(|(member, by_ms)| (member, steady(before.get(&member).copied(), by_ms / 1_000)));
-        readings.reported_s = reported.collect();
+        let reported_before = std::mem::take(&mut readings.reported_s);
+        for (member, by_ms) in clocks_off(&clocks).into_iter().chain(jumped) {
+            let by_s = steady(reported_before.get(&member).copied(), by_ms / 1_000);
+            readings.reported_s.insert(member, by_s);
+        }
         readings
             .reported_s
             .iter()
@@ -145,13 +145,13 @@ impl Timekeeper {
     pub fn ahead_s(&self, replicated_ms: u64) -> Option<u64> {
         let by_ms = i64::try_from(replicated_ms.saturating_sub(self.now_ms())).unwrap_or(i64::MAX);
         let mut readings = self.readings.lock();
-        let by_s = Some(by_ms / 1_000).filter(|_| by_ms > FOLLOWED_MS_MAX + CLOCK_OFF_MS);
+        let by_s = (by_ms > FOLLOWED_MS_MAX + CLOCK_OFF_MS).then_some(by_ms / 1_000);
         readings.ahead_s = by_s.map(|by_s| steady(readings.ahead_s, by_s));
         readings.ahead_s.map(i64::unsigned_abs)
     }
 
     /// Milliseconds of a monotonic clock.
-    fn steady_ms(&self) -> u64 {
+    fn monotonic_ms(&self) -> u64 {
         millis(self.started.elapsed())
     }
 }
@@ -163,9 +163,11 @@ impl Readings {
     }
 }
 
-fn offset_ms(shows_ms: u64, steady_ms: u64) -> i64 {
-    let signed = |milliseconds| i64::try_from(milliseconds).unwrap_or(i64::MAX);
-    signed(shows_ms).saturating_sub(signed(steady_ms))
+/// How far a wall clock is ahead of the monotonic clock.
+fn offset_ms(shows_ms: u64, monotonic_ms: u64) -> i64 {
+    let shows_ms = i64::try_from(shows_ms).unwrap_or(i64::MAX);
+    let monotonic_ms = i64::try_from(monotonic_ms).unwrap_or(i64::MAX);
+    shows_ms.saturating_sub(monotonic_ms)
 }
 
 #[cfg(test)]

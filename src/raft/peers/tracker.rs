@@ -1,5 +1,5 @@
-//! Tracks which process of each member is the valid one, what each member has acknowledged, and which are rejected
-//! because they run on an older copy of their data directory.
+//! Detects members that run on an older copy of their data directory. For that it tracks which start of each member is
+//! the valid one, and which entries each member has acknowledged.
 //!
 //! The valid start of a member is learned only from the process at its member address, or from the log. If requests
 //! counted, an older copy that is heard first could lock out the original.
@@ -34,9 +34,9 @@ struct Peer {
     start: Option<Start>,
     last_response: Option<Instant>,
     acknowledged: AcknowledgedLog,
-    /// Whether it lacks entries that it had acknowledged.
+    /// Whether the member lacks entries that it had acknowledged.
     has_lost: bool,
-    /// When its first and last message were rejected.
+    /// When the member's first and last messages were rejected.
     rejected: Option<(Instant, Instant)>,
 }
 
@@ -87,8 +87,8 @@ impl PeerTracker {
         }
     }
 
-    /// Checks the process that responded at a member's address. The first start seen there becomes the valid one, and
-    /// each later start that continues it.
+    /// Checks the process that responded at a member's address. The first start that is seen there becomes the valid
+    /// one, and so does each later start that continues it.
     pub(crate) fn check_answer(
         &self,
         id: ControllerId,
@@ -151,25 +151,24 @@ impl PeerTracker {
     }
 
     pub(crate) fn rejected(&self, now: Instant) -> Vec<RejectedMember> {
-        let rejected = |(id, peer): (&ControllerId, &Peer)| {
-            let (first, last) = peer.rejected?;
-            let beside_original = !peer.has_lost && peer.last_response.is_some_and(|at| at > first);
-            let reported = now.duration_since(last) < REJECTED_FOR && now.duration_since(first) >= REPORT_DELAY;
-            reported.then_some(RejectedMember {
-                controller: *id,
-                beside_original,
-            })
-        };
-        self.peers.lock().iter().filter_map(rejected).collect()
+        let mut members = Vec::new();
+        for (id, peer) in self.peers.lock().iter() {
+            let Some((first, last)) = peer.rejected else { continue };
+            if now.duration_since(last) < REJECTED_FOR && now.duration_since(first) >= REPORT_DELAY {
+                let beside_original = !peer.has_lost && peer.last_response.is_some_and(|at| at > first);
+                members.push(RejectedMember {
+                    controller: *id,
+                    beside_original,
+                });
+            }
+        }
+        members
     }
 
     /// Whether a message of this member was rejected recently.
     pub(crate) fn is_rejected(&self, id: ControllerId, now: Instant) -> bool {
-        let recent = |peer: &Peer| {
-            peer.rejected
-                .is_some_and(|(_, last)| now.duration_since(last) < REJECTED_FOR)
-        };
-        self.peers.lock().get(&id).is_some_and(recent)
+        let rejected = self.peers.lock().get(&id).and_then(|peer| peer.rejected);
+        rejected.is_some_and(|(_, last)| now.duration_since(last) < REJECTED_FOR)
     }
 
     /// Records that the log of this leader contradicts entries committed here.
@@ -194,7 +193,7 @@ impl Peer {
         announced: Option<Start>,
         now: Instant,
     ) -> Result<(), PeerRejected> {
-        // The newest start that is known, by either way, is the valid one.
+        // The valid start is the newest one that a response or the log has shown.
         let valid = match (self.start, announced) {
             (Some(seen), Some(announced)) if seen.number > announced.number => Some(seen),
             (seen, announced) => announced.or(seen),

@@ -75,8 +75,9 @@ impl Error {
     }
 }
 
-/// The state in a data directory: the newest snapshot with every entry of the log applied, committed or not. Which of the last
-/// entries were committed is unknown without the other members, and an acknowledged entry must not be lost.
+/// Returns the state in a data directory. That is the newest snapshot with every entry of the log applied, committed or
+/// not. Without the other members it is unknown which of the last entries were committed, and an acknowledged entry
+/// must not be lost.
 pub fn state_of(directory: &Directory) -> Result<ClusterState, Error> {
     let log = LogStore::open(directory)?;
     let mut state = StateMachine::open(directory, &log)?.applied().read(ClusterState::clone);
@@ -90,7 +91,7 @@ pub fn salvaged_state(remains: &Remains<'_>) -> Result<ClusterState, Error> {
     let newest = remains.snapshots.newest().map(|file| snapshot::read(&file));
     let mut state = newest.transpose()?.unwrap_or_default();
     let Some(log) = remains.log else { return Ok(state) };
-    // One by one, because a damaged entry fails the whole read.
+    // The entries are read one by one, because a damaged entry fails the whole read.
     loop {
         let next = state.applied.map_or(0, |applied| applied.index.saturating_add(1));
         match read(log, next, next.saturating_add(1), 0).unwrap_or_default().pop() {
@@ -149,11 +150,11 @@ pub async fn make_directory(
         committed: false,
     };
     let mut log = LogStore::open(&directory)?;
-    let write = |source| Error::Write {
+    let saved = log.save_vote(&codec::decode_vote(&vote)).await;
+    saved.map_err(|source| Error::Write {
         path: path.to_path_buf(),
         source,
-    };
-    log.save_vote(&codec::decode_vote(&vote)).await.map_err(write)?;
+    })?;
     directory.close()?;
     Ok(())
 }
@@ -161,11 +162,11 @@ pub async fn make_directory(
 /// Saves the members from before a recovery in the new data directory, because they may come back.
 pub fn save_former(path: &Path, members: &Membership) -> Result<(), Error> {
     let file = SideFile::former(path);
-    let failed = |source| Error::Write {
+    let saved = file.save(&codec::membership_to_bytes(members));
+    saved.map_err(|source| Error::Write {
         path: file.path().to_path_buf(),
         source,
-    };
-    file.save(&codec::membership_to_bytes(members)).map_err(failed)
+    })
 }
 
 /// The members from before the last recovery; empty if there was none, or if the file cannot be read.
@@ -221,7 +222,8 @@ impl Copy {
 impl Node {
     /// Copies the applied state to a temporary file.
     pub async fn copy_of_state(&self) -> Result<Copy, snapshot::Error> {
-        let (files, state) = (self.inner.directory.snapshots(), self.read(ClusterState::clone));
+        let files = self.inner.directory.snapshots();
+        let state = self.read(ClusterState::clone);
         let is_lost = self.lost_file().is_some();
         let copied = tokio::task::spawn_blocking(move || match is_lost {
             true => snapshot::copy_in_memory(&state),

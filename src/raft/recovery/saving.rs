@@ -25,7 +25,7 @@ impl UnfinishedSnapshot {
             path: target.to_path_buf(),
             source,
         })?;
-        // A user who may not give it away keeps it: a backup of another owner is better than none.
+        // Only a privileged user can keep the file's owner. A backup with another owner is better than no backup.
         let _ = new.keep_owner();
         Ok(Self(new))
     }
@@ -38,7 +38,8 @@ impl UnfinishedSnapshot {
         Ok(read)
     }
 
-    /// The same, but keeps a file with the right checksum that only a newer build can read, and returns `None` for it.
+    /// Works like [`UnfinishedSnapshot::complete`], but also keeps an undamaged file that only a newer build can read.
+    /// It returns `None` for such a file.
     #[doc(hidden)]
     pub fn complete_or_keep(self) -> Result<Option<(SnapshotFile, ClusterState)>, Error> {
         self.0.file().sync_all().map_err(|why| self.failed(why))?;
@@ -67,7 +68,7 @@ impl Write for UnfinishedSnapshot {
 }
 
 impl Copy {
-    /// Copies the state to `target`. Blocks. After an error `target` is unchanged.
+    /// Copies the state to `target`, and blocks until that is done. After an error `target` is unchanged.
     pub fn save_as(&self, target: &Path) -> Result<(), Error> {
         let mut saving = UnfinishedSnapshot::begin(target)?;
         let mut written = 0;

@@ -17,10 +17,11 @@ use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_domain::state_digest::{Checkpoint, Checkpoints, StateHash};
 use pilothouse_storage::IoMode;
 
-/// Version of the hashed bytes, which are the records of a snapshot. Must change with them: hashes of different schemes
-/// are not compared.
+/// The version of the hashed bytes, which are the records of a snapshot. It must change whenever their encoding
+/// changes. Hashes of different schemes are not compared.
 pub const STATE_HASH_SCHEME: u32 = 1;
-/// Largest number of states that are hashed concurrently. Of the announcements beyond it, only the newest gets a hash.
+/// The most states that are hashed at the same time. Of the announcements beyond this limit, only the newest gets a
+/// hash.
 const HASHING_MAX: usize = 2;
 
 #[must_use]
@@ -56,11 +57,12 @@ struct Shared {
 impl Shared {
     fn keep_hash(&self, state: &ClusterState, applied: impl Fn() -> Option<LogPosition>) {
         let Some(position) = state.applied else { return };
-        // Without a free permit it hurries, so that the next announcement gets its hash.
+        // While all permits are taken, the value never changes, so the hash runs without pauses. The next announcement
+        // then gets a permit sooner.
         let writes = || (self.running.load(Ordering::Relaxed) < HASHING_MAX).then(&applied);
         let checkpoint = Checkpoint {
             position,
-            hash: hash_in_steps(state, pace::beside(writes, pace::HASH_PACED_MAX)),
+            hash: hash_in_steps(state, pace::pause_while_busy(writes, pace::HASH_PACED_MAX)),
         };
         self.checkpoints.send_modify(|kept| kept.keep(checkpoint));
     }
@@ -102,7 +104,7 @@ impl StateHasher {
         };
         match io_mode {
             IoMode::Inline => job(),
-            // Not awaited. After a failure the hash is missing, which operators can see.
+            // The job is not awaited. After a failure the hash is missing, which operators can see.
             IoMode::Threads => drop(tokio::task::spawn_blocking(job)),
         }
     }

@@ -80,7 +80,7 @@ pub fn write(files: &SnapshotFiles, state: &ClusterState) -> Result<SnapshotFile
     write_in_steps(files, state, &mut || ())
 }
 
-/// The same, with a call of `after_step` for each record that is written and each chunk that is verified.
+/// Works like [`write`], and calls `after_step` for each record that it writes and each chunk that it verifies.
 pub(crate) fn write_in_steps(
     files: &SnapshotFiles,
     state: &ClusterState,
@@ -126,7 +126,7 @@ fn copy_in_steps(
     encode(files.create(position)?, position, state, after_step)
 }
 
-/// As [`copy`], for a controller that has lost its data directory.
+/// Works like [`copy`], for a controller that has lost its data directory.
 pub(crate) fn copy_in_memory(state: &ClusterState) -> Result<SnapshotFile, Error> {
     let position = state.applied.ok_or(Error::NothingApplied)?;
     encode(SnapshotWriter::in_memory(position)?, position, state, &mut || ())
@@ -138,14 +138,12 @@ fn encode(
     state: &ClusterState,
     after_step: &mut dyn FnMut(),
 ) -> Result<SnapshotFile, Error> {
-    let path = || PathBuf::from(format!("of {}.{}", position.term, position.index));
     for record in encode_snapshot(state) {
-        let failed = |source| SnapshotError::Io {
+        writer.write_all(&record).map_err(|source| SnapshotError::Io {
             operation: "write",
-            path: path(),
+            path: PathBuf::from(format!("of {}.{}", position.term, position.index)),
             source,
-        };
-        writer.write_all(&record).map_err(failed)?;
+        })?;
         after_step();
     }
     Ok(writer.finish_in_steps(after_step)?)
@@ -155,7 +153,8 @@ pub fn read(file: &SnapshotFile) -> Result<ClusterState, Error> {
     let mut decoder = SnapshotDecoder::default();
     feed(file, &mut decoder, |_| false)?;
     let state = decoder.finish().map_err(unusable(file))?;
-    let (stated, contained) = (Some(file.position()), state.applied);
+    let stated = Some(file.position());
+    let contained = state.applied;
     if stated != contained {
         return Err(Error::Inconsistent {
             path: file.path().to_path_buf(),
@@ -199,6 +198,7 @@ pub fn stored_membership(state: &ClusterState) -> Result<StoredMembershipOf<Type
     ))
 }
 
+/// Passes the file's content to the decoder, until the file ends or the decoder has `enough`.
 fn feed(
     file: &SnapshotFile,
     decoder: &mut SnapshotDecoder,
@@ -207,11 +207,10 @@ fn feed(
     let mut content = file.content();
     let mut piece = vec![0; CHUNK_BYTES_MAX];
     while !enough(decoder) {
-        let path = || file.path().to_path_buf();
         let read = content.read(&mut piece);
         let length = read.map_err(|source| SnapshotError::Io {
             operation: "read",
-            path: path(),
+            path: file.path().to_path_buf(),
             source,
         })?;
         if length == 0 {

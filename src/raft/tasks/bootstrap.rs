@@ -1,24 +1,31 @@
-//! How a node starts, and how a blank controller gets its identity: it forms a cluster, or it is enlisted by one.
+//! How a node starts, and how a blank controller gets its identity. It either founds a cluster, or is enlisted by one.
 //!
-//! Only the initial member with the lowest id forms the cluster, and only once all others have responded as blank. If
-//! each controller initialized Raft with its own view, all would succeed, and there would be several clusters. Every
-//! step is durable before the next one and can be repeated: identify all -> assign a new cluster id here -> enlist the
-//! others (each writes it to disk before it responds) -> identify all again -> initialize Raft. After a restart, the
-//! founder continues where it stopped. If it finds any trace of another cluster, it does not form one.
+//! Only the initial member with the lowest id forms the cluster, and only once all other initial members have responded
+//! as blank. If each controller initialized Raft with its own view, all would succeed, and there would be several
+//! clusters. The founder takes these steps:
+//! - It identifies all initial members. If it finds any trace of another cluster, it does not form one.
+//! - It assigns a new cluster id to its own data directory.
+//! - It enlists the others, each of which writes that id to its disk before it responds.
+//! - It identifies all members again.
+//! - It initializes Raft.
+//!
+//! Each step is durable before the next one begins, and can be repeated. So after a restart, the founder continues
+//! where it stopped.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
 use tokio::time::Duration;
 
+use super::enlistment::check_enlistment;
 use crate::errors::{EnlistRefusal, StartError};
 use crate::network::founders::{Obstacle, RunningFounder};
 use crate::network::peer_record::PeerRecord;
 use crate::node::Node;
 use crate::node::inner::NodeInner;
-use crate::peers::identity;
-use crate::peers::identity::{MembershipView, ParsedHeader, PeerRejected};
 use crate::settings::{Bootstrap, InitialMember, NodeSettings, Seams};
+use crate::types::NodeRecord;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::controller_list::{ClusterIdentity, Epoch};
 use pilothouse_domain::ids::{ClusterId, ControllerId};
@@ -31,7 +38,7 @@ use pilothouse_storage::{Assignment, Directory};
 /// The same obstacle is logged at most this often.
 const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Founders never start at the same instant, so a missing one is no warning for this long.
+/// Founders never start at the same instant, so a missing founder causes no warning during this time.
 const FOUNDERS_START_WITHIN: Duration = Duration::from_secs(10);
 
 impl Node {
@@ -48,7 +55,7 @@ impl Node {
         } else {
             node.start_raft().await?;
         }
-        node.spawn("bootstrap", run(node.clone()));
+        node.spawn("bootstrap", found_or_await_cluster(node.clone()));
         Ok(node)
     }
 
@@ -57,8 +64,11 @@ impl Node {
     #[must_use]
     pub fn founding_obstacle(&self) -> Option<Obstacle> {
         // The latest attempt may be some seconds older than this controller's enlistment.
-        let is_waiting = self.me().is_blank() || self.is_first_founder() && self.status().last_log.is_none();
-        self.inner.obstacle.lock().clone().filter(|_| is_waiting)
+        let is_waiting = self.me().is_blank() || (self.is_first_founder() && self.status().last_log.is_none());
+        if !is_waiting {
+            return None;
+        }
+        self.inner.obstacle.lock().clone()
     }
 
     /// Whether this is the initial member with the lowest id, which forms the cluster.
@@ -81,7 +91,7 @@ impl Node {
         self.assign(assignment)
             .await
             .map_err(|reason| EnlistRefusal::Disk { reason })?;
-        let (cluster, id) = (assignment.cluster, assignment.id);
+        let Assignment { cluster, id, .. } = assignment;
         tracing::info!(%cluster, id = id.get(), "this controller was enlisted");
         Ok(())
     }
@@ -99,7 +109,7 @@ fn log_blank(node: &Node) {
 }
 
 /// Forms the cluster if this controller is its founder. Otherwise waits to be enlisted, and logs what prevents it.
-async fn run(node: Node) {
+async fn found_or_await_cluster(node: Node) {
     let Bootstrap::InitialMembers(members) = node.settings().bootstrap.clone() else {
         return;
     };
@@ -120,7 +130,7 @@ async fn run(node: Node) {
             .as_ref()
             .is_some_and(|(at, logged)| *logged == obstacle && at.elapsed() < OBSTACLE_LOG_INTERVAL);
         if !repeated {
-            if let Some(id) = awaited(&obstacle)
+            if let Some(id) = awaited_controller(&obstacle)
                 && began.elapsed() < FOUNDERS_START_WITHIN
             {
                 tracing::info!("waiting for controller {id}, to form the cluster");
@@ -133,8 +143,8 @@ async fn run(node: Node) {
     }
 }
 
-/// The controller that only needs to start, or to take its next step.
-fn awaited(obstacle: &Obstacle) -> Option<ControllerId> {
+/// Returns the controller that only needs to start, or to take its next step, for the obstacle to go away.
+fn awaited_controller(obstacle: &Obstacle) -> Option<ControllerId> {
     match obstacle {
         Obstacle::Unreachable(missing) => missing.first().map(|(id, _)| *id),
         Obstacle::NotEnlisted { founder } => Some(*founder),
@@ -149,84 +159,78 @@ async fn form_cluster(node: &Node, own: ControllerId, members: &[InitialMember])
         return Ok(());
     }
     let others = identify_all(node, members).await?;
-    let cluster = node
+    let (cluster, epoch) = node
         .me()
         .cluster
         .unwrap_or_else(|| (mint_cluster_id(node), Epoch::FIRST));
-    // Check all of them before changing any.
-    for (id, record) in &others {
-        match record.cluster {
-            Some(theirs) if theirs != cluster || record.id != Some(*id) => {
-                return Err(Obstacle::InUnfinishedCluster {
-                    id: *id,
-                    cluster: theirs.0,
-                });
-            }
-            _ => {}
-        }
-    }
-    check_list(node, cluster, own, &others)?;
     let assignment = Assignment {
-        cluster: cluster.0,
-        epoch: cluster.1,
+        cluster,
+        epoch,
         id: own,
     };
+    // All members are checked before any of them is changed.
+    for (id, record) in &others {
+        if let Some((other_cluster, _)) = record.cluster
+            && !is_enlisted_as(record, *id, &assignment)
+        {
+            return Err(Obstacle::InUnfinishedCluster {
+                id: *id,
+                cluster: other_cluster,
+            });
+        }
+    }
+    check_list(node, &assignment, &others)?;
     node.assign(assignment)
         .await
         .map_err(|reason| Obstacle::Disk { reason })?;
     for (id, record) in others.iter().filter(|(_, record)| record.is_blank()) {
-        let unreachable = |reason| Obstacle::Unreachable(vec![(*id, reason)]);
-        let peer = members
-            .iter()
-            .filter(|member| member.id == *id)
-            .map(|member| member.peer.clone())
-            .collect();
-        node.enlist(&Member {
+        // The address from `initial_members` is the one that is known to work.
+        let configured = members.iter().filter(|member| member.id == *id);
+        let peer = configured.map(|member| member.peer.clone()).collect();
+        let member = Member {
             peer,
             ..record.member(*id)
-        })
-        .await
-        .map_err(unreachable)?;
+        };
+        node.enlist(&member)
+            .await
+            .map_err(|reason| Obstacle::Unreachable(vec![(*id, reason)]))?;
     }
     let enlisted = identify_all(node, members).await?;
     for ((id, record), (_, before)) in enlisted.iter().zip(&others) {
-        let same =
-            record.incarnation == before.incarnation && record.cluster == Some(cluster) && record.id == Some(*id);
-        if !same {
+        if record.incarnation != before.incarnation || !is_enlisted_as(record, *id, &assignment) {
             return Err(Obstacle::Replaced { id: *id });
         }
     }
-    // Check again: a member may have been restarted with other addresses.
-    check_list(node, cluster, own, &enlisted)?;
-    let all = enlisted
-        .iter()
-        .map(|(id, record)| record.member(*id))
-        .chain([node.record().member(own)]);
-    initialize(node, all.collect(), cluster.0).await
+    // The list is checked again, because a member may have been restarted with other addresses.
+    check_list(node, &assignment, &enlisted)?;
+    initialize(node, all_members(node, own, &enlisted), cluster).await
 }
 
-/// Never 0, which means absent on the wire.
+/// Whether the controller with this record has the id `id` in the founder's cluster.
+fn is_enlisted_as(record: &PeerRecord, id: ControllerId, founder: &Assignment) -> bool {
+    record.cluster == Some((founder.cluster, founder.epoch)) && record.id == Some(id)
+}
+
+/// The member records of the other initial members and of this controller.
+fn all_members(node: &Node, own: ControllerId, others: &[(ControllerId, PeerRecord)]) -> Vec<Member> {
+    let mut members: Vec<_> = others.iter().map(|(id, record)| record.member(*id)).collect();
+    members.push(node.record().member(own));
+    members
+}
+
+/// Draws a random cluster id. It is never 0, which means absent on the wire.
 fn mint_cluster_id(node: &Node) -> ClusterId {
     let random = (0..4).fold(0_u128, |bits, _| bits << 32 | u128::from(node.random()));
     ClusterId::from_u128(random.max(1))
 }
 
 /// Checks that the records make a valid controller list. With an invalid one, the new cluster could never be repaired.
-fn check_list(
-    node: &Node,
-    (cluster, epoch): (ClusterId, Epoch),
-    own: ControllerId,
-    others: &[(ControllerId, PeerRecord)],
-) -> Result<(), Obstacle> {
-    let members = others
-        .iter()
-        .map(|(id, record)| record.member(*id))
-        .chain([node.record().member(own)]);
-    let mut members: Vec<_> = members.collect();
+fn check_list(node: &Node, founder: &Assignment, others: &[(ControllerId, PeerRecord)]) -> Result<(), Obstacle> {
+    let mut members = all_members(node, founder.id, others);
     members.sort_by_key(|member| member.id);
     let identity = ClusterIdentity {
-        cluster,
-        epoch,
+        cluster: founder.cluster,
+        epoch: founder.epoch,
         recovery: None,
     };
     membership_change::found(&identity, members, &*node.inner.seams.check_list)?;
@@ -238,11 +242,11 @@ async fn initialize(node: &Node, members: Vec<Member>, cluster: ClusterId) -> Re
         reason: reason.to_owned(),
     })?;
     let count = members.len();
-    let nodes = members.into_iter().map(|member| (member.id.get(), member.into()));
-    match raft
-        .initialize(nodes.collect::<std::collections::BTreeMap<_, crate::types::NodeRecord>>())
-        .await
-    {
+    let nodes: BTreeMap<u64, NodeRecord> = members
+        .into_iter()
+        .map(|member| (member.id.get(), member.into()))
+        .collect();
+    match raft.initialize(nodes).await {
         Ok(()) => {
             tracing::info!(%cluster, controllers = count, "founded a cluster");
             Ok(())
@@ -254,7 +258,8 @@ async fn initialize(node: &Node, members: Vec<Member>, cluster: ClusterId) -> Re
     }
 }
 
-/// The records of all other initial members. A silent member must not hide another member that already has a cluster.
+/// Returns the records of all other initial members. It asks all of them at once, because a silent member must not hide
+/// another member that already has a cluster.
 async fn ask_others<'a>(
     node: &Node,
     members: &'a [InitialMember],
@@ -292,11 +297,10 @@ async fn identify_all(node: &Node, members: &[InitialMember]) -> Result<Vec<(Con
             return Err(Obstacle::SameProcess);
         }
         if record.name != member.name {
-            let (found, expected) = (record.name.as_str().to_owned(), member.name.as_str().to_owned());
             return Err(Obstacle::WrongName {
                 at: member.peer.to_string(),
-                found,
-                expected,
+                found: record.name.as_str().to_owned(),
+                expected: member.name.as_str().to_owned(),
             });
         }
         if record.joins && record.is_blank() {
@@ -311,19 +315,26 @@ async fn identify_all(node: &Node, members: &[InitialMember]) -> Result<Vec<(Con
 /// differ.
 fn check_initial_members(id: ControllerId, own: &[InitialMember], record: &PeerRecord) -> Result<(), Obstacle> {
     let theirs = &record.initial_members;
-    let named = |members: &[InitialMember]| members.iter().map(|m| (m.id, m.name.clone())).collect::<BTreeSet<_>>();
-    if theirs.is_empty() || named(theirs) == named(own) {
+    if theirs.is_empty() || ids_and_names(theirs) == ids_and_names(own) {
         return Ok(());
     }
-    let shown = |members: &[InitialMember]| {
-        let one = |member: &InitialMember| format!("{} ({} at {})", member.id, member.name, member.peer);
-        members.iter().map(one).collect::<Vec<_>>().join(", ")
-    };
     Err(Obstacle::WrongMembers {
         id,
-        theirs: shown(theirs),
-        own: shown(own),
+        theirs: describe_members(theirs),
+        own: describe_members(own),
     })
+}
+
+fn ids_and_names(members: &[InitialMember]) -> BTreeSet<(ControllerId, &str)> {
+    members.iter().map(|member| (member.id, member.name.as_str())).collect()
+}
+
+fn describe_members(members: &[InitialMember]) -> String {
+    let descriptions: Vec<_> = members
+        .iter()
+        .map(|member| format!("{} ({} at {})", member.id, member.name, member.peer))
+        .collect();
+    descriptions.join(", ")
 }
 
 /// Waits to be enlisted. A member whose data directory was wiped waits in vain; the returned obstacle says so.
@@ -338,58 +349,4 @@ async fn await_enlistment(node: &Node, founder: ControllerId, members: &[Initial
     }
     asked?;
     Err(Obstacle::NotEnlisted { founder })
-}
-
-/// Decides whether this controller accepts an enlistment, and returns its assignment.
-fn check_enlistment(node: &Node, caller: &Caller, header: Option<&Header>) -> Result<Assignment, EnlistRefusal> {
-    let ParsedHeader {
-        sender,
-        target: (id, incarnation),
-    } = ParsedHeader::new(header)?;
-    if !caller.may_speak_for_controller(sender.id) {
-        return Err(PeerRejected::WrongCertificate {
-            caller: caller.to_string(),
-            id: sender.id,
-        }
-        .into());
-    }
-    let me = node.me();
-    if incarnation != me.incarnation {
-        return Err(PeerRejected::WrongIncarnation {
-            id,
-            meant: incarnation,
-            own: me.incarnation,
-        }
-        .into());
-    }
-    let (cluster, epoch) = sender.cluster;
-    let assignment = Assignment { cluster, epoch, id };
-    if let Some((own_cluster, own_epoch)) = me.cluster {
-        if (own_cluster, own_epoch) != sender.cluster || me.id != Some(id) {
-            return Err(EnlistRefusal::Taken {
-                cluster: own_cluster,
-                epoch: own_epoch,
-            });
-        }
-        // The response to an earlier request was lost. The sender must now pass the same checks as any peer.
-        let leader = node.live_leader();
-        node.read(|state| identity::admit(&me, MembershipView::new(state, leader), caller, header))?;
-        return Ok(assignment);
-    }
-    if let Some(configured) = node.settings().id.filter(|configured| *configured != id) {
-        return Err(EnlistRefusal::OtherId {
-            configured,
-            offered: id,
-        });
-    }
-    if let Bootstrap::InitialMembers(members) = &node.settings().bootstrap
-        && let Some(founder) = members.iter().map(|member| member.id).min()
-        && (sender.id != founder || id == founder)
-    {
-        return Err(EnlistRefusal::NotTheFounder {
-            sender: sender.id,
-            founder,
-        });
-    }
-    Ok(assignment)
 }

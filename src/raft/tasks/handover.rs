@@ -42,14 +42,21 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
     }
 }
 
-/// `None` if this controller does not lead.
+/// Collects the input of the decision. Returns `None` if this controller does not lead.
 async fn observe(node: &Node, raft: &RaftHandle) -> Option<Seen> {
-    let before = Some(node.status()).filter(|status| status.leads())?;
+    let before = node.status();
+    if !before.leads() {
+        return None;
+    }
     // A probe of a dead successor would only delay the step down.
     let has_resigned = node.resigned(before.term).is_some();
     let is_timely = before.is_sole_voter || has_resigned || majority_is_timely(node, raft).await;
-    let status = Some(node.status()).filter(|now| now.leads() && now.term == before.term)?;
-    let (voters, disk) = (node.voters(), node.sync_times());
+    let status = node.status();
+    if !status.leads() || status.term != before.term {
+        return None;
+    }
+    let voters = node.voters();
+    let disk = node.sync_times();
     let mut live = status.live(node.limits().silence);
     let followers = if is_timely {
         Followers::Timely
@@ -75,8 +82,8 @@ async fn observe(node: &Node, raft: &RaftHandle) -> Option<Seen> {
     })
 }
 
-/// Answers to heartbeats may wait for the members' disks, which a new leader would not mend. So if they are late, a
-/// request that needs no disk decides.
+/// Whether a majority answers in time. Answers to heartbeats may wait for the members' disks, which a new leader would
+/// not mend. So if those answers are late, a request that needs no disk decides.
 async fn majority_is_timely(node: &Node, raft: &RaftHandle) -> bool {
     let limits = node.limits();
     let (acknowledged, membership) = {
@@ -87,7 +94,8 @@ async fn majority_is_timely(node: &Node, raft: &RaftHandle) -> bool {
     if acknowledged.is_some_and(|at| at.elapsed() <= limits.timely) {
         return true;
     }
-    let (me, voters) = (node.me().id, membership.voter_ids().collect::<BTreeSet<_>>());
+    let me = node.me().id;
+    let voters: BTreeSet<_> = membership.voter_ids().collect();
     let probes = membership
         .nodes()
         .filter(|(id, _)| voters.contains(id))
@@ -100,8 +108,10 @@ async fn majority_is_timely(node: &Node, raft: &RaftHandle) -> bool {
             Some(*id)
         });
     let answered: BTreeSet<u64> = join_all(probes).await.into_iter().flatten().collect();
-    let is_majority = |set: &BTreeSet<u64>| 2 * set.intersection(&answered).count() > set.len();
-    membership.get_joint_config().iter().all(is_majority)
+    let voter_sets = membership.get_joint_config();
+    voter_sets
+        .iter()
+        .all(|set| 2 * set.intersection(&answered).count() > set.len())
 }
 
 async fn hand_over(node: &Node, reason: &str) {

@@ -20,10 +20,19 @@ use pilothouse_proto::peer::IdentifyRequest;
 const IDENTIFY_INTERVAL: Duration = Duration::from_secs(2);
 /// Longest time to wait for its response.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Most voters that connect in advance: each takes four places of the peer port, which has 32 with 512 descriptors.
+/// In a cluster with more voters, no connection is opened in advance. Each voter takes four connections of a peer port,
+/// which allows 32 if the process has only 512 descriptors.
 const CONNECTED_VOTERS_MAX: usize = 7;
 
-/// Raft's own messages are not enough for this, because followers contact each other only for elections.
+/// One run of a member. A restart needs new connections.
+#[derive(PartialEq)]
+struct Process {
+    member: ControllerId,
+    /// This is `None` for a build that does not count its starts.
+    start: Option<Start>,
+}
+/// The task that identifies the members. Raft's own messages are not enough for that, because followers contact each
+/// other only for elections.
 pub(super) struct MemberChecks {
     pub(super) id: ControllerId,
     pub(super) cluster: Option<ClusterId>,
@@ -37,15 +46,22 @@ impl MemberChecks {
     pub(super) async fn run(self) {
         let mut connected = Vec::new();
         loop {
-            let check = async |member: Member| {
-                let process = (member.id, self.identify(&member).await?);
-                let is_needed = self.may_elect_with(member.id);
-                (is_needed && (connected.contains(&process) || self.connect(&member).await)).then_some(process)
-            };
-            let checked = join_all(self.others().into_iter().map(check)).await;
+            let others = self.others();
+            let checked = join_all(others.iter().map(|member| self.check_member(member, &connected))).await;
             connected = checked.into_iter().flatten().collect();
             tokio::time::sleep(IDENTIFY_INTERVAL).await;
         }
+    }
+
+    /// Identifies a member, and connects to its process unless that process is among `connected`. Returns the process
+    /// if this controller has its connections for an election now.
+    async fn check_member(&self, member: &Member, connected: &[Process]) -> Option<Process> {
+        let process = self.identify(member).await?;
+        if !self.may_elect_with(member.id) {
+            return None;
+        }
+        let is_connected = connected.contains(&process) || self.connect(member).await;
+        is_connected.then_some(process)
     }
 
     /// The other members; empty if this controller was removed.
@@ -59,8 +75,8 @@ impl MemberChecks {
         })
     }
 
-    /// Returns the start of the member's process, if its build counts them; `None` if the member does not respond.
-    async fn identify(&self, member: &Member) -> Option<Option<Start>> {
+    /// Returns the member's process, or `None` if the member does not respond at its address.
+    async fn identify(&self, member: &Member) -> Option<Process> {
         let record = self.ask(member, Traffic::Relay).await;
         let stranger = record.as_ref().and_then(|record| self.stranger_in(record));
         self.links.record_stranger(member.id, stranger);
@@ -69,7 +85,10 @@ impl MemberChecks {
             self.pool.reconnect(member.id);
             return None;
         }
-        Some(record.start.map(|lineage| lineage.start))
+        Some(Process {
+            member: member.id,
+            start: record.start.map(|lineage| lineage.start),
+        })
     }
 
     fn stranger_in(&self, record: &PeerRecord) -> Option<Stranger> {

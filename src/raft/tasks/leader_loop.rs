@@ -1,11 +1,10 @@
-//! The duties of a leader, carried out by one task that watches leadership:
-//!
-//! - finish a joint membership change that an earlier leader left behind, which openraft never does by itself
-//! - write the identity and first feature level of a new cluster to the log
-//! - write to the log what each member's build can read and write. The leader asks the members (`Identify`) at the
+//! The duties of a leader. One task watches the leadership, and carries them out in rounds:
+//! - It finishes a joint membership change that an earlier leader left behind, which openraft never does by itself.
+//! - It writes the identity and the first feature level of a new cluster to the log.
+//! - It writes to the log what each member's build can read and write. The leader asks the members (`Identify`) at the
 //!   start of its term and every few seconds, so that members need no way to propose.
-//! - write to the log that a member has lost entries
-//! - have all controllers hash their state at the same log position from time to time, to detect diverged replicas
+//! - It writes to the log that a member has lost entries.
+//! - From time to time it has all controllers hash their state at the same log position, to detect diverged replicas.
 
 use std::time::Duration;
 
@@ -48,11 +47,11 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
     let mut metrics = raft.server_metrics();
     let mut term = Term::default();
     loop {
-        let leads = {
+        let led_term = {
             let now = metrics.borrow_and_update();
             (now.state == ServerState::Leader).then_some(now.vote.leader_id.term)
         };
-        match leads {
+        match led_term {
             Some(number) => {
                 if number != term.number {
                     term = Term {
@@ -60,7 +59,7 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
                         ..Term::default()
                     };
                 }
-                round(&node, &raft, &mut term).await;
+                run_round(&node, &raft, &mut term).await;
                 tokio::time::sleep(ROUND_INTERVAL).await;
             }
             None => {
@@ -72,7 +71,7 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
     }
 }
 
-async fn round(node: &Node, raft: &RaftHandle, term: &mut Term) {
+async fn run_round(node: &Node, raft: &RaftHandle, term: &mut Term) {
     finish_joint(node, raft, term).await;
     // From here on, the applied state includes everything that earlier leaders committed.
     if node.read_barrier(ENTRY_TIMEOUT).await.is_err() {
@@ -82,9 +81,9 @@ async fn round(node: &Node, raft: &RaftHandle, term: &mut Term) {
     announce_losses(node).await;
     if term.announced_at.is_none_or(|at| at.elapsed() >= ANNOUNCEMENT_INTERVAL) {
         term.announced_at = Some(Instant::now());
-        announce(node).await;
+        announce_builds(node).await;
     }
-    // The interval starts with the term, because the previous leader had the state hashed. Announcements do so too.
+    // The interval starts with the term, because the previous leader has had the state hashed.
     let since = *term.checkpoint_at.get_or_insert_with(Instant::now);
     if since.elapsed() >= node.settings().checkpoint_every && node.read(|state| state.level.is_some()) {
         term.checkpoint_at = Some(Instant::now());
@@ -165,7 +164,8 @@ fn members(node: &Node) -> Vec<Member> {
     })
 }
 
-/// Announces a start that no process continues for each member that has lost entries, so that later leaders keep it out.
+/// Keeps out each member that has lost entries, also under later leaders. For that it announces a start of that member
+/// which no process can continue.
 async fn announce_losses(node: &Node) {
     let start = Some(Start {
         number: u64::MAX,
@@ -180,14 +180,15 @@ async fn announce_losses(node: &Node) {
     }
 }
 
-/// Asks all members at once, so that the timeouts of unreachable ones do not add up.
-async fn announce(node: &Node) {
+/// Announces the build of each member. It asks all members at once, so that the timeouts of unreachable members do not
+/// add up.
+async fn announce_builds(node: &Node) {
     futures::future::join_all(members(node).into_iter().map(|member| announce_member(node, member))).await;
 }
 
 async fn announce_member(node: &Node, member: Member) {
-    let own = node.me().id == Some(member.id);
-    let record = if own {
+    let is_this_controller = node.me().id == Some(member.id);
+    let record = if is_this_controller {
         Ok(node.record())
     } else {
         discovery::identify_any(node.dialer(), member.id, &member.peer).await
@@ -197,15 +198,14 @@ async fn announce_member(node: &Node, member: Member) {
         .record(member.id, record.as_ref().ok().and_then(|record| record.free_bytes));
     // The next round asks again.
     let Ok(record) = record else { return };
-    // Neither a copy of the member's directory nor an outdated start may be announced.
-    if !own
-        && node
+    if !is_this_controller {
+        // Neither a copy of the member's directory nor an outdated start may be announced.
+        let is_valid = node
             .pool()
-            .is_none_or(|pool| pool.check_record(&member, &record).is_err())
-    {
-        return;
-    }
-    if !own {
+            .is_some_and(|pool| pool.check_record(&member, &record).is_ok());
+        if !is_valid {
+            return;
+        }
         node.links().record_timing(member.id, record.timing);
     }
     let announcement = record.announcement_at(member.id, node.read(|state| state.level));

@@ -11,6 +11,7 @@ use super::identify_members::MemberChecks;
 use super::{election, handover, leader_loop, log_retention, lost_storage};
 use crate::errors::StartError;
 use crate::network::client::Network;
+use crate::network::peer_channel::LocalState;
 use crate::network::peer_channel::{ChannelContext, ChannelPool};
 use crate::node::Node;
 use crate::node::inner::RaftHandle;
@@ -24,8 +25,10 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(10);
 pub const RAFT_STOP_MS_MAX: u64 = 1_500;
 
 impl Node {
-    /// Writes the assignment to disk and starts Raft. Idempotent. Runs in a separate task that continues if the caller is
-    /// cancelled: a directory with an identity but without a running Raft would stay so until the next start.
+    /// Writes the assignment to disk, and starts Raft. A repeated call changes nothing.
+    ///
+    /// The work runs in a separate task that continues if the caller is cancelled. Otherwise a directory could have an
+    /// identity but no running Raft until the next start.
     pub(crate) async fn assign(&self, assignment: Assignment) -> Result<(), String> {
         let node = self.clone();
         let assigning = self.runtime().spawn(async move {
@@ -49,15 +52,12 @@ impl Node {
         let (Some((log, machine)), Some(id)) = (parts.take(), self.me().id) else {
             return Ok(());
         };
-        let unusable = |reason: String| StartError::Storage { reason };
-        let config = Arc::new(
-            inner
-                .settings
-                .raft(id)
-                .validate()
-                .map_err(|error| unusable(error.to_string()))?,
-        );
-        let local = (Arc::clone(&inner.applied), log.clone(), Arc::clone(&inner.peers));
+        let config = Arc::new(inner.settings.raft(id).validate().map_err(StartError::storage)?);
+        let local = LocalState {
+            applied: Arc::clone(&inner.applied),
+            log: log.clone(),
+            peers: Arc::clone(&inner.peers),
+        };
         let context = ChannelContext {
             timing: inner.settings.timing(),
             links: Arc::clone(&inner.links),
@@ -72,7 +72,7 @@ impl Node {
             Err(reason) => {
                 // Raft took the log with it: this process cannot retry, and must not continue without Raft.
                 self.fail(format!("it did not start: {reason}"));
-                return Err(unusable(reason));
+                return Err(StartError::storage(reason));
             }
         };
         let _ = inner.raft.set((raft.clone(), Arc::clone(&pool)));
@@ -80,12 +80,19 @@ impl Node {
         Ok(())
     }
 
-    /// Only those get the node that act as it: they publish its status, propose, or transfer its leadership.
+    /// A task gets the whole node only if it acts for the node, by publishing its status, proposing, or transferring
+    /// its leadership.
     fn spawn_tasks(&self, id: ControllerId, raft: RaftHandle, pool: Arc<ChannelPool>) {
         let inner = &self.inner;
-        let (applied, links) = (Arc::clone(&inner.applied), Arc::clone(&inner.links));
-        let storage = (inner.directory.clone(), inner.log.clone());
-        let retention = log_retention::run(id, raft.clone(), storage, links, inner.status.subscribe());
+        let applied = Arc::clone(&inner.applied);
+        let retention = log_retention::run(
+            id,
+            raft.clone(),
+            inner.directory.clone(),
+            inner.log.clone(),
+            Arc::clone(&inner.links),
+            inner.status.subscribe(),
+        );
         self.spawn("status", watch_status(self.clone(), raft.clone()));
         self.spawn("log retention", retention);
         self.spawn("leader loop", leader_loop::run(self.clone(), raft.clone()));
@@ -102,8 +109,8 @@ impl Node {
         self.spawn("peer checks", checks.run());
     }
 
-    /// Saves a small state that has changed as a snapshot, from which a damaged log can be salvaged. The caller sets the
-    /// deadline.
+    /// Writes a snapshot if the state is small and has changed. If the log is damaged later, the state can be salvaged
+    /// from that snapshot. The caller sets the deadline.
     #[doc(hidden)]
     pub async fn snapshot_if_small(&self) {
         let applied = self.read(|state| state.applied.map(|at| at.index));
@@ -157,14 +164,8 @@ impl Node {
 /// Publishes the status, and reports when Raft stops although the node does not.
 async fn watch_status(node: Node, raft: RaftHandle) {
     let inner = &node.inner;
-    let stopped = |reason| {
-        if node.lost_file().is_some() {
-            inner.status.send_modify(|status| Arc::make_mut(status).withdraw());
-        } else if !inner.stop.is_cancelled() {
-            node.fail(reason);
-        }
-    };
-    let (mut metrics, mut leadership) = (raft.metrics(), raft.server_metrics());
+    let mut metrics = raft.metrics();
+    let mut leadership = raft.server_metrics();
     drop(raft);
     loop {
         let (status, ended) = {
@@ -174,21 +175,31 @@ async fn watch_status(node: Node, raft: RaftHandle) {
                 now.running_state.as_ref().err().map(ToString::to_string),
             )
         };
-        let (term, next) = (status.term, Instant::now() + STATUS_INTERVAL);
+        let term = status.term;
+        let next = Instant::now() + STATUS_INTERVAL;
         inner.status.send_replace(Arc::new(status));
         inner
             .term
             .send_if_modified(|known| std::mem::replace(known, term) != term);
         if let Some(reason) = ended {
-            return stopped(reason);
+            return report_stop(&node, reason);
         }
         tokio::select! {
             changed = metrics.changed() => if changed.is_err() {
-                return stopped("Raft's core task panicked".to_owned());
+                return report_stop(&node, "Raft's core task panicked".to_owned());
             },
             () = inner.contact.next() => {}
         }
-        // Only after a change, so that an idle controller is not woken by this timer too.
+        // This pause comes only after a change, so that the timer does not wake an idle controller.
         let _ = tokio::time::timeout_at(next, leadership.changed()).await;
+    }
+}
+
+/// Raft has stopped. That ends the process, unless the node is stopping anyway, or has lost its data directory.
+fn report_stop(node: &Node, reason: String) {
+    if node.lost_file().is_some() {
+        node.inner.status.send_modify(|status| Arc::make_mut(status).withdraw());
+    } else if !node.inner.stop.is_cancelled() {
+        node.fail(reason);
     }
 }

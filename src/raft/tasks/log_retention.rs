@@ -1,9 +1,11 @@
 //! How much of the log is kept.
 //!
-//! openraft would purge everything up to the newest snapshot. Here the log is kept from the *second newest* snapshot
-//! on, which replaces a damaged newest one, and from the end of each snapshot that is being sent, so that its receiver
-//! can continue with the log. A log that grows too large gets its snapshot early. So does a small state, which
-//! would otherwise have none for months: one flipped bit makes the whole log unreadable.
+//! openraft would purge everything up to the newest snapshot. This task keeps the log from the *second newest* snapshot
+//! on, so that this snapshot can replace a damaged newest one. It also keeps the log from the end of each snapshot that
+//! is being sent, so that the receiver can continue with the log.
+//!
+//! A log that grows too large gets its snapshot early. So does a small state, which would otherwise have no snapshot
+//! for months, although one flipped bit makes the whole log unreadable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,11 +43,11 @@ fn purge_target(older_snapshot: Option<u64>, pinned: Option<u64>, pinned_bytes: 
 }
 
 /// Last entry of the slowest live member that can still continue with this log, if this controller leads.
-fn slowest(status: &Status, purged: Option<u64>) -> Option<u64> {
-    let matched = |id| status.members.get(&id)?.matched.map(|position| position.index);
+fn slowest_member_index(status: &Status, purged: Option<u64>) -> Option<u64> {
     status
         .live(LIVE_WITHIN)
-        .filter_map(matched)
+        .filter_map(|id| status.members.get(&id)?.matched)
+        .map(|position| position.index)
         .filter(|matched| Some(*matched) >= purged)
         .min()
 }
@@ -63,18 +65,25 @@ pub(super) fn wants_snapshot(directory: &Directory, applied: Option<u64>) -> boo
 pub(super) async fn run(
     id: ControllerId,
     raft: RaftHandle,
-    (directory, store): (Directory, LogStore),
+    directory: Directory,
+    store: LogStore,
     links: Arc<Links>,
     status: watch::Receiver<Arc<Status>>,
 ) {
-    let (log, files) = (directory.log(), directory.snapshots());
-    let (sizes, transfers) = (store.sizes(), links.transfers());
-    let mut looked = Instant::now();
+    let log = directory.log();
+    let files = directory.snapshots();
+    let sizes = store.sizes();
+    let transfers = links.transfers();
+    let mut small_state_checked_at = Instant::now();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let purged = log.purged().map(|position| position.index);
         let status = status.borrow().clone();
-        let pinned = transfers.pinned().into_iter().chain(slowest(&status, purged)).min();
+        let pinned = transfers
+            .pinned()
+            .into_iter()
+            .chain(slowest_member_index(&status, purged))
+            .min();
         let pinned_bytes = pinned.map_or(0, |pinned| sizes.after(pinned, purged));
         let target = purge_target(files.fallback().map(|position| position.index), pinned, pinned_bytes);
         if let Some(target) = target.filter(|target| Some(*target) > purged)
@@ -85,8 +94,8 @@ pub(super) async fn run(
         let covered = files.newest().map(|file| file.position().index);
         let grown = sizes.after(covered.unwrap_or(0), purged) > staggered(SNAPSHOT_EVERY_BYTES, id);
         let mut aged = false;
-        if looked.elapsed() >= SMALL_STATE_SNAPSHOT_EVERY {
-            looked = Instant::now();
+        if small_state_checked_at.elapsed() >= SMALL_STATE_SNAPSHOT_EVERY {
+            small_state_checked_at = Instant::now();
             aged = wants_snapshot(&directory, status.applied.map(|at| at.index));
         }
         // openraft ignores this while it builds a snapshot.

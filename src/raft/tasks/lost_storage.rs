@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use crate::node::Node;
 use crate::node::inner::RaftHandle;
 
-/// Interval between two looks at the log's files. Each sync looks too.
+/// The interval between two checks of the log's files. Each sync checks them too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops, or until it has stopped Raft.

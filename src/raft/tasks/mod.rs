@@ -2,6 +2,7 @@
 
 pub(crate) mod bootstrap;
 pub(crate) mod election;
+mod enlistment;
 pub(crate) mod handover;
 pub(crate) mod identify_members;
 pub(crate) mod leader_loop;

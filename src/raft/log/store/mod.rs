@@ -1,7 +1,8 @@
-//! The Raft log on [`pilothouse_storage`]: entries and votes in our own encoding, acknowledged once they are synced.
+//! openraft's log store, on top of [`pilothouse_storage`]. Entries and votes are stored in our own encoding, and are
+//! acknowledged once they are synced. This module does not know the storage engine.
 //!
-//! An append is readable when the call returns; only its sync is deferred. Votes and truncations are synced behind it
-//! in the same order. This module does not know the storage engine.
+//! An appended entry is readable when the call returns, and only its sync is deferred. Votes and truncations are synced
+//! in order with the entries.
 
 use std::cmp::Ordering;
 use std::fmt::Debug;
@@ -32,13 +33,14 @@ use pilothouse_storage::{Directory, Flusher, Log, LogError, MetaKey, Record};
 /// Most bytes of entries that are read at once for a peer: a quarter of the largest peer message, so that one more
 /// entry of the largest size still fits.
 pub const REPLICATED_BYTES_MAX: usize = 1024 * 1024;
-/// The same for a peer that is so far behind that its entries come from the disk: about a millisecond of work.
+/// The most bytes that are read at once for a peer that is so far behind that its entries come from the disk. They take
+/// about a millisecond.
 const CATCH_UP_BYTES_MAX: usize = 128 * 1024;
 
 #[derive(Debug, Clone)]
 pub struct LogStore {
     shared: Arc<Shared>,
-    /// openraft has a clone for each member that it replicates to.
+    /// openraft has a clone of the store for each member that it replicates to, so each member has its own pace.
     catch_up: CatchUp,
 }
 
@@ -57,11 +59,19 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Cache {
     vote: Option<Vote>,
+    /// When this process last saved a vote, and how long that took.
     voted: Option<(Instant, Duration)>,
+    /// The last entry of the log, which may have been purged.
     last: Option<LogId>,
     committed: Option<LogId>,
     recent: RecentEntries,
     base_term: BaseTerm,
+}
+
+impl Cache {
+    fn term(&self) -> u64 {
+        self.vote.map_or(0, |vote| vote.leader_id.term)
+    }
 }
 
 /// Which part of the log is on this controller's disk.
@@ -84,7 +94,7 @@ impl LogStore {
     fn start(flusher: Flusher, directory: Option<Directory>) -> Result<Self, LogError> {
         let log = flusher.log();
         let sizes = LogSizes::default();
-        let last = read_through(log.as_ref(), &sizes)?.or(log.purged().map(codec::log_id_at));
+        let last = verify_entries(log.as_ref(), &sizes)?.or(log.purged().map(codec::log_id_at));
         let vote = load::<store::Vote>(log.as_ref(), MetaKey::Vote)?;
         let committed = load::<store::LogId>(log.as_ref(), MetaKey::Committed)?;
         // The committed position is saved without a sync, so it can survive a crash that lost the end of the log.
@@ -133,43 +143,35 @@ impl LogStore {
         self.bounds_for(None)
     }
 
-    /// The same for a message with this vote, which may raise them.
+    /// The limits for a message with this vote, which may raise them.
     pub(crate) fn bounds_for(&self, claimed: Option<&store::Vote>) -> TermAndIndexBounds {
-        self.cache(|cache| {
-            let (own, claimed) = (
-                cache.vote.map_or(0, |vote| vote.leader_id.term),
-                claimed.map_or(0, |vote| vote.term),
-            );
-            TermAndIndexBounds::new(
-                cache.base_term.follow(own, claimed, std::time::Instant::now()),
-                cache.last.map(|id| id.index),
-            )
-        })
+        let mut cache = self.shared.cache.lock();
+        let own_term = cache.term();
+        let claimed_term = claimed.map_or(0, |vote| vote.term);
+        let base_term = cache
+            .base_term
+            .advance(own_term, claimed_term, std::time::Instant::now());
+        TermAndIndexBounds::new(base_term, cache.last.map(|id| id.index))
     }
 
     /// The vote on disk. No peer has heard of a newer one.
     pub(crate) fn vote(&self) -> Option<Vote> {
-        self.cache(|cache| cache.vote)
+        self.with_cache(|cache| cache.vote)
     }
 
     /// When this process last saved a vote, and how long that took.
     pub(crate) fn voted(&self) -> Option<(Instant, Duration)> {
-        self.cache(|cache| cache.voted)
+        self.with_cache(|cache| cache.voted)
     }
 
     /// The newest known term, and the index of the last entry known to be committed.
     pub(crate) fn progress(&self) -> (u64, Option<u64>) {
-        self.cache(|cache| {
-            (
-                cache.vote.map_or(0, |vote| vote.leader_id.term),
-                cache.committed.map(|id| id.index),
-            )
-        })
+        self.with_cache(|cache| (cache.term(), cache.committed.map(|id| id.index)))
     }
 
-    /// Whether another entry is committed at the index of this one.
+    /// Whether a different entry is committed at the index of `entry`.
     pub(crate) fn contradicts(&self, entry: &LogId) -> bool {
-        let Some(committed) = self.cache(|cache| cache.committed) else {
+        let Some(committed) = self.with_cache(|cache| cache.committed) else {
             return false;
         };
         match entry.index.cmp(&committed.index) {
@@ -185,9 +187,24 @@ impl LogStore {
     /// Entries from `start` up to `end`, which is excluded. Stops before `bytes_max` is exceeded, but returns at least
     /// one entry if there is one.
     fn entries(&self, start: u64, end: u64, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
-        match self.cache(|cache| cache.recent.range(start, end, bytes_max)) {
+        match self.with_cache(|cache| cache.recent.range(start, end, bytes_max)) {
             Some(recent) => Ok(recent),
             None => off_worker(|| read(self.log(), start, end, bytes_max)),
+        }
+    }
+
+    /// Reads the next part of a stream of entries, and returns it with the index at which the stream continues.
+    fn next_part(&self, start: u64, end: u64) -> Option<(Vec<Result<Entry, io::Error>>, u64)> {
+        if start >= end {
+            return None;
+        }
+        match self.entries(start, end, REPLICATED_BYTES_MAX) {
+            Ok(entries) => {
+                let next = entries.last()?.log_id.index.saturating_add(1);
+                Some((entries.into_iter().map(Ok).collect(), next))
+            }
+            // The stream ends after an error.
+            Err(error) => Some((vec![Err(error.into())], end)),
         }
     }
 
@@ -200,7 +217,7 @@ impl LogStore {
         result.map_err(|error| self.shared.flusher.fail(error))
     }
 
-    fn cache<T>(&self, f: impl FnOnce(&mut Cache) -> T) -> T {
+    fn with_cache<T>(&self, f: impl FnOnce(&mut Cache) -> T) -> T {
         f(&mut self.shared.cache.lock())
     }
 }
@@ -210,7 +227,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (start, end) = bounds(&range);
+        let (start, end) = start_and_end(&range);
         Ok(self.entries(start, end, usize::MAX)?)
     }
 
@@ -219,27 +236,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let ((start, end), store) = (bounds(&range), self.clone());
-        let parts = stream::unfold(start, move |next| {
-            let part = if next < end {
-                store.entries(next, end, REPLICATED_BYTES_MAX)
-            } else {
-                Ok(Vec::new())
-            };
-            std::future::ready(match part {
-                Ok(entries) => entries
-                    .last()
-                    .map(|last| last.log_id.index.saturating_add(1))
-                    .map(|after| (entries.into_iter().map(Ok).collect::<Vec<_>>(), after)),
-                // The stream ends after an error.
-                Err(error) => Some((vec![Err(error.into())], u64::MAX)),
-            })
-        });
+        let (start, end) = start_and_end(&range);
+        let store = self.clone();
+        let parts = stream::unfold(start, move |next| std::future::ready(store.next_part(next, end)));
         parts.flat_map(stream::iter)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        if let Some(recent) = self.cache(|cache| cache.recent.range(start, end, REPLICATED_BYTES_MAX)) {
+        if let Some(recent) = self.with_cache(|cache| cache.recent.range(start, end, REPLICATED_BYTES_MAX)) {
             return Ok(recent);
         }
         let old = self.entries(start, end, CATCH_UP_BYTES_MAX)?;
@@ -260,7 +264,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let last_purged_log_id = self.log().purged().map(codec::log_id_at);
         Ok(LogState {
             last_purged_log_id,
-            last_log_id: self.cache(|cache| cache.last),
+            last_log_id: self.with_cache(|cache| cache.last),
         })
     }
 
@@ -275,26 +279,26 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .save(MetaKey::Vote, &codec::encode_vote(vote).encode_to_vec());
         self.check_written(saved)?;
         self.shared.flusher.sync().await?;
-        self.cache(|cache| cache.vote = Some(*vote));
-        self.cache(|cache| cache.voted = Some((Instant::now(), began.elapsed())));
+        self.with_cache(|cache| cache.vote = Some(*vote));
+        self.with_cache(|cache| cache.voted = Some((Instant::now(), began.elapsed())));
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        // Not synced, because openraft calls this before each apply. After a crash, the next leader sends the position
-        // again.
+        // This write is not synced, because openraft makes it before each apply. After a crash, the next leader sends
+        // the position again.
         if let Some(committed) = &committed {
             let saved = self
                 .log()
                 .save(MetaKey::Committed, &codec::encode_log_id(committed).encode_to_vec());
             self.check_written(saved)?;
         }
-        self.cache(|cache| cache.committed = committed);
+        self.with_cache(|cache| cache.committed = committed);
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.cache(|cache| cache.committed))
+        Ok(self.with_cache(|cache| cache.committed))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -303,25 +307,23 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        let record = |entry: &Entry| Record {
-            index: entry.log_id.index,
-            bytes: codec::encode_entry(entry),
-        };
-        let records: Vec<Record> = entries.iter().map(record).collect();
+        let records: Vec<Record> = entries.iter().map(encode).collect();
         self.check_written(self.log().append(&records))?;
         let below = records.last().map(|last| last.index.saturating_add(1));
-        self.cache(|cache| {
+        self.with_cache(|cache| {
             for (entry, record) in entries.into_iter().zip(&records) {
                 self.shared.sizes.appended(record.index, record.bytes.len());
                 cache.last = Some(entry.log_id);
                 cache.recent.append(entry, record.bytes.len());
             }
         });
-        self.shared.appended.send_replace(self.cache(|cache| cache.last));
+        self.shared.appended.send_replace(self.with_cache(|cache| cache.last));
         let durable = self.shared.durable.clone();
         let flushed = Box::new(move |result: Result<(), LogError>| {
-            if let (Ok(()), Some(below)) = (&result, below) {
-                durable.send_if_modified(|durable| raise(durable, below));
+            if result.is_ok()
+                && let Some(below) = below
+            {
+                durable.send_if_modified(|durable| raise_durable(durable, below));
             }
             callback.io_completed(result.map_err(Into::into));
         });
@@ -331,10 +333,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let index = last_log_id.map(|id| id.index);
         self.check_written(self.log().truncate_after(index))?;
-        self.cache(|cache| cache.recent.truncate_after(last_log_id));
+        self.with_cache(|cache| cache.recent.truncate_after(last_log_id));
         self.shared.flusher.sync().await?;
         let purged = self.log().purged().map(codec::log_id_at);
-        let last = self.cache(|cache| {
+        let last = self.with_cache(|cache| {
             cache.last = cache.last.min(last_log_id).max(purged);
             cache.last
         });
@@ -347,25 +349,26 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         self.check_written(self.log().purge_to(codec::position(&log_id)))?;
-        self.cache(|cache| {
+        self.with_cache(|cache| {
             cache.last = cache.last.max(Some(log_id));
             cache.recent.purge_to(log_id);
         });
         self.shared
             .durable
-            .send_if_modified(|durable| raise(durable, log_id.index.saturating_add(1)));
+            .send_if_modified(|durable| raise_durable(durable, log_id.index.saturating_add(1)));
         Ok(())
     }
 }
 
-fn raise(durable: &mut Durable, below: u64) -> bool {
+/// Moves the durable part of the log forward, and returns whether it has moved.
+fn raise_durable(durable: &mut Durable, below: u64) -> bool {
     let raised = durable.below < below;
     durable.below = durable.below.max(below);
     raised
 }
 
 /// Start and exclusive end of a range of indexes.
-fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
+fn start_and_end(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
         Bound::Included(start) => *start,
         Bound::Excluded(start) => start.saturating_add(1),
@@ -394,8 +397,9 @@ pub(crate) fn each_from(log: &dyn Log, start: u64, mut each: impl FnMut(Entry)) 
     }
 }
 
-/// Reads every entry once, so that an entry that needs a newer build is detected at the start.
-fn read_through(log: &dyn Log, sizes: &LogSizes) -> Result<Option<LogId>, LogError> {
+/// Reads every entry once, so that an entry that needs a newer build is detected at the start. Adds the entries to
+/// `sizes`, and returns the id of the last one.
+fn verify_entries(log: &dyn Log, sizes: &LogSizes) -> Result<Option<LogId>, LogError> {
     let mut last = None;
     let mut next = log.purged().map_or(0, |purged| purged.index.saturating_add(1));
     loop {
@@ -405,27 +409,33 @@ fn read_through(log: &dyn Log, sizes: &LogSizes) -> Result<Option<LogId>, LogErr
         }
         for record in records {
             sizes.appended(record.index, record.bytes.len());
-            last = Some(checked(&record, codec::decode_entry_id, |id| id.index)?);
+            last = Some(decode_checked(&record, codec::decode_entry_id, |id| id.index)?);
             next = record.index.saturating_add(1);
         }
     }
 }
 
+fn encode(entry: &Entry) -> Record {
+    Record {
+        index: entry.log_id.index,
+        bytes: codec::encode_entry(entry),
+    }
+}
+
 fn decode(record: &Record) -> Result<Entry, LogError> {
-    checked(record, codec::decode_entry, |entry| entry.log_id.index)
+    decode_checked(record, codec::decode_entry, |entry| entry.log_id.index)
 }
 
 /// Decodes a record, which must be stored under its own index.
-fn checked<T>(
+fn decode_checked<T>(
     record: &Record,
     decode: fn(bytes::Bytes) -> Result<T, CodecError>,
     index: fn(&T) -> u64,
 ) -> Result<T, LogError> {
-    let unreadable = |error: CodecError| LogError::Unreadable {
+    let entry = decode(record.bytes.clone()).map_err(|error| LogError::Unreadable {
         what: format!("log entry {}", record.index),
         reason: error.to_string(),
-    };
-    let entry = decode(record.bytes.clone()).map_err(unreadable)?;
+    })?;
     let found = index(&entry);
     if found != record.index {
         return Err(LogError::Gap {
@@ -437,13 +447,12 @@ fn checked<T>(
 }
 
 fn load<M: prost::Message + Default>(log: &dyn Log, key: MetaKey) -> Result<Option<M>, LogError> {
-    let damaged = |error: prost::DecodeError| LogError::Damaged {
+    let Some(bytes) = log.load(key)? else { return Ok(None) };
+    let message = M::decode(bytes.as_slice()).map_err(|error| LogError::Damaged {
         what: key.to_string(),
         reason: error.to_string(),
-    };
-    log.load(key)?
-        .map(|bytes| M::decode(bytes.as_slice()).map_err(damaged))
-        .transpose()
+    })?;
+    Ok(Some(message))
 }
 
 #[cfg(test)]

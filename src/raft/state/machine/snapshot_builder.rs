@@ -12,7 +12,7 @@ use openraft::RaftSnapshotBuilder;
 use openraft::alias::SnapshotOf;
 use tokio::sync::watch;
 
-use super::{AppliedState, StateMachine, raised, run_blocking};
+use super::{AppliedState, StateMachine, report_fatal, run_blocking};
 use crate::log::pace;
 use crate::log::store::Durable;
 use crate::state::snapshot;
@@ -27,7 +27,7 @@ pub struct SnapshotBuilder {
     state: Option<ClusterState>,
     applied: Arc<AppliedState>,
     snapshots: SnapshotFiles,
-    /// Closes together with the log.
+    /// This channel closes together with the log, which ends the retries.
     durable: watch::Receiver<Durable>,
     disk_full_retry_interval: Duration,
     io_mode: IoMode,
@@ -38,8 +38,8 @@ pub struct SnapshotBuilder {
 impl SnapshotBuilder {
     pub(super) fn new(machine: &StateMachine, waits_for_space: bool) -> Self {
         Self {
-            // Copied here, between two entries. A later reader of the state would block the next entry, and with it all
-            // other readers.
+            // The state is copied here, between two entries. A later reader of the state would block the next entry,
+            // and with it all other readers.
             state: Some(machine.applied.copy()),
             applied: machine.applied.clone(),
             snapshots: machine.snapshots.clone(),
@@ -51,18 +51,20 @@ impl SnapshotBuilder {
         }
     }
 
+    /// Tries once to write the snapshot. The outer error means that the blocking thread has failed.
     async fn attempt(&mut self) -> Result<Result<(Meta, SnapshotFile), snapshot::Error>, io::Error> {
         // A retry uses the current state, so that no copy is kept in memory while it waits.
         let state = self.state.take().unwrap_or_else(|| self.applied.copy());
-        let (snapshots, writes) = (self.snapshots.clone(), self.applied.position());
+        let snapshots = self.snapshots.clone();
+        let writes = self.applied.position();
         let build = move || {
-            let mut pause = pace::beside(writes, pace::SNAPSHOT_PACED_MAX);
+            let mut pause = pace::pause_while_busy(writes, pace::SNAPSHOT_PACED_MAX);
             let file = snapshot::write_in_steps(&snapshots, &state, &mut pause)?;
-            let content = |source| snapshot::Error::Content {
+            let meta = snapshot::meta_of(&state).map_err(|source| snapshot::Error::Content {
                 path: file.path().to_path_buf(),
                 source,
-            };
-            Ok((snapshot::meta_of(&state).map_err(content)?, file))
+            })?;
+            Ok((meta, file))
         };
         run_blocking(self.io_mode, build).await
     }
@@ -94,7 +96,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
                     }
                     self.wait_for_retry().await?;
                 }
-                Err(error) => return Err(raised(&self.on_fatal, error)),
+                Err(error) => return Err(report_fatal(&self.on_fatal, error)),
             }
         };
         self.applied.keep_snapshot(meta.clone(), file.clone());

@@ -1,0 +1,134 @@
+//! Makes the requests to a member wait after a failure. openraft itself retries without a pause while it cannot
+//! connect.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::retry::{self, Backoff};
+
+/// Released log lines keep their target, which filters and programs may use.
+const LOG_TARGET: &str = "pilothouse_raft::network::peer_channel";
+
+/// The same failure of a channel is logged at most this often.
+pub(super) const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How many different failures of a channel are logged within that interval.
+pub(super) const FAILURES_LOGGED_MAX: usize = 4;
+
+/// Delays attempts after a failure, by a jittered interval that grows with each further failure.
+pub(super) struct BackoffGate {
+    pub(super) to: ControllerId,
+    pub(super) random: Arc<dyn Fn() -> u32 + Send + Sync>,
+    pub(super) state: Mutex<Failures>,
+    pub(super) opened: Notify,
+}
+
+#[derive(Default)]
+pub(super) struct Failures {
+    pub(super) count: u32,
+    pub(super) retry_at: Option<Instant>,
+    pub(super) logged: Vec<(Instant, String)>,
+}
+
+impl BackoffGate {
+    pub(super) fn new(to: ControllerId, random: Arc<dyn Fn() -> u32 + Send + Sync>) -> Self {
+        Self {
+            to,
+            random,
+            state: Mutex::default(),
+            opened: Notify::new(),
+        }
+    }
+
+    /// Waits until the next attempt may start.
+    pub(super) async fn wait(&self) -> Attempt<'_> {
+        loop {
+            let opened = self.opened.notified();
+            let Some(retry_at) = self.lock().retry_at.filter(|retry_at| *retry_at > Instant::now()) else {
+                return Attempt {
+                    gate: self,
+                    decided: false,
+                };
+            };
+            tokio::select! {
+                biased;
+                () = opened => {}
+                () = tokio::time::sleep_until(retry_at) => {}
+            }
+        }
+    }
+
+    pub(super) fn failed(&self, reason: &str) {
+        let mut failures = self.lock();
+        let now = Instant::now();
+        failures.retry_at = Some(now + retry::delay(Backoff::PEER, failures.count, (self.random)()));
+        failures.count = failures.count.saturating_add(1);
+        failures.logged.retain(|(at, _)| *at + FAILURE_LOG_INTERVAL > now);
+        if failures.logged.len() < FAILURES_LOGGED_MAX && !failures.logged.iter().any(|(_, logged)| logged == reason) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                controller = self.to.get(),
+                reason,
+                in_a_row = failures.count,
+                "a request to another controller failed; retrying"
+            );
+            failures.logged.push((now, reason.to_owned()));
+        }
+    }
+
+    pub(super) fn succeeded(&self) {
+        let mut failures = self.lock();
+        if failures.count > 0 {
+            tracing::info!(target: LOG_TARGET, controller = self.to.get(), "another controller responds again");
+            *failures = Failures::default();
+        }
+    }
+
+    /// Lets the next attempt start now. The failure count stays, so the next failure still has a long interval.
+    pub(super) fn reset(&self) {
+        if self.lock().retry_at.take().is_some() {
+            self.opened.notify_waiters();
+        }
+    }
+
+    pub(super) fn lock(&self) -> parking_lot::MutexGuard<'_, Failures> {
+        self.state.lock()
+    }
+}
+
+/// An attempt in progress. Dropping it without an outcome counts as a failure: openraft drops requests that take too
+/// long, and would otherwise repeat them ten times a second while a member hangs.
+pub(super) struct Attempt<'g> {
+    pub(super) gate: &'g BackoffGate,
+    pub(super) decided: bool,
+}
+
+impl Attempt<'_> {
+    pub(super) fn succeeded(mut self) {
+        self.decided = true;
+        self.gate.succeeded();
+    }
+
+    pub(super) fn failed(mut self, reason: &str) {
+        self.decided = true;
+        self.gate.failed(reason);
+    }
+
+    /// Ends the attempt without an outcome, which the caller reports to the gate later.
+    pub(super) fn defer(mut self) {
+        self.decided = true;
+    }
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        if !self.decided {
+            self.gate.failed("no answer in time");
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Decides whether a blank controller accepts the id and the cluster that another controller assigns to it.
+
+use crate::errors::EnlistRefusal;
+use crate::node::Node;
+use crate::peers::identity;
+use crate::peers::identity::{MembershipView, ParsedHeader, PeerRejected};
+use crate::settings::Bootstrap;
+use pilothouse_domain::access::Caller;
+use pilothouse_proto::peer::Header;
+use pilothouse_storage::Assignment;
+
+/// Decides whether this controller accepts an enlistment, and returns its assignment.
+pub(super) fn check_enlistment(
+    node: &Node,
+    caller: &Caller,
+    header: Option<&Header>,
+) -> Result<Assignment, EnlistRefusal> {
+    let ParsedHeader {
+        sender,
+        target: (id, incarnation),
+    } = ParsedHeader::new(header)?;
+    if !caller.may_speak_for_controller(sender.id) {
+        return Err(PeerRejected::WrongCertificate {
+            caller: caller.to_string(),
+            id: sender.id,
+        }
+        .into());
+    }
+    let me = node.me();
+    if incarnation != me.incarnation {
+        return Err(PeerRejected::WrongIncarnation {
+            id,
+            meant: incarnation,
+            own: me.incarnation,
+        }
+        .into());
+    }
+    let (cluster, epoch) = sender.cluster;
+    let assignment = Assignment { cluster, epoch, id };
+    if let Some((own_cluster, own_epoch)) = me.cluster {
+        if (own_cluster, own_epoch) != sender.cluster || me.id != Some(id) {
+            return Err(EnlistRefusal::Taken {
+                cluster: own_cluster,
+                epoch: own_epoch,
+            });
+        }
+        // The response to an earlier request was lost. The sender must now pass the same checks as any peer.
+        let leader = node.live_leader();
+        node.read(|state| identity::admit(&me, MembershipView::new(state, leader), caller, header))?;
+        return Ok(assignment);
+    }
+    if let Some(configured) = node.settings().id.filter(|configured| *configured != id) {
+        return Err(EnlistRefusal::OtherId {
+            configured,
+            offered: id,
+        });
+    }
+    if let Bootstrap::InitialMembers(members) = &node.settings().bootstrap
+        && let Some(founder) = members.iter().map(|member| member.id).min()
+        && (sender.id != founder || id == founder)
+    {
+        return Err(EnlistRefusal::NotTheFounder {
+            sender: sender.id,
+            founder,
+        });
+    }
+    Ok(assignment)
+}
