@@ -399,7 +399,7 @@ impl Node {
 
     /// Reports that the sender of `vote` sends data that only a newer build can read. If that sender leads, this
     /// process must exit. If it kept running, it would still receive heartbeats and serve routers, but with a list that
-    /// never changes again.
+    /// never changes again. If it restarted, the same entry in its log would stop it.
     pub(super) fn report_outdated(&self, vote: &Vote, reason: String) {
         if !vote.committed || vote.leader_id.term < self.status().term {
             return;

@@ -121,7 +121,7 @@ impl Status {
     pub(crate) fn withdraw(&mut self) {
         self.role = RaftRole::Stopped;
         self.leader = None;
-        // A former leader has never heard from a leader, but it took part in the cluster until now.
+        // A former leader may have no contact with a leader on record, but it took part in the cluster until now.
         self.leader_contact.get_or_insert_with(Instant::now);
         self.members.clear();
     }

@@ -83,7 +83,8 @@ async fn run_round(node: &Node, raft: &RaftHandle, term: &mut Term) {
         term.announced_at = Some(Instant::now());
         announce_builds(node).await;
     }
-    // The interval starts with the term, because the previous leader has had the state hashed.
+    // The interval starts with the term, because the previous leader has had the state hashed. An announcement has
+    // it hashed too.
     let since = *term.checkpoint_at.get_or_insert_with(Instant::now);
     if since.elapsed() >= node.settings().checkpoint_every && node.read(|state| state.level.is_some()) {
         term.checkpoint_at = Some(Instant::now());

@@ -1,5 +1,5 @@
-//! Opens a data directory. It locks the directory, identifies it, and rejects it if it does not belong to this
-//! controller. Only then does it write to the directory.
+//! Opens a data directory. It locks the directory, identifies it, and rejects it if it belongs to another controller,
+//! has a newer format, or is damaged. Only then does it write to the directory.
 
 pub mod format;
 pub(crate) mod names;

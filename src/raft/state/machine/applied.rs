@@ -37,7 +37,7 @@ pub struct AppliedState {
     pub(super) state: RwLock<ClusterState>,
     pub(crate) lists: watch::Sender<Arc<ListState>>,
     pub(crate) defects: watch::Sender<Option<ListDefect>>,
-    /// Counts the entries that may have removed or banned a client.
+    /// Rises with each entry or snapshot that may have changed which clients have access.
     pub(crate) access_changes: watch::Sender<u64>,
     /// The id of each router whose registration was replaced; `None` after a snapshot.
     pub(crate) registrations: broadcast::Sender<Option<RouterId>>,

@@ -354,7 +354,7 @@ fn strands_writers(taken: &Server, after: &Situation, is_served: bool) -> bool {
     exposes_replicas || taken.may_be_reached() || taken.has_worked()
 }
 
-/// The risk of a change that gives the service another check, or gives it a primary.
+/// The risk of a change that gives the service another check, or changes whether it has a primary.
 fn risk_of_new_check(before: &Situation, after: &Situation) -> Option<Risk> {
     let primary = before
         .servers
