@@ -1,4 +1,4 @@
-//! The controller daemon: storage -> Raft -> services -> drain.
+//! The controller daemon. It opens its storage, starts Raft, and then serves routers and operators until it stops.
 //!
 //! Each row uses only those above it. Start reading at the bottom: `daemon/wiring.rs` has the tree of services.
 //!

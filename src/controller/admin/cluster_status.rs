@@ -1,5 +1,7 @@
-//! The cluster as this controller sees it. Membership and list come from the applied state, health from the responses
-//! to Raft's own messages: a process may respond on a member's port and still not take part.
+//! Builds the response to `cluster status`, which shows the cluster as this controller sees it.
+//!
+//! The membership and the list come from the applied state. A member's health comes from its responses to Raft's own
+//! messages, because a process may respond on a member's port and still not take part.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use crate::services::overview::{Answers, Overview};
 use crate::transport::peers::count_request;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Membership;
-use pilothouse_domain::state::{AppliedMembership, ClusterState, LogPosition};
+use pilothouse_domain::state::ClusterState;
 use pilothouse_ops::events::{Kind, since_1970};
 use pilothouse_proto::admin;
 use pilothouse_proto::relay::SessionsResponse;
@@ -37,6 +39,16 @@ pub(crate) struct ClusterStatus {
     pub(crate) sessions: Sessions,
 }
 
+/// What this controller has found out about the members for one response.
+struct MemberEvidence<'a> {
+    /// When the request arrived.
+    began: Instant,
+    view: &'a View,
+    raft: &'a Status,
+    answers: &'a Answers,
+    kept_out: &'a BTreeSet<ControllerId>,
+}
+
 impl ClusterStatus {
     fn node(&self) -> &Node {
         self.serving.node()
@@ -48,41 +60,36 @@ impl ClusterStatus {
         let overview = self.node().read(|state| Overview::of(state, &answers));
         let kept_out = self.kept_out();
         let raft = self
-            .first_answers(|id| answers.get(&id).is_some_and(Option::is_some) && !kept_out.contains(&id))
+            .await_first_contacts(|id| answers.get(&id).is_some_and(Option::is_some) && !kept_out.contains(&id))
             .await;
-        let raft = self.last_answers(raft, &answers, began).await;
+        let raft = self.await_silent_members(raft, &answers, began).await;
         // Leadership may have moved during these waits. The former leader must not appear with the new term.
         let moved = view.leader.is_some() && view.leader != raft.leader;
         let view = if moved { View::of(&self.serving).await } else { view };
         let me = self.node().me();
-        let (membership, routers, level) = self.node().read(|state| {
-            (
-                state.membership.clone(),
-                state.routers.len(),
-                state.level.map_or(0, |level| level.get()),
-            )
-        });
-        let membership = membership.map_or_else(Membership::default, |AppliedMembership { membership, .. }| membership);
-        let health = |id| (id, self.health_of(id, (&view, began), &raft, &answers, &kept_out));
-        let mut healths: BTreeMap<_, _> = membership.members().map(|member| health(member.id)).collect();
+        let (applied, routers, level) = self
+            .node()
+            .read(|state| (state.membership.clone(), state.routers.len(), state.level));
+        let membership = applied.map(|applied| applied.membership).unwrap_or_default();
+        let evidence = MemberEvidence {
+            began,
+            view: &view,
+            raft: &raft,
+            answers: &answers,
+            kept_out: &kept_out,
+        };
+        let mut healths = BTreeMap::new();
+        for member in membership.members() {
+            healths.insert(member.id, self.health_of(member.id, &evidence));
+        }
         let now_ms = self.node().clock_ms();
         renew_conditions(&mut healths, me.id, &overview, now_ms);
-        // Without a leader nothing is written, so no further failure can be tolerated.
-        let up = |id: &ControllerId| {
-            healths
-                .get(id)
-                .is_some_and(|health| health.state == MemberState::Up && !health.drained)
-        };
-        let counted: BTreeSet<_> = raft
-            .caught_up(LIVE_WITHIN)
-            .filter(|id| view.respondent == Respondent::Leader && up(id))
-            .collect();
+        let counted = dependable_members(&evidence, &healths);
         let list = self
             .sessions
             .publisher()
             .newest()
             .map(|newest| newest.held().list.version());
-        let index = |position: Option<LogPosition>| position.map_or(0, |position| position.index);
         admin::StatusResponse {
             cluster_id: me
                 .cluster
@@ -94,12 +101,12 @@ impl ClusterStatus {
             term: raft.term,
             answered_by: me.id.map_or(0, ControllerId::get),
             failure_tolerance: tolerance(self.node(), &membership, &counted),
-            feature_level: level,
+            feature_level: level.map_or(0, |level| level.get()),
             routers: routers as u64,
             members: members(&membership, healths, self.node()),
             retired_services: Vec::from_iter(membership.services().retired().iter().map(ToString::to_string)),
             voter_sets: status::voter_sets(&membership),
-            committed_index: index(raft.committed),
+            committed_index: raft.committed.map_or(0, |position| position.index),
             routers_ahead: answers.values().flatten().map(|answer| answer.routers_ahead).sum(),
             services: Vec::from_iter(overview.services.iter().map(|service| service.to_wire(now_ms))),
             definitions: self.node().read(super::definitions::for_viewers),
@@ -113,7 +120,7 @@ impl ClusterStatus {
         }
     }
 
-    /// The members that this controller rejects, unless their original runs too.
+    /// The members that this controller rejects as outdated copies, unless their original process runs too.
     fn kept_out(&self) -> BTreeSet<ControllerId> {
         let rejected = self.node().rejected_members().into_iter();
         rejected
@@ -122,9 +129,9 @@ impl ClusterStatus {
             .collect()
     }
 
-    /// The status of Raft. A new leader first waits, for a limited time, until each of the awaited members has
-    /// responded.
-    async fn first_answers(&self, awaited: impl Fn(ControllerId) -> bool) -> Arc<Status> {
+    /// Returns the status of Raft. A new leader first waits, for a limited time, until each of the `awaited` members
+    /// has responded.
+    async fn await_first_contacts(&self, awaited: impl Fn(ControllerId) -> bool) -> Arc<Status> {
         let answered = |raft: &Status| {
             let mut others = raft
                 .members
@@ -136,15 +143,14 @@ impl ClusterStatus {
         self.node().status()
     }
 
-    /// The status of Raft after silent members had a chance to respond to a heartbeat since `began`. An earlier
-    /// response says nothing about a process that has ended since.
-    async fn last_answers(&self, raft: Arc<Status>, answers: &Answers, began: Instant) -> Arc<Status> {
-        let silent = |id: &ControllerId| answers.get(id).is_some_and(Option::is_none);
+    /// Returns the status of Raft, after the members without an answer had a chance to respond to a heartbeat since
+    /// `began`. An earlier response says nothing about a process that has ended since.
+    async fn await_silent_members(&self, raft: Arc<Status>, answers: &Answers, began: Instant) -> Arc<Status> {
         let settled = |raft: &Status| {
             let contacts = raft
                 .members
                 .iter()
-                .filter(|(id, _)| silent(id))
+                .filter(|(id, _)| answers.get(id).is_some_and(Option::is_none))
                 .filter_map(|(_, progress)| progress.contact);
             !raft.leads() || contacts.into_iter().all(|at| at >= began || at.elapsed() > LIVE_WITHIN)
         };
@@ -157,35 +163,35 @@ impl ClusterStatus {
         self.node().status()
     }
 
-    /// What this controller knows about a member since `began`.
-    fn health_of(
-        &self,
-        id: ControllerId,
-        (view, began): (&View, Instant),
-        raft: &Status,
-        answers: &Answers,
-        kept_out: &BTreeSet<ControllerId>,
-    ) -> MemberHealth {
-        let own = self.node().me().id == Some(id);
-        let mut health = if own {
+    fn health_of(&self, id: ControllerId, evidence: &MemberEvidence<'_>) -> MemberHealth {
+        let MemberEvidence {
+            began,
+            view,
+            raft,
+            answers,
+            kept_out,
+        } = *evidence;
+        let is_this_controller = self.node().me().id == Some(id);
+        let mut health = if is_this_controller {
             self.own_health(raft)
         } else {
-            health(raft, id, answers, began)
+            health_of_other(raft, id, answers, began)
         };
         health.drained = self.node().read(|state| state.drained.contains(&id));
         health.transfer = self.node().links().transfers().to(id);
         health.state = match (view.respondent, health.state) {
             _ if kept_out.contains(&id) => MemberState::Down,
             // Members reject a removed controller, whether they are up or not.
-            (Respondent::Removed, _) if !own => MemberState::Unknown,
+            (Respondent::Removed, _) if !is_this_controller => MemberState::Unknown,
             // Without a confirmed leader, this controller may be the one that is cut off.
             (Respondent::WithoutLeader, MemberState::Down) => MemberState::Unreachable,
             (_, state) => state,
         };
         if health.software_version.is_empty() {
-            let announced =
-                |state: &ClusterState| state.announcements.get(&id).map(|build| build.software_version.clone());
-            health.software_version = self.node().read(announced).unwrap_or_default();
+            let announced = self
+                .node()
+                .read(|state| Some(state.announcements.get(&id)?.software_version.clone()));
+            health.software_version = announced.unwrap_or_default();
         }
         health
     }
@@ -205,7 +211,27 @@ impl ClusterStatus {
     }
 }
 
-/// Replaces the members' conditions of services, which begin late and may be on several, with the judgement of this moment.
+/// The members that count towards the failure tolerance. Without a leader there are none, because nothing is written
+/// and so no further failure can be tolerated.
+fn dependable_members(
+    evidence: &MemberEvidence<'_>,
+    healths: &BTreeMap<ControllerId, MemberHealth>,
+) -> BTreeSet<ControllerId> {
+    if evidence.view.respondent != Respondent::Leader {
+        return BTreeSet::new();
+    }
+    let caught_up = evidence.raft.caught_up(LIVE_WITHIN);
+    caught_up
+        .filter(|id| {
+            healths
+                .get(id)
+                .is_some_and(|health| health.state == MemberState::Up && !health.drained)
+        })
+        .collect()
+}
+
+/// Replaces the members' conditions of services with the judgement of this moment. The reported conditions begin late,
+/// and several members may have the same one. A condition that was already reported keeps its time and its number.
 fn renew_conditions(
     healths: &mut BTreeMap<ControllerId, MemberHealth>,
     me: Option<ControllerId>,
@@ -224,12 +250,12 @@ fn renew_conditions(
         return;
     };
     for mut condition in overview.services.iter().flat_map(|service| service.conditions(now_ms)) {
-        if let Some(same) = raised
+        if let Some(earlier) = raised
             .iter()
-            .find(|same| same.code == condition.code && same.subject == condition.subject)
+            .find(|earlier| earlier.code == condition.code && earlier.subject == condition.subject)
         {
-            condition.at_ms = same.at_ms;
-            condition.number = same.number;
+            condition.at_ms = earlier.at_ms;
+            condition.number = earlier.number;
         }
         own.conditions.push(condition);
     }
@@ -242,22 +268,24 @@ fn members(
 ) -> Vec<admin::MemberStatus> {
     let published = membership.services().published();
     let invited = node.read(ClusterState::invited_learners);
-    let member = |(id, health)| {
-        Some(admin::MemberStatus {
+    let mut members = Vec::new();
+    for (id, health) in healths {
+        let Some(member) = membership.member(id) else { continue };
+        members.push(admin::MemberStatus {
             services: services::to_wire(&published.of(id)),
             awaits_promotion: invited.contains(&id),
-            ..status::member(membership.member(id)?, membership.role(id), health)
-        })
-    };
-    healths.into_iter().filter_map(member).collect()
+            ..status::member(member, membership.role(id), health)
+        });
+    }
+    members
 }
 
-fn health(raft: &Status, id: ControllerId, answers: &Answers, began: Instant) -> MemberHealth {
+fn health_of_other(raft: &Status, id: ControllerId, answers: &Answers, began: Instant) -> MemberHealth {
     let contact = raft.members.get(&id).and_then(|progress| progress.contact);
     let answer = answers.get(&id).and_then(Option::as_ref);
     let applied_index = answer.map_or(0, |answer| answer.applied_index);
     let behind = raft.last_log.unwrap_or(0).saturating_sub(applied_index);
-    let live = contact.is_some_and(|at| at >= began || answer.is_some() && at.elapsed() <= LIVE_WITHIN);
+    let live = contact.is_some_and(|at| at >= began || (answer.is_some() && at.elapsed() <= LIVE_WITHIN));
     let state = match (raft.leads(), answer) {
         (true, _) if live => MemberState::Up,
         (true, _) => MemberState::Down,

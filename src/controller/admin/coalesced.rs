@@ -1,5 +1,5 @@
-//! Lets concurrent requests share one expensive response. It is no cache: no request gets a response that was begun
-//! before it arrived.
+//! Lets concurrent requests share one expensive response. It is not a cache, because no request gets a response that
+//! was begun before that request arrived.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,11 +7,13 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-/// Longest wait for the responses of others. Those that take longer wait for a member, and must not add up.
+/// The longest wait for a response that another request is computing. A response that takes longer is waiting for a
+/// member, and such waits must not add up.
 const TURN_WITHIN: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 pub(crate) struct Coalesced<T> {
+    /// How many requests have arrived.
     arrived: AtomicU64,
     /// How many requests had arrived when the last response was begun, and that response.
     last: Mutex<(u64, T)>,
@@ -23,10 +25,13 @@ impl<T: Clone> Coalesced<T> {
         let Ok(mut last) = timeout(TURN_WITHIN, self.last.lock()).await else {
             return response.await;
         };
-        if last.0 <= earlier {
-            *last = (self.arrived.load(Ordering::SeqCst), response.await);
+        let (covered, value) = &mut *last;
+        if *covered <= earlier {
+            let arrived = self.arrived.load(Ordering::SeqCst);
+            *value = response.await;
+            *covered = arrived;
         }
-        last.1.clone()
+        value.clone()
     }
 }
 

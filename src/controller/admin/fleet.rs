@@ -1,4 +1,5 @@
-//! The routers of the cluster as operators see them: registrations and bans, joined with the sessions of all controllers.
+//! Lists and counts the routers of the cluster for operators. It joins the registrations and bans with the sessions of
+//! all controllers.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -15,10 +16,10 @@ use crate::cluster::presence::{ClusterSessions, RouterPresence, last_seen};
 use pilothouse_domain::absence::ContactWindow;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::certificates::grace::Policy;
-use pilothouse_domain::controller_list::{Digest, ListVersion};
+use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::ProtocolVersion;
-use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
+use pilothouse_domain::state::{RouterRecord, RouterTable};
 use pilothouse_proto::admin::{
     ListRoutersResponse, RouterCertificate, RouterFilter, RouterStatus, RouterSummary, View,
 };
@@ -29,7 +30,7 @@ use pilothouse_rpc::list_codec::Publication;
 
 /// Later pages of a listing reuse the sessions that were collected for the first page, up to this age.
 const CACHED_FOR: Duration = Duration::from_secs(5);
-/// Most searches at a time. One holds a copy of all sessions, and may visit a million routers.
+/// The most searches at a time. Each search holds a copy of all sessions, and may visit a million routers.
 const SEARCHES_MAX: usize = 4;
 
 /// The sessions that were last collected for a first page.
@@ -67,22 +68,22 @@ impl Fleet {
     }
 
     pub(crate) async fn page(&self, page: RouterPage, view: View) -> ListRoutersResponse {
-        self.search(self.gather(&page.clone()), move |all| {
-            let mut routers: Vec<_> = match &page.only {
-                Some(only) => all.router(only.as_str(), &page.filter).into_iter().collect(),
-                None => all
+        self.search(self.gather(&page.clone()), move |routers| {
+            let mut found: Vec<_> = match &page.only {
+                Some(only) => routers.router(only.as_str(), &page.filter).into_iter().collect(),
+                None => routers
                     .matching(page.after.as_ref(), &page.filter)
                     .take(page.limit + 1)
                     .collect(),
             };
-            let more = routers.len() > page.limit;
-            routers.truncate(page.limit);
+            let more = found.len() > page.limit;
+            found.truncate(page.limit);
             ListRoutersResponse {
-                routers,
+                routers: found,
                 more,
-                unreachable: all.unreachable(),
+                unreachable: routers.unreachable(),
                 view: Some(view),
-                silence_known_ms: all.is_undecided.get().then(|| all.window.complete_ms()),
+                silence_known_ms: routers.is_undecided.get().then(|| routers.window.complete_ms()),
             }
         })
         .await
@@ -93,32 +94,40 @@ impl Fleet {
             drained: filter.drain.clone().unwrap_or_default().servers,
             ..SessionsRequest::default()
         };
-        let this = self.clone();
-        self.search(async { self.sessions.gather_some(request).await.into() }, move |all| {
-            let count = filter
-                .drain
-                .as_ref()
-                .and_then(|query| DrainCount::new(query, &this.sessions, &all.gathered, this.term_seen()));
-            RouterSummary {
-                drain: count.map(|count| count.run(&all.registered, &all.gathered, |held| all.is_current(held))),
-                list: all.committed.map(|version| version.to_string()).unwrap_or_default(),
-                unreachable: all.unreachable(),
-                view: Some(view),
-                ..summarize(all.matching(None, &filter))
-            }
-        })
+        let fleet = self.clone();
+        self.search(
+            async { self.sessions.gather_some(request).await.into() },
+            move |routers| {
+                let count = filter
+                    .drain
+                    .as_ref()
+                    .and_then(|query| DrainCount::new(query, &fleet.sessions, &routers.gathered, fleet.term_seen()));
+                RouterSummary {
+                    drain: count.map(|count| {
+                        count.run(&routers.registered, &routers.gathered, |held| routers.is_current(held))
+                    }),
+                    list: routers.committed.map(|version| version.to_string()).unwrap_or_default(),
+                    unreachable: routers.unreachable(),
+                    view: Some(view),
+                    ..summarize(routers.matching(None, &filter))
+                }
+            },
+        )
         .await
     }
 
+    /// When this controller first counted a drain in the current term.
     fn term_seen(&self) -> Instant {
         let term = self.sessions.serving.node().status().term;
-        let mut seen = self.term_seen.lock();
-        if seen.0 != term {
-            *seen = (term, Instant::now());
+        let (known_term, since) = &mut *self.term_seen.lock();
+        if *known_term != term {
+            *known_term = term;
+            *since = Instant::now();
         }
-        seen.1
+        *since
     }
 
+    /// Collects the sessions that a page needs from all controllers, or takes them from the cache.
     async fn gather(&self, page: &RouterPage) -> Arc<ClusterSessions> {
         if page.after.is_some()
             && let Some((at, gathered)) = self.cache.lock().as_ref()
@@ -126,7 +135,7 @@ impl Fleet {
         {
             return gathered.clone();
         }
-        if let Some(until) = self.end_of_first(page) {
+        if let Some(until) = self.last_id_of_first_page(page) {
             *self.cache.lock() = None;
             let request = SessionsRequest {
                 until,
@@ -146,10 +155,15 @@ impl Fleet {
     }
 
     /// The last id that a first page without a filter can need, if there are more registered routers than it holds.
-    fn end_of_first(&self, page: &RouterPage) -> Option<String> {
+    fn last_id_of_first_page(&self, page: &RouterPage) -> Option<String> {
         let is_plain = page.after.is_none() && page.only.is_none() && page.filter == RouterFilter::default();
-        let end = |state: &ClusterState| Some(state.routers.iter().nth(page.limit)?.router.to_owned());
-        is_plain.then(|| self.sessions.serving.node().read(end))?
+        if !is_plain {
+            return None;
+        }
+        self.sessions
+            .serving
+            .node()
+            .read(|state| Some(state.routers.iter().nth(page.limit)?.router.to_owned()))
     }
 
     /// Searches a copy on another thread, so that neither the state machine nor a session waits for it.
@@ -174,11 +188,17 @@ impl Fleet {
             committed: serving.committed(),
             policy: self.sessions.certificates.policy(),
         };
-        let found = tokio::task::spawn_blocking(move || (search(all), turn).0).await;
+        let searching = tokio::task::spawn_blocking(move || {
+            // The blocking task holds the permit, because it continues if the caller is cancelled.
+            let _turn = turn;
+            search(all)
+        });
+        let found = searching.await;
         found.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
     }
 }
 
+/// A copy of everything that is known about the routers.
 struct AllRouters {
     window: ContactWindow,
     /// Whether a router was left out only because the cluster cannot know for how long it has been silent.
@@ -196,7 +216,8 @@ impl AllRouters {
         self.gathered.unreachable.iter().map(|id| id.get()).collect()
     }
 
-    /// Merges the three sources in the order of the ids.
+    /// Returns the routers that match the filter, in the order of their ids. It merges the registered, the connected
+    /// and the banned routers.
     fn matching<'a>(
         &'a self,
         after: Option<&'a RouterId>,
@@ -220,27 +241,25 @@ impl AllRouters {
                 .into_iter()
                 .flatten()
                 .min()?;
-            registered
-                .next_if_eq(&next)
-                .or(seen.next_if_eq(&next))
-                .or(banned.next_if_eq(&next))
+            registered.next_if_eq(&next);
+            seen.next_if_eq(&next);
+            banned.next_if_eq(&next);
+            Some(next)
         });
         ids.filter_map(|id| self.router(id, filter))
     }
 
     /// The router, if it is registered, banned or connected, and matches the filter.
     fn router(&self, id: &str, filter: &RouterFilter) -> Option<RouterStatus> {
-        let (record, seen, banned) = (
-            self.registered.get(id),
-            self.gathered.routers.get(id),
-            self.banned.contains(id),
-        );
+        let record = self.registered.get(id);
+        let seen = self.gathered.routers.get(id);
+        let banned = self.banned.contains(id);
         let live = seen.map(RouterPresence::live_sessions).unwrap_or_default();
         let is_connected = seen.is_some_and(RouterPresence::is_connected);
         // A watch reports no list, so its router shows as disconnected. It must not be selected for that.
         let wants_absent = filter.state == RouterState::Disconnected.as_str() || filter.silent_ms > 0;
         let exists = record.is_some() || banned || !live.is_empty();
-        if !exists || wants_absent && is_connected {
+        if !exists || (wants_absent && is_connected) {
             return None;
         }
         let silence = self.window.silence(last_seen(record.as_ref(), seen));
@@ -249,7 +268,7 @@ impl AllRouters {
             certificate: record
                 .as_ref()
                 .and_then(|record| self.certificate(record, is_cared_for)),
-            silent_ms: Some(silence.ms).filter(|_| !is_connected),
+            silent_ms: (!is_connected).then_some(silence.ms),
             silence_is_capped: silence.is_capped && !is_connected,
             ..status::router(id, record.as_ref(), &live, |held| self.is_current(held), banned)
         };
@@ -263,10 +282,8 @@ impl AllRouters {
     }
 
     fn certificate(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<RouterCertificate> {
-        let ((standing, returns_until_s), known) = self
-            .policy
-            .standing(record, is_connected)
-            .zip(record.notes.certificate)?;
+        let (standing, returns_until_s) = self.policy.standing(record, is_connected)?;
+        let known = record.notes.certificate?;
         Some(RouterCertificate {
             state: <&str>::from(standing).to_owned(),
             not_after_s: known.not_after_s,
@@ -281,11 +298,13 @@ impl AllRouters {
         let list = &newest.held().list;
         // A router of protocol 1 reports the digest of the flat list, the only one that it knows.
         let ours = [newest.held().digest, newest.encoding(ProtocolVersion::FLAT).digest];
-        let differs = |digest: Digest| ours.iter().all(|one| digest.same_content(one) == Some(false));
+        let differs = held
+            .digest
+            .is_some_and(|digest| ours.iter().all(|own| digest.same_content(own) == Some(false)));
         // The published list is outdated while a newer one waits for its signatures.
         held.cluster == list.identity().cluster
             && held.version == list.version()
             && Some(held.version) >= self.committed
-            && !held.digest.is_some_and(differs)
+            && !differs
     }
 }

@@ -1,6 +1,7 @@
 //! Keeps leadership, sessions, zones and services as operators have configured them. `domain::placement` has the rules.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,18 +25,18 @@ use pilothouse_ops::events::{Event, Events, Kind, Subject};
 use pilothouse_raft::Node;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Shortest time between two changes of one member's zone. Each is a new list for all routers, which a member that lies
-/// must not cause at will.
+/// The shortest time between two changes of one member's zone. Each change is a new list for all routers, which a lying
+/// member must not cause at will.
 const ZONE_CHANGED_EVERY: Duration = Duration::from_secs(60);
 
-/// Each failed handover and each short reign pauses writes, so it doubles the wait for the next handover, this many times
-/// at most.
+/// Each failed handover and each short leadership pauses writes, so each doubles the wait for the next handover. This
+/// is the most doublings.
 const DOUBLINGS_MAX: u32 = 8;
-/// One short reign may be a restart.
+/// A voter is reported after this many short leaderships in a row. A single one may be a restart.
 const SHORT_REIGNS_REPORTED: u32 = 2;
 
 /// Runs until the controller stops. A voter must be fit for the time `steady` before its priority counts.
-pub(crate) async fn follow(changes: MembershipChanges, steady: Duration, events: Events) {
+pub(crate) async fn keep_placement(changes: MembershipChanges, steady: Duration, events: Events) {
     let reigns = Mutex::default();
     let walled_in = Mutex::default();
     tokio::join!(
@@ -45,7 +46,7 @@ pub(crate) async fn follow(changes: MembershipChanges, steady: Duration, events:
     );
 }
 
-/// Every controller counts, because any of them may lead after the next crash.
+/// Records how long each leader lasts. Every controller does so, because any of them may lead after the next crash.
 async fn count_reigns(changes: &MembershipChanges, reigns: &Mutex<Reigns>) {
     let began = Instant::now();
     loop {
@@ -59,8 +60,8 @@ async fn count_reigns(changes: &MembershipChanges, reigns: &Mutex<Reigns>) {
     }
 }
 
-/// Reports the voter that is `unsteady`, and ends the report on the one before.
-fn report(events: &Events, reported: &mut Option<ControllerId>, unsteady: Option<(ControllerId, u32)>) {
+/// Reports the voter that keeps losing the leadership, and ends the report on the voter before it.
+fn report_unsteady(events: &Events, reported: &mut Option<ControllerId>, unsteady: Option<(ControllerId, u32)>) {
     let before = std::mem::replace(reported, unsteady.map(|(controller, _)| controller));
     if let Some(before) = before.filter(|before| Some(*before) != *reported) {
         events.resolve(Kind::LeaderUnsteady, &Subject::Controller(before.to_string()));
@@ -70,8 +71,8 @@ fn report(events: &Events, reported: &mut Option<ControllerId>, unsteady: Option
     }
 }
 
-/// Asks all members, and lets them probe the servers that were in doubt at the last look.
-async fn poll(sessions: &Sessions) -> Answers {
+/// Asks all members, and lets them probe the servers that were in doubt in the last round.
+async fn ask_members(sessions: &Sessions) -> Answers {
     let mut request = count_request();
     request.probe = sessions.applications.overview.lock().doubted();
     sessions.ask_all(request).await
@@ -81,7 +82,7 @@ fn overview_of(sessions: &Sessions, answers: &Answers) -> Overview {
     sessions.serving.node().read(|state| Overview::of(state, answers))
 }
 
-/// Without a leader, each voter reports the services: that is when an outage is most likely.
+/// Without a leader, each voter reports the conditions of the services, because an outage is most likely then.
 async fn watch_as_follower(watch: &mut ServiceWatch, sessions: &Sessions, events: &Events) {
     let serving = &sessions.serving;
     let node = serving.node();
@@ -93,12 +94,14 @@ async fn watch_as_follower(watch: &mut ServiceWatch, sessions: &Sessions, events
     let is_in_charge = votes && has_services && serving.leader().leader.is_none();
     let mut overview = Overview::default();
     if (is_in_charge || watch.has_conditions()) && !serving.is_removed() {
-        overview = overview_of(sessions, &poll(sessions).await);
+        overview = overview_of(sessions, &ask_members(sessions).await);
     }
     watch.look(&overview, is_in_charge, events);
     *sessions.applications.overview.lock() = if is_in_charge { overview } else { Overview::default() };
 }
 
+/// Runs once a second. The leader copies zones, services and notes into the log, and hands over to a better voter.
+/// `walled_in` holds the term in which this controller leads although a majority cannot dial it.
 async fn place(
     changes: &MembershipChanges,
     steady: Duration,
@@ -106,9 +109,20 @@ async fn place(
     walled_in: &Mutex<Option<u64>>,
     events: &Events,
 ) {
-    let (sessions, node, began) = (&changes.sessions, changes.leader.node(), Instant::now());
-    let (mut preference, mut zones_changed) = (LeaderPreference::default(), BTreeMap::new());
-    let (mut failures, mut reported, mut services) = (0, None, ServiceCopier::new(events.clone()));
+    let sessions = &changes.sessions;
+    let node = changes.leader.node();
+    let mut handover = Handover {
+        changes,
+        steady,
+        reigns,
+        events,
+        began: Instant::now(),
+        preference: LeaderPreference::default(),
+        failures: 0,
+        reported: None,
+    };
+    let mut zones_changed = BTreeMap::new();
+    let mut services = ServiceCopier::new(events.clone());
     let mut applications = ServiceWatch::default();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
@@ -116,62 +130,114 @@ async fn place(
             send_away(&sessions.publisher.sessions(), None);
         }
         let Some(me) = node.me().id.filter(|_| node.status().leads()) else {
-            preference = LeaderPreference::default();
-            report(events, &mut reported, None);
+            handover.reset();
             services.report(None);
             watch_as_follower(&mut applications, sessions, events).await;
             continue;
         };
-        let answers = poll(sessions).await;
+        let answers = ask_members(sessions).await;
         let overview = overview_of(sessions, &answers);
         applications.look(&overview, true, events);
         *sessions.applications.overview.lock() = overview;
         copy_zones(changes, &answers, &mut zones_changed).await;
         services.copy(changes, &answers).await;
         write_notes(&changes.leader, &answers).await;
-        let voters = &node.read(membership).voters() & &changes.leader.present();
-        let mut fit: BTreeMap<_, _> = voters
-            .iter()
-            .filter(|id| **id != me)
-            .filter_map(|id| Some((*id, answers.get(id)?.as_ref()?.priority?)))
-            .collect();
+        let is_walled_in = *walled_in.lock() == Some(node.status().term);
+        handover.run_if_due(me, &answers, is_walled_in).await;
+    }
+}
+
+/// Hands the leadership to a voter with a higher priority, or to any fit voter if this controller should not lead.
+struct Handover<'a> {
+    changes: &'a MembershipChanges,
+    steady: Duration,
+    reigns: &'a Mutex<Reigns>,
+    events: &'a Events,
+    began: Instant,
+    preference: LeaderPreference,
+    /// How many handovers have failed in a row.
+    failures: u32,
+    /// The preferred voter that is reported as unsteady.
+    reported: Option<ControllerId>,
+}
+
+impl Handover<'_> {
+    /// Forgets what this controller has observed as the leader.
+    fn reset(&mut self) {
+        self.preference = LeaderPreference::default();
+        report_unsteady(self.events, &mut self.reported, None);
+    }
+
+    async fn run_if_due(&mut self, me: ControllerId, answers: &Answers, is_walled_in: bool) {
+        let sessions = &self.changes.sessions;
+        let node = self.changes.leader.node();
+        let voters = &node.read(membership).voters() & &self.changes.leader.present();
+        let fit = priorities_of_others(me, &voters, answers, is_walled_in);
         // A controller that has moved, or is behind a closed firewall, still reaches the others and can win an election,
         // but they cannot forward anything to it. They can take over only if they are a majority without it.
-        let is_walled_in = *walled_in.lock() == Some(node.status().term);
-        if is_walled_in && fit.is_empty() {
-            // A restarted voter reports itself fit only after it has dialed the leader.
-            fit.extend(voters.iter().filter(|id| **id != me).map(|id| (*id, 0)));
-        }
         let moved =
             (sessions.serving.has_moved() || is_walled_in) && tolerance(node, &node.read(membership), &voters) > 0;
         let drained = node.read(|state| state.drained.contains(&me));
-        let own = (!moved && !drained).then_some(sessions.config.priority);
-        let short = |id| reigns.lock().short_in_a_row(id);
-        let mut preferred = fit.iter().filter(|(_, priority)| **priority > sessions.config.priority);
-        let unsteady = preferred.find(|(id, _)| short(**id) >= SHORT_REIGNS_REPORTED);
-        report(events, &mut reported, unsteady.map(|(id, _)| (*id, short(*id))));
-        let wait = |id| steady * (1 << DOUBLINGS_MAX.min(short(id).saturating_add(failures)));
-        let Some(to) = preference.successor_by(own, &fit, began.elapsed(), wait) else {
-            continue;
+        let own_priority = (!moved && !drained).then_some(sessions.config.priority);
+        let Some(to) = self.choose_successor(own_priority, &fit) else {
+            return;
         };
-        // If no member can dial another, leadership would go round.
+        // If no member can dial another, the leadership would go round.
         if is_walled_in && !accepts_forwarding(node, me, to).await {
-            continue;
+            return;
         }
-        if let Ok(_turn) = changes.turns.take_own() {
-            preference = LeaderPreference::default();
-            let handed = node.transfer_leadership(to).await;
-            failures = if handed.is_ok() {
-                0
-            } else {
-                DOUBLINGS_MAX.min(failures + 1)
-            };
-            match handed {
-                Ok(()) => tracing::info!(%to, drained, moved, "handed leadership to a preferred voter"),
-                Err(error) => tracing::warn!(%to, %error, "cannot hand leadership to a preferred voter; retrying"),
+        let Ok(_turn) = self.changes.turns.take_own() else {
+            return;
+        };
+        self.preference = LeaderPreference::default();
+        match node.transfer_leadership(to).await {
+            Ok(()) => {
+                self.failures = 0;
+                tracing::info!(%to, drained, moved, "handed leadership to a preferred voter");
+            }
+            Err(error) => {
+                self.failures = DOUBLINGS_MAX.min(self.failures + 1);
+                tracing::warn!(%to, %error, "cannot hand leadership to a preferred voter; retrying");
             }
         }
     }
+
+    /// Also reports a preferred voter that keeps losing the leadership.
+    fn choose_successor(
+        &mut self,
+        own_priority: Option<u32>,
+        fit: &BTreeMap<ControllerId, u32>,
+    ) -> Option<ControllerId> {
+        let configured = self.changes.sessions.config.priority;
+        let preferred = fit.iter().filter(|(_, priority)| **priority > configured);
+        let mut short_reigns = preferred.map(|(id, _)| (*id, self.reigns.lock().short_in_a_row(*id)));
+        let unsteady = short_reigns.find(|(_, times)| *times >= SHORT_REIGNS_REPORTED);
+        report_unsteady(self.events, &mut self.reported, unsteady);
+        self.preference
+            .successor_by(own_priority, fit, self.began.elapsed(), |id| {
+                let doublings = self.reigns.lock().short_in_a_row(id).saturating_add(self.failures);
+                self.steady * (1 << DOUBLINGS_MAX.min(doublings))
+            })
+    }
+}
+
+/// The priority of each other voter that reports itself as fit to lead.
+fn priorities_of_others(
+    me: ControllerId,
+    voters: &BTreeSet<ControllerId>,
+    answers: &Answers,
+    is_walled_in: bool,
+) -> BTreeMap<ControllerId, u32> {
+    let others = voters.iter().filter(|id| **id != me);
+    let mut fit: BTreeMap<_, _> = others
+        .clone()
+        .filter_map(|id| Some((*id, answers.get(id)?.as_ref()?.priority?)))
+        .collect();
+    if is_walled_in && fit.is_empty() {
+        // A restarted voter reports itself fit only after it has dialed the leader.
+        fit.extend(others.map(|id| (*id, 0)));
+    }
+    fit
 }
 
 async fn accepts_forwarding(node: &Node, me: ControllerId, to: ControllerId) -> bool {
@@ -196,11 +262,13 @@ async fn copy_zones(changes: &MembershipChanges, answers: &Answers, changed: &mu
         if zone != member.zone && !changed.contains_key(&member.id) {
             let set = async {
                 changes
-                    .make(&changes.turns.take_own()?, Request::SetZone(member.id, zone))
+                    .change_in_turn(&changes.turns.take_own()?, Request::SetZone(member.id, zone))
                     .await
             };
             match set.await {
-                Ok(()) => _ = changed.insert(member.id, Instant::now()),
+                Ok(()) => {
+                    changed.insert(member.id, Instant::now());
+                }
                 Err(error) => tracing::debug!(controller = %member.id, %error, "cannot change a zone yet"),
             }
         }

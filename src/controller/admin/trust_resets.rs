@@ -17,25 +17,18 @@ use pilothouse_raft::Node;
 pub(crate) async fn everywhere(node: &Node, publisher: &ListPublisher, ids: Vec<String>) -> ResetTrustResponse {
     let me = node.me().id;
     let others = node.read(members).into_iter().filter(|id| Some(*id) != me);
-    let asked = others.map(|id| {
+    let requests = others.map(async |id| {
         let request = RelayResetTrust {
             header: None,
             ids: ids.clone(),
         };
-        async move {
-            (
-                id,
-                peers::ask(node, id, request, GATHER_WITHIN)
-                    .await
-                    .map(|answer| answer.ids),
-            )
-        }
+        (id, peers::ask(node, id, request, GATHER_WITHIN).await)
     });
     let mut offered: BTreeSet<_> = here(publisher, &ids).into_iter().collect();
     let mut unreachable = Vec::new();
-    for (id, answer) in join_all(asked).await {
+    for (id, answer) in join_all(requests).await {
         match answer {
-            Ok(more) => offered.extend(more),
+            Ok(answer) => offered.extend(answer.ids),
             Err(_) => unreachable.push(id.get()),
         }
     }
@@ -45,12 +38,14 @@ pub(crate) async fn everywhere(node: &Node, publisher: &ListPublisher, ids: Vec<
     }
 }
 
-/// Offers the list to those of them that have a session here, and returns their ids.
+/// Offers the list to those of these routers that have a session here, and returns their ids.
 pub(crate) fn here(publisher: &ListPublisher, ids: &[String]) -> Vec<String> {
-    let routers = ids.iter().filter_map(|id| RouterId::new(id.clone()).ok());
-    let sessions = routers.filter_map(|router| publisher.session_of(&router));
-    sessions
-        .inspect(|session| session.reset_trust())
-        .map(|session| session.router.to_string())
-        .collect()
+    let mut offered = Vec::new();
+    for router in ids.iter().filter_map(|id| RouterId::new(id).ok()) {
+        if let Some(session) = publisher.session_of(&router) {
+            session.reset_trust();
+            offered.push(session.router.to_string());
+        }
+    }
+    offered
 }

@@ -46,9 +46,10 @@ impl Sessions {
         &self.publisher
     }
 
-    /// The response of this controller.
+    /// Returns this controller's own response. Depending on the request, it has only counts, only ids, or whole
+    /// sessions.
     pub(crate) fn own(&self, request: &SessionsRequest) -> SessionsResponse {
-        let SessionsRequest { only, until, .. } = request;
+        let only = &request.only;
         if request.ids_only {
             return if request.grouped {
                 self.own_contacts()
@@ -56,12 +57,13 @@ impl Sessions {
                 self.own_ids()
             };
         }
-        let (node, publisher) = (self.serving.node(), &self.publisher);
+        let node = self.serving.node();
+        let publisher = &self.publisher;
         let disk = node.sync_times();
         let may_lead = self.serving.check().is_ok() && !disk.is_hung() && !disk.disk_full && !self.serving.has_moved();
         let own = SessionsResponse {
-            // From the state, because Raft's status is published a moment later, and a leader reports here what its
-            // barrier guarantees.
+            // The index comes from the state, because Raft's status is published a moment later. A leader must report
+            // here what its read barrier guarantees.
             applied_index: node.read(|state| state.applied.map_or(0, |applied| applied.index)),
             count: publisher.session_count() as u64,
             software_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -81,36 +83,12 @@ impl Sessions {
                 ..own
             };
         }
-        let with_primary = self.applications.checker.with_primary();
-        let shown = |live: &Arc<Session>| {
-            let mut session = live_session(live);
-            if !request.drained.is_empty() {
-                session.drained = drained_use(live, &request.drained, &with_primary);
-            }
-            if !only.is_empty() {
-                session.forwarding = live.read(|facts| facts.forwarding.as_deref().cloned());
-            }
-            // A whole fleet may have the same condition.
-            for condition in session.conditions.iter_mut().filter(|_| only.is_empty()) {
-                (condition.message, condition.hint) = Default::default();
-            }
-            session
-        };
-        let listed = |sessions: Vec<Arc<Session>>| {
-            let is_wanted = |session: &&Arc<Session>| until.is_empty() || session.router.as_str() <= until.as_str();
-            let wanted = sessions.iter().filter(is_wanted).map(shown);
-            if request.grouped {
-                grouped(wanted)
-            } else {
-                wanted.collect()
-            }
-        };
         // In this order, a session that ends meanwhile is in both lists instead of in none.
         let sessions = publisher.sessions_of(only);
         let (ended, complete_for) = publisher.departures(only);
         SessionsResponse {
-            sessions: listed(sessions),
-            ended: listed(ended),
+            sessions: self.describe_sessions(&sessions, request),
+            ended: self.describe_sessions(&ended, request),
             watching: if only.is_empty() {
                 publisher.watching()
             } else {
@@ -121,7 +99,21 @@ impl Sessions {
         }
     }
 
-    /// For a leader of 0.9 or older, which would see only the first router of each group of sessions.
+    fn describe_sessions(&self, sessions: &[Arc<Session>], request: &SessionsRequest) -> Vec<LiveSession> {
+        let with_primary = self.applications.checker.with_primary();
+        let until = request.until.as_str();
+        let wanted = sessions
+            .iter()
+            .filter(|session| until.is_empty() || session.router.as_str() <= until);
+        let described = wanted.map(|session| describe_session(session, request, &with_primary));
+        if request.grouped {
+            grouped(described)
+        } else {
+            described.collect()
+        }
+    }
+
+    /// The response for a leader of 0.9 or older, which would see only the first router of each group of sessions.
     fn own_ids(&self) -> SessionsResponse {
         let mut watching = self.publisher.watching();
         let sessions = self.publisher.sessions();
@@ -132,33 +124,21 @@ impl Sessions {
         }
     }
 
-    /// Only who is connected, and who has left when.
+    /// A response that only says which routers are connected, and when the others have left.
     fn own_contacts(&self) -> SessionsResponse {
-        let code_only = |condition: &ReportedEvent| ReportedEvent {
-            code: condition.code.clone(),
-            ..ReportedEvent::default()
-        };
-        let brief = |live: &Arc<Session>| {
-            live.read(|facts| LiveSession {
-                router_id: live.router.to_string(),
-                last_heard_ms: millis(facts.heard.elapsed()),
-                conditions: Vec::from_iter(facts.conditions.iter().find(|one| is_unsaved(one)).map(code_only)),
-                ..LiveSession::default()
-            })
-        };
         // In this order, a session that ends meanwhile is in both lists instead of in none.
         let sessions = self.publisher.sessions();
         let (ended, complete_for) = self.publisher.departures("");
         SessionsResponse {
-            sessions: grouped(sessions.iter().map(brief)),
-            ended: grouped(ended.iter().map(brief)),
+            sessions: grouped(sessions.iter().map(|session| describe_contact(session))),
+            ended: grouped(ended.iter().map(|session| describe_contact(session))),
             watching: self.publisher.watching(),
             remembers_ms: Some(millis(complete_for)),
             ..SessionsResponse::default()
         }
     }
 
-    /// When each router was last heard by any member that responds. It costs a part of [`Self::gather`].
+    /// When each router was last heard by any member that responds. This costs only a part of [`Self::gather`].
     pub(crate) async fn contacts(&self) -> ClusterSessions {
         let request = SessionsRequest {
             ids_only: true,
@@ -183,11 +163,11 @@ impl Sessions {
     pub(crate) async fn ask_members(&self, request: SessionsRequest) -> Vec<(ControllerId, Option<SessionsResponse>)> {
         let node = self.serving.node();
         let others = node.read(members).into_iter().filter(|id| Some(*id) != node.me().id);
-        let ask = async |id| (id, peers::sessions(node, id, request.clone(), GATHER_WITHIN).await.ok());
-        join_all(others.map(ask)).await
+        join_all(others.map(async |id| (id, peers::sessions(node, id, request.clone(), GATHER_WITHIN).await.ok())))
+            .await
     }
 
-    /// The same, with the response of this controller.
+    /// Works like [`Self::ask_members`], and adds the response of this controller.
     pub(crate) async fn ask_all(&self, request: SessionsRequest) -> BTreeMap<ControllerId, Option<SessionsResponse>> {
         let others = self.ask_members(request.clone()).await;
         let own = self.serving.node().me().id.map(|me| (me, Some(self.own(&request))));
@@ -215,6 +195,40 @@ impl Sessions {
     }
 }
 
+fn describe_session(session: &Arc<Session>, request: &SessionsRequest, with_primary: &[String]) -> LiveSession {
+    let mut described = live_session(session);
+    if !request.drained.is_empty() {
+        described.drained = drained_use(session, &request.drained, with_primary);
+    }
+    if request.only.is_empty() {
+        // A whole fleet may have the same condition, so a listing leaves out its texts.
+        for condition in &mut described.conditions {
+            condition.message = String::new();
+            condition.hint = String::new();
+        }
+    } else {
+        described.forwarding = session.read(|facts| facts.forwarding.as_deref().cloned());
+    }
+    described
+}
+
+/// When the session's router was last heard, and whether it has an unsaved certificate.
+fn describe_contact(session: &Session) -> LiveSession {
+    session.read(|facts| {
+        let unsaved = facts.conditions.iter().find(|condition| is_unsaved(condition));
+        let code_only = unsaved.map(|condition| ReportedEvent {
+            code: condition.code.clone(),
+            ..ReportedEvent::default()
+        });
+        LiveSession {
+            router_id: session.router.to_string(),
+            last_heard_ms: millis(facts.heard.elapsed()),
+            conditions: Vec::from_iter(code_only),
+            ..LiveSession::default()
+        }
+    })
+}
+
 pub(crate) fn members(state: &ClusterState) -> Vec<ControllerId> {
     let applied = state.membership.as_ref();
     applied
@@ -222,8 +236,11 @@ pub(crate) fn members(state: &ClusterState) -> Vec<ControllerId> {
         .unwrap_or_default()
 }
 
-/// How many registered routers meet a condition, and the first few; `None` if there are none.
-pub(crate) fn those(registered: &RouterTable, meets: impl Fn(&RouterRecord<'_>) -> bool) -> Option<(usize, String)> {
+/// Counts the registered routers that meet a condition, and names the first few. Returns `None` if there are none.
+pub(crate) fn count_routers_that(
+    registered: &RouterTable,
+    meets: impl Fn(&RouterRecord<'_>) -> bool,
+) -> Option<(usize, String)> {
     let mut all = registered.iter().filter(meets);
     let first: Vec<_> = all.by_ref().take(EXAMPLES).map(|record| record.router).collect();
     (!first.is_empty()).then(|| (first.len() + all.count(), first.join(", ")))

@@ -1,4 +1,5 @@
-//! Sends routers on to controllers with room. `domain::crowding` has the rules.
+//! When this controller is crowded, it redirects some of its routers to controllers with room. `domain::crowding` has
+//! the rules.
 
 use std::time::Duration;
 
@@ -8,45 +9,65 @@ use crate::transport::connection_quotas::session_capacity;
 use crate::transport::peers::count_request;
 use pilothouse_domain::crowding::{Load, sent_on};
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_proto::relay::SessionsResponse;
 use pilothouse_rpc::session::STAYS_AFTER_GOODBYE;
 
-/// Pause after a round without a move. At most half the room of a crowded controller fills meanwhile.
+/// The pause after a round without a redirect. At most half the remaining room of a crowded controller fills during it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the controller stops.
-pub(crate) async fn follow(sessions: Sessions) {
+pub(crate) async fn redirect_routers_when_crowded(sessions: Sessions) {
     loop {
-        let (mut moving, mut pause) = (None, CHECK_INTERVAL);
-        for (to, count) in moves(&sessions).await {
-            let moving = moving.get_or_insert_with(|| {
-                let mut all = sessions.publisher.sessions();
-                // Routers that could not move have returned with a new session. They come last.
-                all.sort_by_key(|session| session.opened);
-                all.into_iter()
-            });
-            let some: Vec<_> = moving.take(count as usize).collect();
-            tracing::debug!(%to, sessions = some.len(), "sending routers on");
-            pause = send_away(&some, Some(to)) + STAYS_AFTER_GOODBYE;
-        }
+        let redirects = plan_redirects(&sessions).await;
+        let pause = if redirects.is_empty() {
+            CHECK_INTERVAL
+        } else {
+            redirect(&sessions, &redirects)
+        };
         tokio::time::sleep(pause).await;
     }
 }
 
-async fn moves(sessions: &Sessions) -> Vec<(ControllerId, u64)> {
-    let count = sessions.publisher.session_count() as u64;
-    let load = |me| Load::new(me, sessions.config.zone.clone(), count, session_capacity());
-    let Some(own) = sessions.serving.node().me().id.map(load).filter(Load::is_crowded) else {
+/// Redirects the given number of sessions to each controller. Returns the time until those sessions have ended.
+fn redirect(sessions: &Sessions, redirects: &[(ControllerId, u64)]) -> Duration {
+    let mut open = sessions.publisher.sessions();
+    // The oldest sessions go first. Routers that could not move have returned with a new session, so they come last.
+    open.sort_by_key(|session| session.opened);
+    let mut remaining = open.into_iter();
+    let mut spread = Duration::ZERO;
+    for &(to, count) in redirects {
+        let batch: Vec<_> = remaining.by_ref().take(count as usize).collect();
+        tracing::debug!(%to, sessions = batch.len(), "sending routers on");
+        spread = send_away(&batch, Some(to));
+    }
+    spread + STAYS_AFTER_GOODBYE
+}
+
+/// Returns how many sessions to redirect to each other controller. It is empty unless this controller is crowded.
+async fn plan_redirects(sessions: &Sessions) -> Vec<(ControllerId, u64)> {
+    let Some(me) = sessions.serving.node().me().id else {
         return Vec::new();
     };
-    let answers = sessions.ask_members(count_request()).await;
-    let others = answers.iter().filter_map(|(id, answer)| {
-        // Without a priority it does not serve routers, or has a fault.
-        let SessionsResponse {
-            zone, count, capacity, ..
-        } = answer.as_ref().filter(|one| one.priority.is_some())?;
-        Some(Load::new(*id, zone.parse().ok(), *count, *capacity))
-    });
-    let is_one_down = answers.iter().any(|(_, answer)| answer.is_none());
-    sent_on(&own, &others.collect::<Vec<_>>(), is_one_down)
+    let count = sessions.publisher.session_count() as u64;
+    let own_load = Load::new(me, sessions.config.zone.clone(), count, session_capacity());
+    if !own_load.is_crowded() {
+        return Vec::new();
+    }
+    let mut other_loads = Vec::new();
+    let mut is_one_down = false;
+    for (id, response) in sessions.ask_members(count_request()).await {
+        let Some(response) = response else {
+            is_one_down = true;
+            continue;
+        };
+        // A controller reports no priority if it does not serve routers, or has a fault.
+        if response.priority.is_some() {
+            other_loads.push(Load::new(
+                id,
+                response.zone.parse().ok(),
+                response.count,
+                response.capacity,
+            ));
+        }
+    }
+    sent_on(&own_load, &other_loads, is_one_down)
 }

@@ -1,5 +1,5 @@
-//! Decisions of operators that a leader writes to the log: bans, tokens, a reset of the time, and a handover of its own
-//! leadership.
+//! Carries out the simple requests of operators on the leader. These are bans, tokens, a reset of the replicated time,
+//! and a handover of the leadership.
 
 use std::time::Duration;
 
@@ -24,17 +24,20 @@ const BUILDS_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) async fn transfer(leader: &Leader, to: Option<ControllerId>) -> Result<ControllerId, AdminError> {
     let node = leader.node();
     leader.await_first_answers().await;
-    let failed = |reason| AdminError::TransferFailed { reason };
     let transferred = match to {
         Some(to) if Some(to) != node.me().id && node.read(|state| state.drained.contains(&to)) => {
-            return Err(failed(format!("controller {to} is drained")));
+            return Err(AdminError::TransferFailed {
+                reason: format!("controller {to} is drained"),
+            });
         }
         Some(to) => node.transfer_leadership(to).await.map(|()| to),
         None => node.hand_over(node.read(|state| state.drained.clone())).await,
     };
     transferred.map_err(|why| match why {
         ChangeError::NotLeader { .. } => AdminError::NoLeader,
-        why => failed(why.to_string()),
+        why => AdminError::TransferFailed {
+            reason: why.to_string(),
+        },
     })
 }
 
@@ -44,11 +47,11 @@ pub(crate) async fn forget(leader: &Leader, router: RouterId, ban: bool) -> Resu
     forget_confirmed(leader, router, ban).await
 }
 
-/// The same for several routers. Returns how many were registered.
+/// Works like [`forget`] for several routers. Returns how many of them were registered.
 pub(crate) async fn forget_all(leader: &Leader, routers: Vec<RouterId>, ban: bool) -> Result<u64, AdminError> {
     leader.confirm().await?;
-    let each = futures::stream::iter(routers).map(|router| forget_confirmed(leader, router, ban));
-    let existed = each.buffer_unordered(FORGOTTEN_AT_ONCE).try_collect().await;
+    let deletions = futures::stream::iter(routers).map(|router| forget_confirmed(leader, router, ban));
+    let existed = deletions.buffer_unordered(FORGOTTEN_AT_ONCE).try_collect().await;
     let existed: Vec<bool> = existed.map_err(|error| match error {
         // Some routers may be done, so the next leader must not get the request as if nothing had happened.
         AdminError::NoLeader => AdminError::StepFailed {
@@ -60,6 +63,7 @@ pub(crate) async fn forget_all(leader: &Leader, routers: Vec<RouterId>, ban: boo
     Ok(existed.into_iter().map(u64::from).sum())
 }
 
+/// Forgets or bans one router. The caller has confirmed that this controller leads.
 async fn forget_confirmed(leader: &Leader, router: RouterId, ban: bool) -> Result<bool, AdminError> {
     if ban {
         await_known_builds(leader).await?;
@@ -72,26 +76,24 @@ async fn forget_confirmed(leader: &Leader, router: RouterId, ban: bool) -> Resul
         return Ok(false);
     }
     if ban {
-        return decide(leader, Change::Ban(router)).await;
+        return write_decision(leader, Change::Ban(router)).await;
     }
     // A host that has enrolled, but never started, holds its id without a registration.
     let is_reserved = !known && leader.node().read(|state| state.can_release_id(&router));
     if !known && !is_reserved {
         return Ok(false);
     }
-    let existed = decide(leader, Change::Forget(router)).await?;
+    let existed = write_decision(leader, Change::Forget(router)).await?;
     Ok(existed || is_reserved)
 }
 
-/// Bans and tokens need level 2. A member that cannot read such an entry would stop.
+/// Waits briefly until the builds of all members are known. Bans and tokens need level 2, and a member that cannot read
+/// such an entry would stop.
 async fn await_known_builds(leader: &Leader) -> Result<(), AdminError> {
-    let check = || {
-        leader
-            .node()
-            .read(|state| state.require_known_builds(FeatureLevel::TWO))
-    };
-    let _ = tokio::time::timeout(BUILDS_KNOWN_WITHIN, leader.node().await_status(|_| check().is_ok())).await;
-    Ok(check()?)
+    let node = leader.node();
+    let known = node.await_status(|_| node.read(|state| state.require_known_builds(FeatureLevel::TWO)).is_ok());
+    let _ = tokio::time::timeout(BUILDS_KNOWN_WITHIN, known).await;
+    Ok(node.read(|state| state.require_known_builds(FeatureLevel::TWO))?)
 }
 
 /// Lifts the ban of a router. Returns whether it was banned.
@@ -100,7 +102,7 @@ pub(crate) async fn allow(leader: &Leader, router: RouterId) -> Result<bool, Adm
     if !leader.node().read(|state| state.banned.contains(&router)) {
         return Ok(false);
     }
-    decide(leader, Change::Allow(router)).await
+    write_decision(leader, Change::Allow(router)).await
 }
 
 /// Bans an operator, or lifts the ban with `lift`. Returns whether that changed anything.
@@ -110,11 +112,11 @@ pub(crate) async fn ban_admin(leader: &Leader, admin: AdminId, lift: bool) -> Re
     if leader.node().read(|state| state.banned_admins.contains(&admin)) != lift {
         return Ok(false);
     }
-    decide(leader, Change::BanAdmin { admin, lift }).await
+    write_decision(leader, Change::BanAdmin { admin, lift }).await
 }
 
 /// Writes a decision about a router or an admin, and returns whether it changed anything.
-async fn decide(leader: &Leader, change: Change) -> Result<bool, AdminError> {
+async fn write_decision(leader: &Leader, change: Change) -> Result<bool, AdminError> {
     match leader.propose(change).await? {
         (_, Outcome::Forgotten { existed } | Outcome::Banned { existed } | Outcome::Allowed { existed }) => Ok(existed),
         (_, Outcome::AdminBanned { changed }) => Ok(changed),
@@ -146,26 +148,29 @@ pub(crate) async fn write_token(leader: &Leader, token: Token) -> Result<u64, Ad
     }
 }
 
-/// Deletes a token. Returns whether it existed.
+/// Revokes a token or an invitation. The response says whether it existed, and who has used it.
 pub(crate) async fn revoke_token(leader: &Leader, id: TokenId) -> Result<admin::RevokeTokenResponse, AdminError> {
     leader.confirm().await?;
     leader.node().read(|state| state.require_level(FeatureLevel::SIX))?;
-    let users = || {
-        leader.node().read(|state| match state.invitations.get(&id) {
-            Some(one) => Some(Vec::from_iter(
-                one.used_by.map(|_| format!("controller {}", one.controller)),
-            )),
-            None => Some(state.tokens.get(&id)?.users().map(ToString::to_string).collect()),
-        })
-    };
-    let Some(before) = users() else {
+    let Some(before) = leader.node().read(|state| users_of(state, id)) else {
         return Ok(admin::RevokeTokenResponse::default());
     };
     leader.propose(Change::RevokeToken(id)).await?;
     Ok(admin::RevokeTokenResponse {
         existed: true,
-        users: users().unwrap_or(before),
+        users: leader.node().read(|state| users_of(state, id)).unwrap_or(before),
     })
+}
+
+/// The routers or the controller that have used a token or an invitation. Returns `None` if the id is unknown.
+fn users_of(state: &ClusterState, id: TokenId) -> Option<Vec<String>> {
+    if let Some(invitation) = state.invitations.get(&id) {
+        let user = invitation
+            .used_by
+            .map(|_| format!("controller {}", invitation.controller));
+        return Some(Vec::from_iter(user));
+    }
+    Some(state.tokens.get(&id)?.users().map(ToString::to_string).collect())
 }
 
 /// Sets the replicated time back to the members' clocks. Writes nothing if it is not ahead.
@@ -175,7 +180,8 @@ pub(crate) async fn reset_time(leader: &Leader) -> Result<admin::ResetTimeRespon
     leader.await_first_answers().await;
     let node = leader.node();
     node.read(ClusterState::judge_time_reset)?;
-    let (before_ms, time_ms) = (node.read(|state| state.time_ms), node.clock_ms());
+    let before_ms = node.read(|state| state.time_ms);
+    let time_ms = node.clock_ms();
     if before_ms <= time_ms {
         return Ok(admin::ResetTimeResponse { before_ms, time_ms });
     }

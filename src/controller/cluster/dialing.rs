@@ -1,5 +1,5 @@
-//! Who can open a connection to whom. Raft shows a leader only that its own connections work; elections and forwarded
-//! commands need the other directions too.
+//! Finds out which members can open a connection to which others. Raft shows a leader only that its own connections
+//! work. Elections and forwarded commands need the other directions too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use pilothouse_raft::Node;
 const DIAL_WITHIN: Duration = Duration::from_secs(4);
 /// Longest wait for the member that dials.
 const ANSWER_WITHIN: Duration = Duration::from_secs(6);
-/// All addresses of one controller's three ports.
+/// The most addresses in one request, which are all addresses of one controller's three ports.
 const ADDRESSES_MAX: usize = 3 * ENDPOINTS_PER_CONTROLLER_MAX;
 const REASON_CHARS_MAX: usize = 200;
 /// How often a leader has its followers dial it, and how soon again after they failed.
@@ -44,7 +44,7 @@ pub(crate) enum Unreached {
     Unknown(ControllerId),
 }
 
-/// Dials for the leader.
+/// Answers the leader's request to dial some addresses of another controller.
 pub(crate) async fn answer(node: &Node, request: &DialRequest) -> Result<DialResponse, Status> {
     let addresses: Result<Vec<Endpoint>, _> = request.addresses.iter().map(|at| at.parse()).collect();
     match (ControllerId::new(request.controller), addresses) {
@@ -56,18 +56,22 @@ pub(crate) async fn answer(node: &Node, request: &DialRequest) -> Result<DialRes
 }
 
 async fn dial(node: &Node, to: ControllerId, addresses: &[Endpoint]) -> Failures {
-    let failure = async |at: &Endpoint| {
-        let reason = match tokio::time::timeout(DIAL_WITHIN, node.dial(at, to)).await {
-            Ok(dialed) => dialed.err()?.to_string(),
+    let mut failures = Failures::new();
+    let results = join_all(
+        addresses
+            .iter()
+            .map(|at| tokio::time::timeout(DIAL_WITHIN, node.dial(at, to))),
+    )
+    .await;
+    for (at, result) in addresses.iter().zip(results) {
+        let reason = match result {
+            Ok(Ok(())) => continue,
+            Ok(Err(error)) => error.to_string(),
             Err(_) => "no response in time".to_owned(),
         };
-        Some((at.to_string(), reason))
-    };
-    join_all(addresses.iter().map(failure))
-        .await
-        .into_iter()
-        .flatten()
-        .collect()
+        failures.insert(at.to_string(), reason);
+    }
+    failures
 }
 
 /// Checks that member `from` connects to at least one address of each group. A build that cannot be asked passes.
@@ -92,22 +96,22 @@ pub(crate) async fn check(
             Err(_) => return Err(Unreached::Unknown(from)),
         }
     };
-    let reason = |at: &Endpoint| failures.get(&at.to_string());
-    let lost = groups.iter().find(|group| group.iter().all(|at| reason(at).is_some()));
-    match lost.and_then(|group| group.first()) {
-        Some(at) => Err(Unreached::Failed {
-            from,
-            to,
-            at: at.clone(),
-            reason: reason(at)
-                .map(|reason| excerpt(reason, REASON_CHARS_MAX))
-                .unwrap_or_default(),
-        }),
-        None => Ok(()),
-    }
+    let lost = groups
+        .iter()
+        .find(|group| group.iter().all(|at| failures.contains_key(&at.to_string())));
+    let Some(at) = lost.and_then(|group| group.first()) else {
+        return Ok(());
+    };
+    let reason = excerpt(&failures[&at.to_string()], REASON_CHARS_MAX);
+    Err(Unreached::Failed {
+        from,
+        to,
+        at: at.clone(),
+        reason,
+    })
 }
 
-/// Checks that member `from` could forward to this one, if it led.
+/// Checks that the member `from` could forward requests to `to`, if `to` were the leader.
 pub(crate) async fn check_as_leader(node: &Node, from: ControllerId, to: &Member) -> Result<(), Unreached> {
     check(node, from, to.id, &[&to.peer, &to.admin]).await
 }
@@ -117,23 +121,38 @@ pub(crate) async fn check_as_leader(node: &Node, from: ControllerId, to: &Member
 pub(crate) async fn watch_leader(node: &Node, report: impl Fn(Option<u64>)) {
     let mut suspected = None;
     loop {
-        tokio::time::sleep(suspected.map_or(ASK_EVERY, |_| ASK_AGAIN_AFTER)).await;
+        tokio::time::sleep(if suspected.is_some() {
+            ASK_AGAIN_AFTER
+        } else {
+            ASK_EVERY
+        })
+        .await;
         let found = walled_in(node).await;
-        // One round may have met a stall.
+        // One round may have met a stall, so two rounds must agree.
         let is_confirmed = found.is_some() && found == suspected;
-        report(found.filter(|_| is_confirmed));
-        suspected = found.filter(|_| !is_confirmed);
+        if is_confirmed {
+            report(found);
+            suspected = None;
+        } else {
+            report(None);
+            suspected = found;
+        }
     }
 }
 
+/// Returns the term if this controller leads, and a majority of the voters cannot dial it.
 async fn walled_in(node: &Node) -> Option<u64> {
-    let (raft, members) = (node.status(), node.read(membership));
-    let own = members.member(raft.id.filter(|_| raft.leads())?)?;
+    let raft = node.status();
+    let members = node.read(membership);
+    if !raft.leads() {
+        return None;
+    }
+    let own = members.member(raft.id?)?;
     let voters = members.voters();
     let others = voters.iter().filter(|id| **id != own.id);
     let outcomes = join_all(others.map(|id| check_as_leader(node, *id, own))).await;
     let failed = outcomes
         .iter()
-        .filter(|one| matches!(one, Err(Unreached::Failed { .. })));
+        .filter(|outcome| matches!(outcome, Err(Unreached::Failed { .. })));
     (2 * failed.count() > voters.len()).then_some(raft.term)
 }

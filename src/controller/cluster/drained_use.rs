@@ -1,4 +1,4 @@
-//! This controller's part of the progress of a drain. The leader joins the parts in `draining`.
+//! This controller's part of the progress of a drain. The leader joins the parts of all controllers in `draining`.
 
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use pilothouse_rpc::session::LiveSession;
 /// A router that has sent no report within this time of its session is too old to send any.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What the router of a session has last reported about these servers.
+/// Returns what a session's router has last reported about the drained `servers`. `with_primary` names the services
+/// that have a primary. Returns `None` for a router that is too old to report.
 pub(super) fn drained_use(session: &LiveSession, servers: &[String], with_primary: &[String]) -> Option<DrainedUse> {
     let mut used = DrainedUse::default();
     // A session begins with an empty report, which has no copies.
@@ -22,9 +23,14 @@ pub(super) fn drained_use(session: &LiveSession, servers: &[String], with_primar
         return (session.opened.elapsed() < FIRST_REPORT_TIMEOUT).then_some(used);
     };
     used.partial = report.partial;
-    for server in report.addresses.iter().filter(|one| servers.contains(&one.address)) {
+    for server in report
+        .addresses
+        .iter()
+        .filter(|server| servers.contains(&server.address))
+    {
         used.connections += server.connections;
-        // A drain does not change the list of such a service, and routers see only its primary pass.
+        // A drain does not change the list of a service with a primary. The router has followed once it no longer sees
+        // the drained server pass.
         used.pending |=
             with_primary.contains(&server.service) && verdicts::named(&server.verdict) == Some(Verdict::Passing);
     }

@@ -1,4 +1,4 @@
-//! How far the routers have followed a drain. `domain::services::waiting` has the rule.
+//! Counts how far the routers have followed a drain. `domain::services::waiting` has the rule.
 
 use std::time::Instant;
 
@@ -15,17 +15,18 @@ use pilothouse_proto::admin::{DrainProgress, DrainQuery};
 use pilothouse_proto::relay::DrainedUse;
 use pilothouse_rpc::convert::status;
 
-/// One look at all routers.
+/// One count of all routers.
 pub(crate) struct DrainCount {
     window: ContactWindow,
-    /// The first list with the drain.
+    /// The version of the first list that has the drain.
     since: ListVersion,
+    /// Whether the query names servers. Without any, only routers with a session are counted.
     has_servers: bool,
 }
 
 impl DrainCount {
-    /// A member that does not report has served no router since the leader last heard it. If the leader never has, the
-    /// time counts from `term_seen`.
+    /// A member that does not report has served no router since the leader last heard it. If the leader has never heard
+    /// it, that time counts from `term_seen`.
     pub(crate) fn new(
         query: &DrainQuery,
         sessions: &Sessions,
@@ -58,12 +59,12 @@ impl DrainCount {
         gathered: &ClusterSessions,
         is_current: impl Fn(&HeldVersion) -> bool,
     ) -> DrainProgress {
-        let mut all = DrainProgress {
+        let mut total = DrainProgress {
             list_index: self.since.index,
             ..DrainProgress::default()
         };
         for (id, seen) in gathered.routers.iter().filter(|(_, seen)| seen.has_session()) {
-            add(&mut all, id.as_str(), self.last_report(seen, &is_current), 0);
+            count_router(&mut total, id.as_str(), self.last_report(seen, &is_current), 0);
         }
         for record in registered.iter().filter(|_| self.has_servers) {
             let seen = gathered.routers.get(record.router);
@@ -76,14 +77,14 @@ impl DrainCount {
             if !gathered.unreachable.is_empty() {
                 known.gone_since_ms = 0;
             }
-            add(
-                &mut all,
+            count_router(
+                &mut total,
                 record.router,
                 last.unwrap_or_default(),
                 self.window.silence(known).ms,
             );
         }
-        all
+        total
     }
 
     fn last_report(&self, seen: &RouterPresence, has_drain: impl Fn(&HeldVersion) -> bool) -> LastReport {
@@ -105,12 +106,16 @@ impl DrainCount {
     }
 }
 
-fn add(all: &mut DrainProgress, id: &str, last: LastReport, silent_ms: u64) {
+fn count_router(total: &mut DrainProgress, id: &str, last: LastReport, silent_ms: u64) {
     match progress(last, silent_ms) {
-        Progress::Away => return join(&mut all.away, 1, [id]),
-        Progress::Awaited => join(&mut all.awaited, 1, [id]),
-        Progress::Followed if last.is_partial => join(&mut all.uncounted, 1, [id]),
+        Progress::Away => {
+            // The connections of a router that is away do not count.
+            join(&mut total.away, 1, [id]);
+            return;
+        }
+        Progress::Awaited => join(&mut total.awaited, 1, [id]),
+        Progress::Followed if last.is_partial => join(&mut total.uncounted, 1, [id]),
         Progress::Followed => {}
     }
-    all.connections = all.connections.saturating_add(last.connections);
+    total.connections = total.connections.saturating_add(last.connections);
 }

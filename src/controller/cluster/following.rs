@@ -1,5 +1,5 @@
-//! Tasks that follow Raft: they report its leaders and what it applies, and notice when this controller has caught
-//! up.
+//! Tasks that watch Raft. They report its leaders and the changes that it applies, and notice when this controller has
+//! caught up.
 
 use std::time::Duration;
 
@@ -36,16 +36,17 @@ pub(crate) async fn defects(node: Node, events: Events, metrics: Metrics) {
     }
 }
 
-/// Reports each leader. Every controller does, because one that is killed may not have had the time to do so itself.
+/// Reports each new leader. Every controller does so, because a leader that is killed may not have had the time to
+/// report itself.
 pub(crate) async fn leaders(serving: Serving, events: Events) {
-    let (node, mut last) = (serving.node(), None);
+    let node = serving.node();
+    let mut last = None;
     loop {
         let raft = node
             .await_status(|raft| raft.leader.is_some() && raft.leader == serving.leader().leader)
             .await;
-        let (Some(leader), term) = (raft.leader, raft.term) else {
-            continue;
-        };
+        let Some(leader) = raft.leader else { continue };
+        let term = raft.term;
         let before = last.replace(leader).filter(|last| *last != leader);
         events.raise(Event::LeaderChanged { leader, before, term });
         node.await_term_after(term).await;

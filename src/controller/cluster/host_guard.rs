@@ -1,4 +1,5 @@
-//! Puts the drain or removal of a member before the guard, for each service on its host.
+//! Asks the guard of `domain::services::guard` whether a member may be drained or removed, for each service on its
+//! host.
 
 use super::all_sessions::Sessions;
 use super::trials::Survey;
@@ -6,14 +7,16 @@ use crate::services::overview::{ListedServer, Overview, Service};
 use crate::services::situation::before_drain;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::Address;
+use pilothouse_domain::services::guard::Situation;
 use pilothouse_domain::services::guard::risk;
 use pilothouse_domain::services::judgement::Drain;
 use pilothouse_ops::join_all;
 use pilothouse_proto::admin::Recheck;
 use pilothouse_rpc::errors::AdminError;
 
-/// After a removal, the host may be switched off, so that counts as `Drain::Address`. `successor` is the member that replaces
-/// `leaving`: its servers must be ready too.
+/// Fails if a service would be at risk without the member `leaving`. After a removal the host may be switched off, so a
+/// removal counts as `Drain::Address`. `successor` is the member that replaces `leaving`, and its servers must be ready
+/// too.
 pub(crate) async fn check(
     sessions: &Sessions,
     leaving: ControllerId,
@@ -33,6 +36,7 @@ pub(crate) async fn check(
             .iter()
             .filter(|listed| listed.members.contains(&leaving))
             .collect();
+        // A server that another undrained member lists too is not taken away.
         taken.retain(|listed| listed.members.difference(records.drained()).all(|id| *id == leaving));
         if !taken.is_empty() {
             checks.push(check_service(&survey, service, taken, drain, successor, recheck));
@@ -57,19 +61,14 @@ async fn check_service(
         is_taken,
     );
     let after = before.draining(drain, is_taken);
-    let mut new = service
-        .addresses
-        .iter()
-        .filter(|listed| successor.is_some_and(|id| listed.members.iter().eq([&id])));
-    let unready = new.find_map(|new| {
-        Some(format!(
-            "{} {}",
-            new.address,
-            after.shortfall(after.server(&new.address)?)?
-        ))
-    });
-    let unready = unready.filter(|_| before.works_anywhere());
-    match unready.or_else(|| Some(after.explain(&risk(&before, &after, false)?))) {
+    let mut reason = None;
+    if let Some(successor) = successor
+        && before.works_anywhere()
+    {
+        reason = unready_server_of(successor, service, &after);
+    }
+    let reason = reason.or_else(|| risk(&before, &after, false).map(|risk| after.explain(&risk)));
+    match reason {
         None => Ok(()),
         Some(reason) => Err(AdminError::NoWorkingAddress {
             service: service.name.to_string(),
@@ -77,6 +76,18 @@ async fn check_service(
             reason,
         }),
     }
+}
+
+/// Names a server of the member `successor` that is not ready for clients, and says what it lacks.
+fn unready_server_of(successor: ControllerId, service: &Service, after: &Situation) -> Option<String> {
+    let mut servers = service
+        .addresses
+        .iter()
+        .filter(|listed| listed.members.iter().eq([&successor]));
+    servers.find_map(|listed| {
+        let shortfall = after.shortfall(after.server(&listed.address)?)?;
+        Some(format!("{} {shortfall}", listed.address))
+    })
 }
 
 /// Fails if only `leaving` has the check of a service. Without it, clients would reach broken servers and replicas.

@@ -15,7 +15,6 @@ use crate::transport::peers;
 use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::membership::Membership;
 use pilothouse_domain::membership_change::Refusal;
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_domain::state::LogPosition;
@@ -50,7 +49,7 @@ pub(crate) struct Origin {
     pub(crate) operator: String,
     /// The controller that received the request from the operator; `None` if it is this one.
     pub(crate) through: Option<ControllerId>,
-    /// The verified caller of the last hop. If it is a controller, the other fields rest on its word.
+    /// The verified caller of the last hop. If that is a controller, the other fields are only what it claims.
     pub(crate) caller: String,
 }
 
@@ -80,16 +79,20 @@ pub(crate) enum ServedBy {
     Leader(ControllerId, Box<AdminClient>),
 }
 
-/// The client of the last leader. It keeps its connection.
-type KeptClient = Option<(ControllerId, Vec<Endpoint>, AdminClient)>;
+/// The client of the member that was asked last, which is usually the leader. Keeping it keeps its connection open.
+struct KeptClient {
+    member: ControllerId,
+    endpoints: Vec<Endpoint>,
+    client: AdminClient,
+}
 
-/// The way to the leader. Clones share the connection.
+/// Finds the leader, and passes requests on to it. Clones share the connection.
 #[derive(Clone)]
 pub(crate) struct Leader {
     node: Node,
     serving: Serving,
     security: Security,
-    client: Arc<Mutex<KeptClient>>,
+    client: Arc<Mutex<Option<KeptClient>>>,
 }
 
 impl Leader {
@@ -116,8 +119,8 @@ impl Leader {
         }
     }
 
-    /// Repeats an attempt until a leader has decided. Returns `None` if that takes longer than `within`. An attempt
-    /// that found no decision returns `None`, too; it may have taken effect all the same.
+    /// Repeats an attempt until a leader has decided, and returns `None` if that takes longer than `within`. An attempt
+    /// returns `None` if it got no decision, in which case it may still have taken effect.
     pub(crate) async fn decide<T, F: Future<Output = Option<T>>>(
         &self,
         within: Duration,
@@ -140,14 +143,14 @@ impl Leader {
         }
     }
 
-    /// Waits until a leader other than this one is known.
+    /// Waits until a leader other than `known` is known.
     pub(crate) async fn moved_from(&self, known: Option<ControllerId>) {
         self.node
             .await_status(|raft| raft.leader.is_some() && raft.leader != known)
             .await;
     }
 
-    /// The leader of a term after this one, if it is known by the deadline.
+    /// Waits for the leader of a term after `term`. Returns `None` if none is known by the deadline.
     pub(crate) async fn elected_after(&self, term: u64, deadline: Instant) -> Option<ControllerId> {
         let elected = self.node.await_status(|raft| raft.term > term && has_leader(raft));
         timeout_at(deadline, elected).await.ok()?.leader
@@ -228,7 +231,8 @@ impl Leader {
         Ok(target)
     }
 
-    /// The usual advice to start controllers could destroy the last copy of the state.
+    /// The error for a missing leader. A controller that has lost its files gets its own error, because the usual
+    /// advice to start controllers could destroy the last copy of the state.
     fn no_leader(&self) -> AdminError {
         match self.node.me().id {
             Some(controller) if self.node.lost_file().is_some() && !self.node.have_files_returned() => {
@@ -238,7 +242,7 @@ impl Leader {
         }
     }
 
-    /// Where a read is served.
+    /// Decides where a read is served.
     pub(crate) fn place(&self, hops: u32) -> Result<ServedBy, AdminError> {
         if self.node.me().cluster.is_none() || self.serving.is_removed() {
             return Err(AdminError::NotMember);
@@ -251,18 +255,18 @@ impl Leader {
         }
     }
 
-    /// Where a change is served, which the leader records with its operator. During an election, this waits for the
-    /// outcome until the deadline.
+    /// Decides where a change is served. A forwarded change names its operator, whom the leader records. During an
+    /// election, this waits for the outcome until the deadline.
     pub(crate) async fn server_of(&self, origin: &Origin, deadline: Instant) -> Result<ServedBy, AdminError> {
         if let Err(AdminError::NotMember) = self.place(origin.hops) {
             return Err(AdminError::NotMember);
         }
         if origin.hops > 0 {
             // The forwarding controller considers this one the leader, and may have learned that first.
-            let arrived = self.node.status().leader;
+            let leader_at_arrival = self.node.status().leader;
             let moved = self
                 .node
-                .await_status(|raft| raft.leads() || (raft.leader.is_some() && raft.leader != arrived));
+                .await_status(|raft| raft.leads() || (raft.leader.is_some() && raft.leader != leader_at_arrival));
             let _ = timeout(LEADS_WITHIN, moved).await;
         }
         // If there is still no leader after that, `place` returns the error.
@@ -273,7 +277,7 @@ impl Leader {
         }
     }
 
-    /// Where a request for one certain controller is served; 0 means this one.
+    /// Decides where a request for a particular controller is served. The id 0 means this controller.
     pub(crate) fn place_at(&self, controller: u64, origin: &Origin) -> Result<ServedBy, AdminError> {
         let Some(id) = ControllerId::new(controller).filter(|id| Some(*id) != self.node.me().id) else {
             return Ok(ServedBy::Itself);
@@ -285,16 +289,15 @@ impl Leader {
                 reason,
             });
         }
-        // A client of its own, so that the connection to the leader stays.
-        let client = Self {
+        // This request gets a client of its own, so that the connection to the leader stays open.
+        let separate = Self {
             client: Arc::default(),
             ..self.clone()
-        }
-        .client_for(id, origin);
-        Ok(ServedBy::Leader(
-            id,
-            Box::new(client.map_err(|_| Refusal::NotAMember { id })?),
-        ))
+        };
+        let client = separate
+            .client_for(id, origin)
+            .map_err(|_| Refusal::NotAMember { id })?;
+        Ok(ServedBy::Leader(id, Box::new(client)))
     }
 
     /// A client for the admin port of a member.
@@ -303,36 +306,43 @@ impl Leader {
             let applied = state.membership.as_ref()?;
             applied.membership.member(member).map(|member| member.admin.clone())
         });
-        let unknown = || AdminError::LeaderUnreachable {
-            leader: member,
-            reason: "its address is unknown".into(),
+        let Some(endpoints) = endpoints else {
+            // A newcomer knows its leader before it knows the membership. The command then asks another controller.
+            if !self.is_in_applied_membership() {
+                return Err(AdminError::NotMember);
+            }
+            return Err(AdminError::LeaderUnreachable {
+                leader: member,
+                reason: "its address is unknown".into(),
+            });
         };
-        // A newcomer knows its leader before it knows the membership. The command then asks another controller.
-        let is_member = |id| {
-            self.node.read(|state| {
-                state
-                    .membership
-                    .as_ref()
-                    .is_some_and(|all| all.membership.member(id).is_some())
-            })
-        };
-        if endpoints.is_none() && !self.node.me().id.is_some_and(is_member) {
-            return Err(AdminError::NotMember);
-        }
-        let endpoints = endpoints.ok_or_else(unknown)?;
         let mut kept = self.client.lock();
-        if !kept
-            .as_ref()
-            .is_some_and(|(id, at, _)| *id == member && *at == endpoints)
+        if let Some(kept) = &*kept
+            && kept.member == member
+            && kept.endpoints == endpoints
         {
-            let client = AdminClient::forwarding(&endpoints, self.security.clone()).of(member);
-            *kept = Some((member, endpoints, client));
+            return Ok(kept.client.clone().after_hops(hops + 1));
         }
-        let (_, _, client) = kept.as_ref().ok_or_else(unknown)?;
-        Ok(client.clone().after_hops(hops + 1))
+        let client = AdminClient::forwarding(&endpoints, self.security.clone()).of(member);
+        *kept = Some(KeptClient {
+            member,
+            endpoints,
+            client: client.clone(),
+        });
+        Ok(client.after_hops(hops + 1))
     }
 
-    /// The same, on behalf of an operator.
+    fn is_in_applied_membership(&self) -> bool {
+        let Some(own_id) = self.node.me().id else {
+            return false;
+        };
+        self.node.read(|state| {
+            let applied = state.membership.as_ref();
+            applied.is_some_and(|applied| applied.membership.member(own_id).is_some())
+        })
+    }
+
+    /// A client for the admin port of a member, whose requests name the operator.
     pub(crate) fn client_for(&self, member: ControllerId, origin: &Origin) -> Result<AdminClient, AdminError> {
         let through = origin.through.or(self.node.me().id).ok_or(AdminError::NotMember)?;
         Ok(self
@@ -343,19 +353,12 @@ impl Leader {
     /// Waits for the first response of every member. A new leader has not heard from any of them yet, and would plan a
     /// change as if they were down.
     pub(crate) async fn await_first_answers(&self) {
-        let ids = |membership: &Membership| membership.members().map(|member| member.id).collect::<Vec<_>>();
-        let members = self
+        let members = self.node.read(super::all_sessions::members);
+        let all_answered = self
             .node
-            .read(|state| Some(ids(&state.membership.as_ref()?.membership)));
-        let heard = |raft: &Status| {
-            // A heartbeat only shows that a member is live. Its progress is known from the replication of the log, and
-            // a plan needs both.
-            let contact = |id: &ControllerId| raft.members.get(id).is_some_and(|progress| progress.contact.is_some());
-            let answered = |id: &ControllerId| contact(id) && raft.lag_entries(*id).is_some();
-            members.iter().flatten().all(|id| Some(*id) == raft.id || answered(id))
-        };
+            .await_status(|raft| members.iter().all(|id| has_answered(raft, *id)));
         // A member that has not responded by then counts as down.
-        let _ = timeout(FIRST_ANSWERS_WITHIN, self.node.await_status(heard)).await;
+        let _ = timeout(FIRST_ANSWERS_WITHIN, all_answered).await;
     }
 
     /// The members that are live, caught up and not drained, if this controller leads.
@@ -365,7 +368,19 @@ impl Leader {
     }
 }
 
-/// The vote of a leader that has stepped down still names it.
+/// Whether this leader knows enough about a member to plan a change. A heartbeat only shows that the member is live,
+/// and its progress is known from the replication of the log. A plan needs both.
+fn has_answered(raft: &Status, member: ControllerId) -> bool {
+    if raft.id == Some(member) {
+        return true;
+    }
+    let has_contact = raft
+        .members
+        .get(&member)
+        .is_some_and(|progress| progress.contact.is_some());
+    has_contact && raft.lag_entries(member).is_some()
+}
+/// Whether a leader is known. The vote of a leader that has stepped down still names it, which does not count.
 fn has_leader(raft: &Status) -> bool {
     raft.leads() || (raft.leader.is_some() && raft.leader != raft.id)
 }

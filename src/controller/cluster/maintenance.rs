@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures::TryFutureExt as _;
 use tokio::time::Instant;
 
-use super::all_sessions::{GATHER_WITHIN, Sessions, members, those};
+use super::all_sessions::{GATHER_WITHIN, Sessions, count_routers_that, members};
 use super::host_guard;
 use super::leader::{LIVE_WITHIN, Leader};
+use super::presence::ClusterSessions;
 use super::presence::RouterPresence;
 use crate::list_publisher::send_away;
 use crate::transport::peers;
@@ -19,24 +20,26 @@ use pilothouse_domain::membership::Membership;
 use pilothouse_domain::membership_change::Refusal;
 use pilothouse_domain::placement::{self, RECENTLY_SEEN, strands};
 use pilothouse_domain::services::judgement::Drain;
-use pilothouse_domain::state::{ClusterState, RouterRecord};
+use pilothouse_domain::state::{ClusterState, RouterRecord, RouterTable};
 use pilothouse_domain::text::routers_that;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::blocking;
 use pilothouse_proto::admin::{ChangePlan, DrainRequest, MoveSessionsResponse, Recheck};
-use pilothouse_proto::router::{Outputs, Providers};
+use pilothouse_proto::router::Outputs;
 use pilothouse_raft::Node;
 use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::fleet::EXAMPLES;
 use pilothouse_rpc::session::STAYS_AFTER_GOODBYE;
 
-/// How long a doubt about the reach of routers may last before it rejects a change. Within this time, a member that has
-/// just ended counts as down, and the routers that lost it have another session.
+/// How long the check of the routers' reach is repeated before its failure rejects a change. Within this time, a member
+/// that has just ended counts as down, and the routers that lost it have another session.
 const REACH_SETTLES_WITHIN: Duration = Duration::from_secs(3);
 const REACH_CHECKED_EVERY: Duration = Duration::from_millis(300);
-/// Time after a start of a controller within which routers that reach only it may still wait for their next attempt.
+/// For this long after a controller's start, the routers that reach only this controller may still be waiting to
+/// reconnect.
 const ROUTERS_RETURN_WITHIN: Duration = Duration::from_secs(15);
 
+/// The applied membership, which is empty before the cluster is founded.
 pub(crate) fn membership(state: &ClusterState) -> Membership {
     state
         .membership
@@ -72,18 +75,14 @@ pub(crate) async fn check_reach(
     successor: Option<ControllerId>,
     recheck: Option<Recheck>,
 ) -> Result<(), AdminError> {
-    if let Some(service) = sessions
-        .serving
-        .node()
-        .read(ClusterState::services)
-        .depending_on(leaving)
-    {
+    let services = sessions.serving.node().read(ClusterState::services);
+    if let Some(service) = services.depending_on(leaving) {
         return Err(Refusal::LastAddress { service }.into());
     }
     let deadline = Instant::now() + REACH_SETTLES_WITHIN;
     loop {
-        let working = host_guard::check(sessions, leaving, drain, successor, recheck);
-        match working.and_then(|()| check_reach_now(sessions, leaving)).await {
+        let hosts_checked = host_guard::check(sessions, leaving, drain, successor, recheck);
+        match hosts_checked.and_then(|()| check_reach_now(sessions, leaving)).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(REACH_CHECKED_EVERY).await,
             checked => return checked,
         }
@@ -91,12 +90,14 @@ pub(crate) async fn check_reach(
 }
 
 async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
-    let (node, gathered) = (sessions.serving.node(), sessions.gather("").await);
+    let node = sessions.serving.node();
+    let gathered = sessions.gather("").await;
     let live: BTreeSet<_> = node.status().live(LIVE_WITHIN).collect();
     if let Some(&silent) = gathered.unreachable.iter().find(|id| live.contains(id)) {
         return Err(AdminError::ReachUnknown { silent });
     }
     let (serving, registered) = node.read(|state| (&live - &state.drained, state.routers.clone()));
+    // Shortly after a restart of `leaving`, nobody knows about the routers that have not reconnected yet.
     if let Some(&Some(up_ms)) = gathered.remembers_ms.get(&leaving)
         && up_ms < millis(ROUTERS_RETURN_WITHIN)
     {
@@ -108,16 +109,10 @@ async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(
             return Err(AdminError::ReachUnknown { silent: leaving });
         }
     }
-    let those = |are_stranded: &dyn Fn(&RouterPresence) -> bool| {
-        let all = gathered.routers.iter();
-        let existing = all.filter(|(id, seen)| seen.has_session() || registered.contains(id));
-        let stranded: Vec<_> = existing
-            .filter(|(_, seen)| are_stranded(seen))
-            .map(|(id, _)| id.as_str())
-            .collect();
-        Some((stranded.len(), stranded.chunks(EXAMPLES).next()?.join(", ")))
-    };
-    if let Some((routers, examples)) = those(&|seen| strands(&seen.reached(RECENTLY_SEEN), leaving, &serving)) {
+    let without_controller = stranded_routers(&gathered, &registered, |seen| {
+        strands(&seen.reached(RECENTLY_SEEN), leaving, &serving)
+    });
+    if let Some((routers, examples)) = without_controller {
         return Err(AdminError::StrandsRouters {
             leaving,
             routers,
@@ -126,10 +121,11 @@ async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(
     }
     // An application can serve while the controller on its host is down.
     let in_service = node.read(|state| &members(state).into_iter().collect::<BTreeSet<_>>() - &state.drained);
-    match those(&|seen| {
+    let without_server = stranded_routers(&gathered, &registered, |seen| {
         seen.outputs()
             .is_some_and(|outputs| strands_outputs(outputs, leaving, &in_service))
-    }) {
+    });
+    match without_server {
         Some((routers, examples)) => Err(AdminError::StrandsOutputs {
             leaving,
             routers,
@@ -139,39 +135,70 @@ async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(
     }
 }
 
-/// Names the disconnected routers that may know no member but `leaving`; empty if there are none.
+/// The number of routers for which `is_stranded` holds, and the ids of the first few; `None` if there are none. A
+/// router counts only if it is registered or has a session.
+fn stranded_routers(
+    gathered: &ClusterSessions,
+    registered: &RouterTable,
+    is_stranded: impl Fn(&RouterPresence) -> bool,
+) -> Option<(usize, String)> {
+    let mut stranded = Vec::new();
+    for (id, seen) in &gathered.routers {
+        let exists = seen.has_session() || registered.contains(id);
+        if exists && is_stranded(seen) {
+            stranded.push(id.as_str());
+        }
+    }
+    let examples = stranded.chunks(EXAMPLES).next()?.join(", ");
+    Some((stranded.len(), examples))
+}
+
+/// A warning about the disconnected routers that may know no member but `leaving`; empty if there are none.
 pub(crate) async fn left_behind(sessions: &Sessions, leaving: ControllerId) -> String {
-    let (node, gathered) = (sessions.serving.node(), sessions.gather("").await);
+    let node = sessions.serving.node();
+    let gathered = sessions.gather("").await;
     let (registered, members) = node.read(|state| (state.routers.clone(), members(state)));
-    let oldest = members
+    let oldest_remaining = members
         .into_iter()
         .find(|id| *id != leaving)
         .map_or(0, ControllerId::get);
-    let is_behind = move |record: &RouterRecord<'_>| {
-        let seen = gathered.routers.get(record.router);
-        let has_reached =
-            |seen: &RouterPresence| seen.reached(Duration::MAX).last().is_some_and(|id| id.get() >= oldest);
-        record.notes.newest_controller < oldest && !seen.is_some_and(|seen| seen.is_connected() || has_reached(seen))
-    };
-    blocking(move || those(&registered, is_behind))
-        .await
-        .map_or_else(String::new, |(routers, examples)| {
-            let subject = routers_that(routers, &examples, "is", "are");
-            format!(
-                "{subject} disconnected, and may know none of the remaining controllers; such a router returns only if \
-             one of its seeds or former addresses leads to a controller"
-            )
+    let behind = blocking(move || {
+        count_routers_that(&registered, |record| {
+            may_know_only_older(record, &gathered, oldest_remaining)
         })
+    });
+    let Some((routers, examples)) = behind.await else {
+        return String::new();
+    };
+    let subject = routers_that(routers, &examples, "is", "are");
+    format!(
+        "{subject} disconnected, and may know none of the remaining controllers; such a router returns only if \
+     one of its seeds or former addresses leads to a controller"
+    )
 }
 
-/// Outputs that have applied no list since the router's start may use any.
+/// Whether a router is disconnected, and is not known to have seen any controller with the id `oldest` or a higher one.
+fn may_know_only_older(record: &RouterRecord<'_>, gathered: &ClusterSessions, oldest: u64) -> bool {
+    if record.notes.newest_controller >= oldest {
+        return false;
+    }
+    let Some(seen) = gathered.routers.get(record.router) else {
+        return true;
+    };
+    let has_reached_one = seen.reached(Duration::MAX).last().is_some_and(|id| id.get() >= oldest);
+    !seen.is_connected() && !has_reached_one
+}
+
+/// Whether one of a router's outputs would have no server left without `leaving`.
 fn strands_outputs(outputs: &Outputs, leaving: ControllerId, in_service: &BTreeSet<ControllerId>) -> bool {
-    let ids = |set: &Providers| set.ids.iter().copied().filter_map(ControllerId::new).collect();
-    outputs.applied.is_none() && outputs.followed.is_none()
-        || outputs
-            .providers
-            .iter()
-            .any(|set| strands(&ids(set), leaving, in_service))
+    // Outputs that have applied no list since the router's start may use any server.
+    if outputs.applied.is_none() && outputs.followed.is_none() {
+        return true;
+    }
+    outputs.providers.iter().any(|providers| {
+        let ids = providers.ids.iter().copied().filter_map(ControllerId::new).collect();
+        strands(&ids, leaving, in_service)
+    })
 }
 
 /// Begins or ends the maintenance of a member, on the leader. `placement` then moves leadership and sessions.
@@ -181,41 +208,39 @@ pub(crate) async fn drain(
     id: ControllerId,
     request: DrainRequest,
 ) -> Result<ChangePlan, AdminError> {
-    let (
-        node,
-        DrainRequest {
-            lift,
-            dry_run,
-            accept_stranded_routers,
-            successor,
-            ..
-        },
-    ) = (leader.node(), request);
+    let node = leader.node();
+    let DrainRequest {
+        lift,
+        dry_run,
+        accept_stranded_routers,
+        successor,
+        ..
+    } = request;
     leader.confirm().await?;
     leader.await_first_answers().await;
     node.read(|state| state.require_level(FeatureLevel::SIX))?;
     let members = node.read(membership);
     members.member(id).ok_or(Refusal::NotAMember { id })?;
     let before = leader.present();
-    let (step, after) = if lift {
+    let step = if lift {
+        format!("letting controller {id} serve routers again")
+    } else {
+        format!("moving leadership and sessions away from controller {id}")
+    };
+    let after = if lift {
         let returning = node
             .status()
             .caught_up(LIVE_WITHIN)
             .filter(|member| *member == id)
             .collect();
-        (
-            format!("letting controller {id} serve routers again"),
-            &before | &returning,
-        )
+        &before | &returning
     } else {
-        (
-            format!("moving leadership and sessions away from controller {id}"),
-            match placement::without(&members, &before, id) {
-                // A member that is being replaced votes until its removal.
-                Err(_) if successor != 0 => before.clone(),
-                left => left?,
-            },
-        )
+        match placement::without(&members, &before, id) {
+            Ok(remaining) => remaining,
+            // A member that is being replaced votes until its removal.
+            Err(_) if successor != 0 => before.clone(),
+            Err(refusal) => return Err(refusal.into()),
+        }
     };
     if !lift && successor == 0 {
         check_links(leader, &members, id)?;
@@ -243,18 +268,18 @@ pub(crate) async fn move_sessions(
     to: ControllerId,
     count: u64,
 ) -> Result<MoveSessionsResponse, AdminError> {
-    let there = peers::sessions(sessions.serving.node(), to, Default::default(), GATHER_WITHIN).await;
-    let there = there.map_err(|why| AdminError::NotAsked {
+    let answer = peers::sessions(sessions.serving.node(), to, Default::default(), GATHER_WITHIN).await;
+    let answer = answer.map_err(|why| AdminError::NotAsked {
         whom: format!("controller {to}"),
         reason: why.message().to_owned(),
     })?;
-    let there: BTreeSet<_> = there
+    let already_there: BTreeSet<_> = answer
         .sessions
         .iter()
         .map(|session| session.router_id.as_str())
         .collect();
     let mut moving = sessions.publisher.sessions();
-    moving.retain(|session| !there.contains(session.router.as_str()));
+    moving.retain(|session| !already_there.contains(session.router.as_str()));
     // Routers that could not move have returned with a new session. They come last.
     moving.sort_by_key(|session| session.opened);
     moving.truncate(usize::try_from(count).unwrap_or(usize::MAX));

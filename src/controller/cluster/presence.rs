@@ -1,6 +1,7 @@
-//! Where each router is connected, from the reports of all controllers. Pure.
+//! Works out where each router is connected, from the reports of all controllers. Nothing here does I/O.
 //!
-//! Most sessions of a fleet differ only in the router's id and its silence, so they share the rest, also on the wire.
+//! Most sessions of a fleet differ only in the router's id and in the time since the router was heard. Such sessions
+//! share their other fields, both in memory and on the wire.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem::take;
@@ -15,26 +16,30 @@ use pilothouse_ops::events::Kind;
 use pilothouse_proto::relay::{AlikeSession, LiveSession, SessionsResponse};
 use pilothouse_proto::router::{Outputs, ReportedEvent};
 
-/// Most sessions that one stands for. It keeps a page of them within the size of a message.
+/// Most sessions in one group. The limit keeps a page of groups within the size of a message.
 const ALIKE_MAX: usize = 32;
 
-/// Lets one session stand for those that are like it.
+/// Groups the sessions that are alike. Each result is the first session of its group, with the others in `alike`.
 pub(crate) fn grouped(sessions: impl Iterator<Item = LiveSession>) -> Vec<LiveSession> {
     let mut kinds = HashMap::<Vec<u8>, (LiveSession, Vec<AlikeSession>)>::new();
     for mut session in sessions {
-        let own = take_own(&mut session);
+        let individual = take_individual(&mut session);
         let kind = prost::Message::encode_to_vec(&session);
-        kinds.entry(kind).or_insert((session, Vec::new())).1.push(own);
+        let (_, members) = kinds.entry(kind).or_insert((session, Vec::new()));
+        members.push(individual);
     }
-    let groups = kinds.values().flat_map(|(shared, all)| {
-        all.chunks(ALIKE_MAX).map(|some| LiveSession {
-            router_id: some[0].router_id.clone(),
-            last_heard_ms: some[0].last_heard_ms,
-            alike: some[1..].to_vec(),
-            ..shared.clone()
-        })
-    });
-    groups.collect()
+    let mut groups = Vec::new();
+    for (shared, members) in kinds.values() {
+        for group in members.chunks(ALIKE_MAX) {
+            groups.push(LiveSession {
+                router_id: group[0].router_id.clone(),
+                last_heard_ms: group[0].last_heard_ms,
+                alike: group[1..].to_vec(),
+                ..shared.clone()
+            });
+        }
+    }
+    groups
 }
 
 /// Whether a router reports with this condition that its newest certificate is only in its memory.
@@ -51,13 +56,15 @@ pub(crate) fn last_seen(record: Option<&RouterRecord<'_>>, seen: Option<&RouterP
     }
 }
 
-fn take_own(session: &mut LiveSession) -> AlikeSession {
+/// Takes out of a session the fields that it does not share with others.
+fn take_individual(session: &mut LiveSession) -> AlikeSession {
     AlikeSession {
         router_id: take(&mut session.router_id),
         last_heard_ms: take(&mut session.last_heard_ms),
     }
 }
 
+/// One session of a router, as a controller reported it.
 #[derive(Debug)]
 struct Reported {
     controller: u64,
@@ -79,15 +86,17 @@ impl RouterPresence {
         self.sessions.iter().filter(|session| session.is_live)
     }
 
-    /// Its open sessions, each with the id of its controller, and without that of the router.
+    /// The router's open sessions, each with the id of its controller. Their `router_id` is empty.
     pub(crate) fn live_sessions(&self) -> Vec<(u64, LiveSession)> {
-        let whole = |session: &Reported| LiveSession {
-            last_heard_ms: session.last_heard_ms,
-            ..LiveSession::clone(&session.shared)
-        };
-        self.live()
-            .map(|session| (session.controller, whole(session)))
-            .collect()
+        let mut sessions = Vec::new();
+        for session in self.live() {
+            let whole = LiveSession {
+                last_heard_ms: session.last_heard_ms,
+                ..LiveSession::clone(&session.shared)
+            };
+            sessions.push((session.controller, whole));
+        }
+        sessions
     }
 
     /// The open session that was heard last, or else the last one that has ended.
@@ -128,10 +137,14 @@ impl RouterPresence {
         sessions.chain(self.watches.iter().map(|_| 0)).min()
     }
 
-    /// The controllers with which the router had a session within this time, according to it or to them.
+    /// The controllers with which the router had a session within this time, according to the router or to the
+    /// controllers.
     pub(crate) fn reached(&self, within: Duration) -> BTreeSet<ControllerId> {
-        let recent = self.sessions.iter().filter(|one| one.last_heard_ms <= millis(within));
-        let ids = recent.flat_map(|one| one.shared.reached_controllers.iter().chain([&one.controller]));
+        let recent = self
+            .sessions
+            .iter()
+            .filter(|session| session.last_heard_ms <= millis(within));
+        let ids = recent.flat_map(|session| session.shared.reached_controllers.iter().chain([&session.controller]));
         ids.chain(&self.watches)
             .copied()
             .filter_map(ControllerId::new)
@@ -139,52 +152,56 @@ impl RouterPresence {
     }
 }
 
+/// The sessions of all routers, as the members have reported them.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterSessions {
     pub(crate) routers: BTreeMap<RouterId, RouterPresence>,
     pub(crate) unreachable: Vec<ControllerId>,
-    /// For how long each member knows all of its sessions; `None` if it does not say.
+    /// For how long each member has known all of its sessions; `None` if the member does not report that.
     pub(crate) remembers_ms: BTreeMap<ControllerId, Option<u64>>,
 }
 
 impl FromIterator<(ControllerId, Option<SessionsResponse>)> for ClusterSessions {
     fn from_iter<I: IntoIterator<Item = (ControllerId, Option<SessionsResponse>)>>(answers: I) -> Self {
-        let mut all = Self::default();
+        let mut sessions = Self::default();
         for (controller, answer) in answers {
             let remembers_ms = answer.as_ref().and_then(|answer| answer.remembers_ms);
-            all.remembers_ms.insert(controller, remembers_ms);
+            sessions.remembers_ms.insert(controller, remembers_ms);
             match answer {
-                Some(answer) => all.add(controller.get(), answer),
-                None => all.unreachable.push(controller),
+                Some(answer) => sessions.add(controller.get(), answer),
+                None => sessions.unreachable.push(controller),
             }
         }
-        all
+        sessions
     }
 }
 
 impl ClusterSessions {
     fn add(&mut self, controller: u64, answer: SessionsResponse) {
-        let live = answer.sessions.into_iter().map(|group| (group, true));
-        for (mut group, is_live) in live.chain(answer.ended.into_iter().map(|group| (group, false))) {
-            let (first, others) = (take_own(&mut group), take(&mut group.alike));
-            let shared = Arc::new(group);
-            for AlikeSession {
-                router_id,
-                last_heard_ms,
-            } in std::iter::once(first).chain(others)
-            {
-                if let Ok(router) = RouterId::new(router_id) {
-                    self.routers.entry(router).or_default().sessions.push(Reported {
-                        controller,
-                        is_live,
-                        last_heard_ms,
-                        shared: shared.clone(),
-                    });
-                }
-            }
+        for group in answer.sessions {
+            self.add_group(controller, group, true);
+        }
+        for group in answer.ended {
+            self.add_group(controller, group, false);
         }
         for router in answer.watching.into_iter().filter_map(|id| RouterId::new(id).ok()) {
             self.routers.entry(router).or_default().watches.push(controller);
+        }
+    }
+
+    fn add_group(&mut self, controller: u64, mut group: LiveSession, is_live: bool) {
+        let first = take_individual(&mut group);
+        let others = take(&mut group.alike);
+        let shared = Arc::new(group);
+        for session in std::iter::once(first).chain(others) {
+            if let Ok(router) = RouterId::new(session.router_id) {
+                self.routers.entry(router).or_default().sessions.push(Reported {
+                    controller,
+                    is_live,
+                    last_heard_ms: session.last_heard_ms,
+                    shared: shared.clone(),
+                });
+            }
         }
     }
 }

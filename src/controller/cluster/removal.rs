@@ -16,7 +16,7 @@ const ASK_EVERY: Duration = Duration::from_secs(2);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Asks until this controller is known to be removed, or stops.
-pub(crate) async fn follow(serving: Serving) {
+pub(crate) async fn ask_whether_removed(serving: Serving) {
     let node = serving.node();
     while !serving.is_removed() {
         if node.live_leader().is_none() && others_report_removal(node).await {

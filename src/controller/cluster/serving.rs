@@ -1,4 +1,4 @@
-//! Whether this controller serves routers, and whether it hears a leader.
+//! Decides whether this controller serves routers, and tells whether it hears a leader.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,13 +17,13 @@ use pilothouse_rpc::convert::events;
 use pilothouse_rpc::errors::NotServing;
 use pilothouse_rpc::session::{Farewell, LeaderView};
 
-/// A leader is reported as unknown once this controller has not heard from it for this long: several elections. The
-/// limit is never shorter than the time after which a follower doubts its leader.
+/// A leader is reported as unknown once this controller has not heard from it for this long, which is enough for
+/// several elections. The limit is never shorter than the time after which a follower doubts its leader.
 const LEADER_HEARD_WITHIN: Duration = Duration::from_secs(5);
 /// A controller that finds no leader for this long after its start serves the endorsed list that it has stored.
 const ALONE_AFTER: Duration = Duration::from_secs(10);
 
-/// The life of a controller's process. It only moves forward.
+/// How far a controller's process has come in its life. The stage only moves forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     /// The data on disk may be long out of date, and must not be shown to routers as current.
@@ -87,7 +87,7 @@ impl Serving {
         }
     }
 
-    /// The cluster and the id under which this controller serves routers.
+    /// Checks that this controller serves routers, and returns its cluster and its id.
     pub(crate) fn check(&self) -> Result<(ClusterId, ControllerId), NotServing> {
         let stage = self.stage();
         match stage {

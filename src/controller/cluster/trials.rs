@@ -16,7 +16,7 @@ use pilothouse_proto::admin::AddressTrial;
 use pilothouse_proto::relay::{TryServiceRequest, TryServiceResponse};
 use pilothouse_raft::codec::definitions::encode_service;
 
-/// A little more than a trial takes at most.
+/// Longest wait for a controller's trials, which is a little more than a trial takes at most.
 const TRIAL_RESPONSE_TIMEOUT: Duration = Duration::from_millis(3_500);
 const FINDING_CHARS_MAX: usize = 200;
 
@@ -27,11 +27,14 @@ pub(crate) struct Survey<'a> {
     pub(crate) overview: Overview,
 }
 
+/// What the trials have shown about one service.
 pub(crate) struct TrialResult {
     pub(crate) situation: Situation,
-    /// In the order of its servers.
+    /// One trial for each server, in the order of the situation's servers.
     pub(crate) trials: Vec<AddressTrial>,
+    /// Whether the configuration file of any controller has a check for the service.
     pub(crate) file_has_check: bool,
+    /// Whether the files of all controllers that have a vote give the service a primary.
     pub(crate) file_has_primary: bool,
     /// Whether the check in effect, on any controller, only opens a connection.
     pub(crate) has_tcp_check: bool,
@@ -48,7 +51,8 @@ impl<'a> Survey<'a> {
         }
     }
 
-    /// The stored definition, or what the files have made of the service. An unknown one has no addresses.
+    /// The stored definition of a service, or else what the configuration files say. An unknown service has no
+    /// addresses.
     pub(crate) fn in_effect(&self, name: &ServiceName) -> Definition {
         let stored = self
             .sessions
@@ -62,8 +66,9 @@ impl<'a> Survey<'a> {
         self.try_out(name, &self.in_effect(name)).await
     }
 
+    /// Tries the servers of `definition` on every member that responds.
     pub(crate) async fn try_out(&self, name: &ServiceName, definition: &Definition) -> TrialResult {
-        let mut asking = Vec::new();
+        let mut requests = Vec::new();
         // The files of all members together may have more addresses than one request.
         for addresses in definition.addresses.chunks(ADDRESSES_PER_CONTROLLER_MAX) {
             for (member, _) in self.answers.iter().filter(|(_, answer)| answer.is_some()) {
@@ -71,39 +76,39 @@ impl<'a> Survey<'a> {
                     addresses: addresses.to_vec(),
                     ..definition.clone()
                 };
-                asking.push(self.try_on(*member, name, part));
+                requests.push(self.try_on(*member, name, part));
             }
         }
-        let mut responses: Vec<_> = join_all(asking).await.into_iter().flatten().collect();
-        let file_has_check = responses.iter().any(|own| own.file_has_check);
+        let mut responses: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+        let file_has_check = responses.iter().any(|response| response.file_has_check);
         // A controller without the check has no vote.
-        responses.retain(|own| definition.check.is_some() || own.file_has_check == file_has_check);
+        responses.retain(|response| definition.check.is_some() || response.file_has_check == file_has_check);
 
-        let each = definition
+        let majorities = definition
             .addresses
             .iter()
             .map(|address| by_majority(name, address, &responses));
-        let mut trials = join_all(each).await;
+        let mut trials = join_all(majorities).await;
         let situation = self.overview.situation(name, definition, &trials);
         for (trial, server) in trials.iter_mut().zip(&situation.servers) {
             trial.standby = situation.is_standby(server);
             if trial.standby {
-                trial.finding = if definition.primary {
+                let finding = if definition.primary {
                     "is a standby"
                 } else {
                     "is the primary of another service"
-                }
-                .to_owned();
+                };
+                trial.finding = finding.to_owned();
             }
         }
         TrialResult {
             situation,
             trials,
             file_has_check,
-            file_has_primary: responses.iter().all(|own| own.file_has_primary),
+            file_has_primary: responses.iter().all(|response| response.file_has_primary),
             has_tcp_check: match &definition.check {
                 Some(stored) => is_tcp(&stored.url),
-                None => responses.iter().any(|own| own.file_has_tcp_check),
+                None => responses.iter().any(|response| response.file_has_tcp_check),
             },
         }
     }
@@ -130,12 +135,12 @@ impl<'a> Survey<'a> {
 /// the guard still has to know whether the server connects.
 async fn by_majority(name: &ServiceName, server: &Address, responses: &[TryServiceResponse]) -> AddressTrial {
     let address = server.to_string();
-    let mut all: Vec<_> = responses
+    let mut trials: Vec<_> = responses
         .iter()
-        .filter_map(|own| own.trials.iter().find(|trial| trial.address == address))
+        .filter_map(|response| response.trials.iter().find(|trial| trial.address == address))
         .collect();
-    all.sort_by_key(|trial| (trial.connects, trial.passes, !trial.silent));
-    let median = all.get(all.len() / 2).copied();
+    trials.sort_by_key(|trial| (trial.connects, trial.passes, !trial.silent));
+    let median = trials.get(trials.len() / 2).copied();
     let finding = median.map_or("cannot be checked by any controller", |median| &median.finding);
     AddressTrial {
         service: name.to_string(),

@@ -24,12 +24,13 @@ pub(crate) struct View {
 impl View {
     /// The current view. A leader has a majority confirm that it leads, which takes one round trip.
     pub(crate) async fn of(serving: &Serving) -> Self {
-        let (node, me) = (serving.node(), serving.node().me());
+        let node = serving.node();
+        let me = node.me();
         let leads = node.status().leads();
         let confirmed = leads && node.read_barrier(CONFIRMED_WITHIN).await.is_ok();
-        // An unconfirmed leader hears only from itself.
-        let hears = node.live_leader().filter(|leader| Some(*leader) != me.id);
-        let (respondent, leader) = match (me.cluster, hears) {
+        // A leader that no majority confirms would name itself here, which does not count.
+        let other_leader = node.live_leader().filter(|leader| Some(*leader) != me.id);
+        let (respondent, leader) = match (me.cluster, other_leader) {
             (None, _) => (Respondent::Blank, None),
             _ if serving.is_removed() => (Respondent::Removed, None),
             _ if confirmed => (Respondent::Leader, me.id),

@@ -50,7 +50,8 @@ impl BackupFile {
         };
         let every = self.every_s.map_or(EVERY_DEFAULT, Duration::from_secs);
         if !(BACKUP_EVERY_MIN..=BACKUP_EVERY_MAX).contains(&every) {
-            let (least, most) = (BACKUP_EVERY_MIN.as_secs(), BACKUP_EVERY_MAX.as_secs());
+            let least = BACKUP_EVERY_MIN.as_secs();
+            let most = BACKUP_EVERY_MAX.as_secs();
             problems.add(
                 "backup.every_s",
                 format!("is {}", every.as_secs()),

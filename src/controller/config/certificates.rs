@@ -1,4 +1,4 @@
-//! The `[certificates]` table.
+//! The `[certificates]` table of a controller's configuration.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use pilothouse_ops::config::Problems;
 
 const GRACE_DAYS_DEFAULT: u32 = 365;
-/// Longest grace: as long as an issuer usually lasts.
+/// Longest grace, which is as long as an issuer usually lasts.
 const GRACE_DAYS_MAX: u32 = 3_650;
 
 /// The table as written. Unknown keys are errors.

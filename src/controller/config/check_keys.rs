@@ -19,7 +19,7 @@ pub enum UnstorableCheck {
 }
 
 impl CheckFile {
-    /// `certificates` are those that `ca` names, in DER.
+    /// Converts the check to its stored form. `certificates` are those in the file that `ca` names, in DER.
     #[doc(hidden)]
     pub fn into_stored(self, certificates: Vec<Vec<u8>>) -> Result<StoredCheck, UnstorableCheck> {
         let Self {
@@ -29,7 +29,7 @@ impl CheckFile {
             cert: None,
             key: None,
             insecure,
-            // It is stored with the service.
+            // `primary` is stored with the service, not with its check.
             primary: _,
             interval_s,
             timeout_s,
@@ -56,7 +56,8 @@ impl CheckFile {
         })
     }
 
-    /// Leaves out the keys that have their defaults. `ca_name` stands for the certificates, if there are any.
+    /// Converts a stored check to its written form, without the keys that have their defaults. If the check has
+    /// certificates, `ca_name` becomes the value of `ca`.
     #[doc(hidden)]
     #[must_use]
     pub fn from_stored(stored: StoredCheck, ca_name: PathBuf) -> Self {

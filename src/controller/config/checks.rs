@@ -19,7 +19,7 @@ use pilothouse_ops::config::Problems;
 use pilothouse_tls::check_tls::CheckTls;
 
 pub(crate) const CHECKS_MAX: usize = 64;
-/// Of `interval_s` and `timeout_s`.
+/// The default of `interval_s` and `timeout_s`.
 pub(super) const DEFAULT_S: u64 = 1;
 const INTERVAL_S: RangeInclusive<u64> = 1..=3_600;
 const TIMEOUT_S: RangeInclusive<u64> = 1..=60;
@@ -85,7 +85,8 @@ impl Check {
         }
     }
 
-    /// Equal for equal checks, also in 0.7. Files may have other paths on other hosts, so they do not count.
+    /// A hash by which controllers compare their checks. It must stay equal to the hash that 0.7 computes. The paths of
+    /// files may differ between hosts, so they do not count.
     pub(crate) fn hash(&self) -> u64 {
         let Self {
             method,
@@ -97,18 +98,16 @@ impl Check {
             resets,
         } = self;
         let (Method::Http { url: text, .. } | Method::Tcp(text) | Method::Command(text)) = method;
-        let mut all = format!("{primary} {} {} {text}", interval.as_secs(), timeout.as_secs());
-        for optional in [
+        let mut description = format!("{primary} {} {} {text}", interval.as_secs(), timeout.as_secs());
+        let optional_keys = [
             liveness_url.as_deref(),
             server_name.as_deref(),
             resets.then_some("reset"),
-        ]
-        .into_iter()
-        .flatten()
-        {
-            all += &format!(" {optional}");
+        ];
+        for value in optional_keys.into_iter().flatten() {
+            description += &format!(" {value}");
         }
-        u64::from_be_bytes(Sha256::digest(all).as_chunks().0[0])
+        u64::from_be_bytes(Sha256::digest(description).as_chunks().0[0])
     }
 
     /// Why a valid check probably does not do what its author meant.
@@ -146,6 +145,7 @@ impl Check {
     }
 }
 
+/// How a check finds out whether a server works.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum Method {
     Http {
@@ -153,7 +153,7 @@ pub(crate) enum Method {
         tls: Option<CheckTls>,
     },
     Command(String),
-    /// With its URL.
+    /// Opens a connection to the port that this `tcp://` URL names.
     Tcp(String),
 }
 
@@ -167,11 +167,17 @@ impl fmt::Debug for Check {
 
 /// The server, the `Host` header and the path that a check's URL has for an address.
 pub(crate) fn request_of(url: &str, address: &Address) -> Option<(Endpoint, String, String)> {
-    let at = address.endpoint();
-    let url = url.replace("{address}", &at.authority()).replace("{host}", at.host());
-    let url = url.replace("{port}", &at.port().to_string());
-    let uri: Uri = Some(url).filter(|url| !url.contains(['{', '}']))?.parse().ok()?;
-    let (scheme, authority) = (uri.scheme_str()?, uri.authority()?.as_str());
+    let endpoint = address.endpoint();
+    let url = url
+        .replace("{address}", &endpoint.authority())
+        .replace("{host}", endpoint.host());
+    let url = url.replace("{port}", &endpoint.port().to_string());
+    if url.contains(['{', '}']) {
+        return None;
+    }
+    let uri: Uri = url.parse().ok()?;
+    let scheme = uri.scheme_str()?;
+    let authority = uri.authority()?.as_str();
     let usual_port = if scheme == "https" { 443 } else { 80 };
     let server = format!("{scheme}://{authority}").parse();
     let server = server
@@ -203,40 +209,45 @@ pub(super) fn resolve(written: BTreeMap<String, CheckFile>, problems: &mut Probl
         let reason = format!("has {} checks, the limit is {CHECKS_MAX}", written.len());
         problems.add("checks", reason, "use fewer");
     }
-    let resolve = |(name, file): (String, CheckFile)| {
+    let mut checks = BTreeMap::new();
+    for (name, file) in written.into_iter().take(CHECKS_MAX) {
         let key = format!("checks.{}", excerpt(&name, SHOWN_CHARS_MAX));
-        let name = name.parse::<ServiceName>();
-        let name = name.map_err(|why| problems.add(&key, why.to_string(), EXAMPLE));
-        let mut seconds = |name, value: Option<u64>, allowed: RangeInclusive<u64>| {
-            let value = value.unwrap_or(DEFAULT_S);
-            if !allowed.contains(&value) {
-                problems.add(
-                    format!("{key}.{name}"),
-                    format!("is {value}"),
-                    format!("choose 1 to {}", allowed.end()),
-                );
-            }
-            Duration::from_secs(value)
-        };
-        let check = Check {
-            primary: file.primary,
-            interval: seconds("interval_s", file.interval_s, INTERVAL_S),
-            timeout: seconds("timeout_s", file.timeout_s, TIMEOUT_S),
-            liveness_url: file.liveness_url.as_ref().map(|url| url.trim().to_owned()),
-            server_name: file.server_name.clone(),
-            resets: file.on_failure.as_deref() == Some("reset"),
-            method: method(file)
-                .map_err(|(reason, remedy)| problems.add(&key, reason, remedy))
-                .ok()?,
-        };
-        Some((name.ok()?, check))
-    };
-    written.into_iter().take(CHECKS_MAX).filter_map(resolve).collect()
+        let name = name
+            .parse::<ServiceName>()
+            .map_err(|why| problems.add(&key, why.to_string(), EXAMPLE));
+        let check = resolve_check(&key, file, problems);
+        if let (Ok(name), Some(check)) = (name, check) {
+            checks.insert(name, check);
+        }
+    }
+    checks
 }
 
-/// Fails with the reason and the remedy.
+fn resolve_check(key: &str, file: CheckFile, problems: &mut Problems) -> Option<Check> {
+    Some(Check {
+        primary: file.primary,
+        interval: seconds(format!("{key}.interval_s"), file.interval_s, INTERVAL_S, problems),
+        timeout: seconds(format!("{key}.timeout_s"), file.timeout_s, TIMEOUT_S, problems),
+        liveness_url: file.liveness_url.as_ref().map(|url| url.trim().to_owned()),
+        server_name: file.server_name.clone(),
+        resets: file.on_failure.as_deref() == Some("reset"),
+        method: method(file)
+            .map_err(|(reason, remedy)| problems.add(key, reason, remedy))
+            .ok()?,
+    })
+}
+
+fn seconds(key: String, value: Option<u64>, allowed: RangeInclusive<u64>, problems: &mut Problems) -> Duration {
+    let value = value.unwrap_or(DEFAULT_S);
+    if !allowed.contains(&value) {
+        problems.add(key, format!("is {value}"), format!("choose 1 to {}", allowed.end()));
+    }
+    Duration::from_secs(value)
+}
+
+/// Works out how the check is run. An error has the reason and the remedy.
 fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
-    const NEEDLESS: (&str, &str) = (
+    const NEEDLESS_TLS: (&str, &str) = (
         "has TLS settings, but no https:// url",
         "remove ca, cert, key and insecure",
     );
@@ -257,7 +268,7 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
     let has_tls = file.ca.is_some() || file.cert.is_some() || file.key.is_some() || file.insecure;
     let url = match (file.url, file.command.filter(|line| !line.trim().is_empty())) {
         (Some(url), None) => spelled_out(&url),
-        (None, Some(_)) if has_tls => return Err(NEEDLESS),
+        (None, Some(_)) if has_tls => return Err(NEEDLESS_TLS),
         // Controllers compare their checks, whatever the line ends of their files.
         (None, Some(line)) => return Ok(Method::Command(line.replace("\r\n", "\n"))),
         _ => return Err(("needs either url or command", EXAMPLE)),
@@ -285,7 +296,7 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
         }
     }
     let tls = match (scheme, file.cert, file.key) {
-        (Scheme::Plain, ..) if has_tls => return Err(NEEDLESS),
+        (Scheme::Plain, ..) if has_tls => return Err(NEEDLESS_TLS),
         (Scheme::Plain, ..) => None,
         _ if file.ca.is_some() && file.insecure => return Err(("has both ca and insecure", "remove one of them")),
         _ if file.ca.is_none() && !file.insecure => {
@@ -304,6 +315,7 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
     Ok(Method::Http { url, tls })
 }
 
+/// An address with which a URL's placeholders are filled in, to see whether the URL is well formed.
 fn sample() -> Address {
     "sample:1".parse().expect("it is an address")
 }

@@ -1,4 +1,5 @@
-//! Checks that come from the log. Each controller validates them again, because the leader may be stolen.
+//! Checks that come from the Raft log. Each controller validates them again, because an attacker may control the
+//! leader.
 
 use std::path::PathBuf;
 
@@ -20,7 +21,7 @@ pub(crate) fn effective(name: &ServiceName, definition: &Definition, of_file: Op
     Some(check)
 }
 
-/// Fails with the reason and the remedy.
+/// Validates a stored check like one from a file. An error has the reason and the remedy.
 pub(crate) fn validate(name: &ServiceName, stored: &StoredCheck) -> Result<Check, String> {
     let urls: Vec<_> = stored.liveness_url.iter().chain([&stored.url]).collect();
     let bytes: usize = urls
@@ -44,11 +45,13 @@ pub(crate) fn validate(name: &ServiceName, stored: &StoredCheck) -> Result<Check
     if let Method::Http { tls: Some(tls), .. } = &mut check.method {
         tls.stored_ca.clone_from(&stored.ca);
     }
-    check
-        .flaw()
-        .map_or(Ok(check), |flaw| Err(format!("the check is mistyped: {flaw}")))
+    match check.flaw() {
+        Some(flaw) => Err(format!("the check is mistyped: {flaw}")),
+        None => Ok(check),
+    }
 }
 
+/// Whether the URL leads to the host of the checked server. A stored check must not make controllers call other hosts.
 fn asks_own_host(url: &str) -> bool {
     let authority = url.split(['/', '?']).nth(2).unwrap_or_default();
     let (host, port) = authority.split_once(':').unwrap_or((authority, "{port}"));

@@ -1,4 +1,4 @@
-//! The `[traces]` table.
+//! The `[traces]` table of a controller's configuration.
 
 use std::path::PathBuf;
 
@@ -29,17 +29,21 @@ pub struct TracesConfig {
 
 impl TracesFile {
     pub(super) fn resolve(self, problems: &mut Problems) -> Option<TracesConfig> {
-        let (url, percent) = (self.url?, self.percent.unwrap_or(100));
-        let invalid = |why| {
-            problems.add(
-                "traces.url",
-                format!("{url:?} {why}"),
-                "as in \"http://127.0.0.1:4318\"",
-            )
-        };
+        let url = self.url?;
+        let percent = self.percent.unwrap_or(100);
         // The variables of OpenTelemetry name a collector with or without this path.
         let base = url.trim_end_matches('/').trim_end_matches("/v1/traces");
-        let to: Endpoint = base.parse().map_err(invalid).ok()?;
+        let to: Endpoint = match base.parse() {
+            Ok(endpoint) => endpoint,
+            Err(why) => {
+                problems.add(
+                    "traces.url",
+                    format!("{url:?} {why}"),
+                    "as in \"http://127.0.0.1:4318\"",
+                );
+                return None;
+            }
+        };
         if to.scheme() == Scheme::Tls && self.ca.is_none() {
             problems.add(
                 "traces.ca",

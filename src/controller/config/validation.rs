@@ -30,8 +30,14 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
     }
     let tls = file.tls.resolve(&mut problems);
     let listen = listen(&file.listen, tls.as_ref(), &mut problems);
-    let members = (file.id, file.join, file.initial_members);
-    let bootstrap = bootstrap(members, name.as_ref(), tls.as_ref(), &mut problems);
+    let bootstrap = bootstrap(
+        file.id,
+        file.join,
+        file.initial_members,
+        name.as_ref(),
+        tls.as_ref(),
+        &mut problems,
+    );
     let advertise = advertise(
         &file.advertise,
         listen.as_ref(),
@@ -144,7 +150,9 @@ fn collide(a: SocketAddr, b: SocketAddr) -> bool {
 }
 
 fn bootstrap(
-    (id, join, members): (Option<u64>, Option<bool>, Option<Vec<InitialMemberFile>>),
+    id: Option<u64>,
+    join: Option<bool>,
+    members: Option<Vec<InitialMemberFile>>,
     name: Option<&ControllerName>,
     tls: Tls<'_>,
     problems: &mut Problems,
@@ -225,7 +233,9 @@ fn founding(
 }
 
 fn initial_members(members: Vec<InitialMemberFile>, tls: Tls<'_>, problems: &mut Problems) -> Vec<InitialMember> {
-    let (mut ids, mut names, mut peers) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut names = BTreeSet::new();
+    let mut peers = BTreeSet::new();
     let mut parsed = Vec::new();
     for (place, member) in members.into_iter().enumerate() {
         let key = |field: &str| format!("initial_members[{place}].{field}");
@@ -266,7 +276,8 @@ fn initial_members(members: Vec<InitialMemberFile>, tls: Tls<'_>, problems: &mut
     parsed
 }
 
-/// Determines how addresses have to be written; `None` if the TLS settings are invalid, which is reported already.
+/// The TLS settings, which determine how addresses have to be written. They are `None` if they are invalid, which has
+/// been reported already.
 type Tls<'a> = Option<&'a TlsConfig>;
 
 fn endpoint(key: &str, text: &str, tls: Tls<'_>, problems: &mut Problems) -> Option<Endpoint> {
@@ -295,8 +306,9 @@ fn advertise(
     tls: Tls<'_>,
     problems: &mut Problems,
 ) -> Advertise {
+    // This holds each address with the key that names it, so that no two services get the same address.
     let mut seen = BTreeMap::new();
-    let mut kind = |kind: &str, written: &[String], listen: Option<SocketAddr>| {
+    let mut resolve_kind = |kind: &str, written: &[String], listen: Option<SocketAddr>| {
         let key = format!("advertise.{kind}");
         if written.len() > ENDPOINTS_PER_CONTROLLER_MAX {
             problems.add(
@@ -328,10 +340,11 @@ fn advertise(
         endpoints
     };
     let own_peer = bootstrap.and_then(own_peer);
+    // A founder's peer address is in `initial_members`, so it need not be derived from the listener.
     let peer_listen = listen.filter(|_| own_peer.is_none()).map(|listen| listen.peer);
-    let mut peer = kind("peer", &file.peer, peer_listen);
-    let router = kind("router", &file.router, listen.map(|listen| listen.router));
-    let admin = kind("admin", &file.admin, listen.map(|listen| listen.admin));
+    let mut peer = resolve_kind("peer", &file.peer, peer_listen);
+    let router = resolve_kind("router", &file.router, listen.map(|listen| listen.router));
+    let admin = resolve_kind("admin", &file.admin, listen.map(|listen| listen.admin));
     match own_peer {
         Some(own) if peer.is_empty() => peer.push(own),
         Some(own) if !peer.contains(&own) => problems.add(
@@ -395,7 +408,7 @@ pub(super) fn raft(file: &RaftFile, problems: &mut Problems) -> RaftTimes {
         election_max_ms,
     } = profile(file, problems).timing();
     let heartbeat_ms = file.heartbeat_ms.unwrap_or(heartbeat_ms);
-    // A single key is enough to slow down: the others follow, as long as they are not set.
+    // Raising one key is enough to slow Raft down, because the keys that are not set follow it.
     let least_ms = heartbeat_ms.saturating_mul(HEARTBEATS_PER_ELECTION_MIN);
     let min_ms = file.election_min_ms.unwrap_or(election_min_ms.max(least_ms));
     let max_ms = if min_ms > election_min_ms {

@@ -1,4 +1,5 @@
-//! Joins the services to their ports, and stops or recovers a controller.
+//! Starts and runs a controller: it opens the data directory, starts Raft, and joins the services to their ports. The
+//! submodules also stop a controller, and recover one after a lost majority.
 
 pub(crate) mod ports;
 pub mod recovering;
@@ -27,7 +28,6 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::Role;
 use pilothouse_ops::alerts::{AlertMetrics, AlertSender, AlertSource, POST_TIMEOUT, Reporter};
 use pilothouse_ops::change::{self, Change, Changed, Changes};
-use pilothouse_ops::config::AlertsConfig;
 use pilothouse_ops::events::Events;
 use pilothouse_ops::service_manager::with_first_problem;
 use pilothouse_ops::{HttpService, Liveness, ReadySignal, ServiceStatus, log_queue};
@@ -99,8 +99,10 @@ impl RunningController {
             expected_id: configured_id(&config.bootstrap).or(certified),
             ..pilothouse_storage::DirectoryOptions::default()
         };
-        let open = move || Directory::open_with(&path, storage).map(|directory| (directory, Files::of(&path).load()));
-        let (directory, saved) = pilothouse_ops::blocking(open).await?;
+        let (directory, saved) = pilothouse_ops::blocking(move || {
+            Directory::open_with(&path, storage).map(|directory| (directory, Files::of(&path).load()))
+        })
+        .await?;
         let dialer = parts.dialer.unwrap_or_else(|| Arc::new(Dialer(security.clone())));
         let seams = Seams {
             check_list: Arc::new(|list| list_codec::judge(list, None)),
@@ -113,11 +115,12 @@ impl RunningController {
 
         let mut registry = Registry::default();
         pilothouse_ops::process::register(&mut registry);
-        let (events, tasks) = (Events::new(&mut registry), Tasks::default());
+        let events = Events::new(&mut registry);
+        let tasks = Tasks::default();
         let certificates = CertificateMetrics::new(&mut registry);
-        let following =
+        let monitoring =
             certificate_monitor::follow(security.clone(), events.clone(), certificates, CancellationToken::new());
-        tasks.follow("certificates", following);
+        tasks.spawn_until_stop("certificates", monitoring);
         let alerts = send_alerts(config, &node, &events, &tasks, &mut registry);
         let controller = Arc::new(Controller::start(Foundation {
             node: node.clone(),
@@ -135,7 +138,7 @@ impl RunningController {
             patience: parts.patience,
         }));
 
-        let liveness = follow_liveness(node, &tasks);
+        let liveness = watch_liveness(node, &tasks);
         let surface = HttpService {
             registry: controller.inspector.registry.clone(),
             alive: Some(liveness.check()),
@@ -155,8 +158,9 @@ impl RunningController {
     /// Applies `[services]` and `[checks]` of each reloaded configuration.
     #[doc(hidden)]
     pub fn follow(&self, mut changes: Changes<ControllerConfig>) {
-        let (applications, events) = (self.controller.sessions.applications.clone(), self.events().clone());
-        self.controller.tasks.follow("reloads", async move {
+        let applications = self.controller.sessions.applications.clone();
+        let events = self.events().clone();
+        self.controller.tasks.spawn_until_stop("reloads", async move {
             while let Some((change, reply)) = changes.recv().await {
                 let config = match change {
                     Change::Reload(config) => Ok(config),
@@ -212,7 +216,8 @@ impl RunningController {
     /// Liveness and status line for the service manager.
     #[must_use]
     pub fn service_status(&self) -> ServiceStatus {
-        let (serving, publisher) = (self.controller.serving.clone(), self.controller.publisher.clone());
+        let serving = self.controller.serving.clone();
+        let publisher = self.controller.publisher.clone();
         let events = self.events().clone();
         let status =
             Arc::new(move || with_first_problem(crate::health::status_line::line(&serving, &publisher), &events));
@@ -249,13 +254,13 @@ impl Drop for RunningController {
 }
 
 /// Asks Raft and the log again and again whether they respond.
-fn follow_liveness(node: Node, tasks: &Tasks) -> Liveness {
+fn watch_liveness(node: Node, tasks: &Tasks) -> Liveness {
     let liveness = Liveness::new("Raft or the log");
     let asking = liveness.clone().poll(move || {
         let node = node.clone();
         async move { node.responds().await }
     });
-    tasks.follow("liveness", asking);
+    tasks.spawn_until_stop("liveness", asking);
     liveness
 }
 
@@ -267,14 +272,21 @@ fn send_alerts(
     tasks: &Tasks,
     registry: &mut Registry,
 ) -> Vec<AlertSource> {
-    let (node, drawing) = (node.clone(), node.clone());
-    let cluster = Arc::new(move || node.me().cluster.map(|(cluster, _)| cluster.to_string()));
+    let cluster = {
+        let node = node.clone();
+        Arc::new(move || node.me().cluster.map(|(cluster, _)| cluster.to_string()))
+    };
     let reporter = Reporter {
         instance: format!("controller {}", config.name),
         cluster,
     };
-    let (metrics, random) = (AlertMetrics::new(registry), Arc::new(move || drawing.random()));
-    let start = |alerts: &AlertsConfig| {
+    let metrics = AlertMetrics::new(registry);
+    let random = {
+        let node = node.clone();
+        Arc::new(move || node.random())
+    };
+    let mut sources = Vec::new();
+    for alerts in &config.alerts {
         let (source, remote) = pilothouse_ops::alerts::remote_alerts(metrics.clone(), alerts.severity);
         let sender = AlertSender {
             config: alerts.clone(),
@@ -286,10 +298,10 @@ fn send_alerts(
             random: random.clone(),
             within: POST_TIMEOUT,
         };
-        tasks.follow("alerts", sender.run());
-        source
-    };
-    config.alerts.iter().map(start).collect()
+        tasks.spawn_until_stop("alerts", sender.run());
+        sources.push(source);
+    }
+    sources
 }
 
 const fn configured_id(bootstrap: &Bootstrap) -> Option<ControllerId> {
@@ -299,7 +311,7 @@ const fn configured_id(bootstrap: &Bootstrap) -> Option<ControllerId> {
     }
 }
 
-/// The identity in this controller's certificate, if it has one.
+/// The id in this controller's certificate, if it has one. Fails if the configuration names another id.
 fn certified(security: &Security, bootstrap: &Bootstrap) -> Result<Option<ControllerId>, ControllerError> {
     let Some(store) = security.store() else { return Ok(None) };
     let certificate = store.current().leaf().principal.role.clone();

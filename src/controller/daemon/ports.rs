@@ -30,19 +30,20 @@ use pilothouse_proto::DESCRIPTORS;
 use pilothouse_raft::{Node, Threads};
 use pilothouse_tls::ListenerKind;
 
-/// Most connections of one controller to the peer port: several times what streams, votes and requests need, and an
-/// eighth of the port, so that no controller, least of all a former member, can take it from the others.
+/// Most connections of one controller to the peer port. This is several times what streams, votes and requests need. It
+/// is only an eighth of the port's limit, so that no controller, least of all a former member, can lock the others out.
 const PEER_CONNECTIONS_PER_IDENTITY_MAX: usize = 64;
 /// How often the gRPC health service checks whether routers are served.
 const HEALTH_EVERY: Duration = Duration::from_millis(200);
-/// Most handshakes of the peer port in one round of tasks. They share Raft's worker, and a heartbeat needs several rounds.
+/// Most handshakes of the peer port in one round of tasks. They share Raft's worker, on which a heartbeat must not wait
+/// long.
 const PEER_HANDSHAKES_MAX: usize = 4;
 /// Worker threads for the requests of operators: one may be busy with a long one.
 pub(crate) const OPERATOR_WORKERS: usize = 2;
 /// Time between a ban and the end of the open connections.
 const BANNED_CLOSED_AFTER: Duration = Duration::from_millis(400);
-/// The same for a removed controller. It may have forwarded its own removal, whose response also waits until the removed
-/// controller knows of it.
+/// Time between a controller's removal and the end of its connections. The controller may have forwarded its own
+/// removal, and the response to that is sent only after the controller has learned that it is removed.
 const REMOVED_CLOSED_AFTER: Duration = Duration::from_millis(2_500);
 /// How often the ports are searched for revoked identities that connected again.
 const REVOKED_LOOKED_FOR_EVERY: Duration = Duration::from_secs(5);
@@ -53,7 +54,9 @@ pub(crate) const CLOSE_WITHIN: Duration = Duration::from_millis(500);
 pub(crate) struct Ports {
     stop: CancellationToken,
     stop_peers: CancellationToken,
+    /// The connections of the router port, the admin port, the admin socket, the peer port and the HTTP port.
     connections: [Connections; 5],
+    /// The tasks of all ports but the peer port. The last one serves the HTTP port.
     outside: Vec<JoinHandle<()>>,
     peers: JoinHandle<()>,
     _socket: Option<AdminSocket>,
@@ -70,10 +73,10 @@ impl Ports {
         timeouts: SessionTimeouts,
         operators: Threads,
     ) -> Self {
-        let (stop, stop_peers) = (CancellationToken::new(), CancellationToken::new());
+        let stop = CancellationToken::new();
+        let stop_peers = CancellationToken::new();
         let connections = port_connections(controller);
         let [routers, admins, local, peers, probes] = &connections;
-        let gate = |kind| SecuredTcp(controller.security.clone(), kind);
         let Listeners {
             peer,
             router,
@@ -84,22 +87,28 @@ impl Ports {
 
         let mut outside = Vec::new();
         let tasks = &controller.tasks;
-        let coming = routers.incoming(router, controller.enroller.certificates.clone());
+        let incoming = routers.incoming(router, controller.enroller.certificates.clone());
         let routes = router_handler(controller, timeouts);
-        outside.push(tasks.spawn("router port", serve(coming, routes, None, stop.clone())));
+        outside.push(tasks.spawn("router port", serve(incoming, routes, None, stop.clone())));
         // The port and the socket share the limits of this service.
         let service = controller.admin_service();
         let dashboard = dashboard::routes(controller.admin_service(), controller.config.clone(), stop.clone());
         let entered = operators.handle.enter();
-        // Responses to operators wait for it.
-        tasks.follow("audit", controller.audit.clone().follow());
-        let coming = admins.incoming(admin, gate(ListenerKind::Admin));
-        let (routes, pages) = (handler(admin_routes(controller, &service)), Some(dashboard.clone()));
-        outside.push(tasks.spawn("admin port", serve(coming, routes, pages, stop.clone())));
+        // Responses to operators wait for the audit trail, so it is written on the same threads.
+        tasks.spawn_until_stop("audit", controller.audit.clone().write_entries());
+        let incoming = admins.incoming(admin, SecuredTcp(controller.security.clone(), ListenerKind::Admin));
+        let routes = handler(admin_routes(controller, &service));
+        outside.push(tasks.spawn(
+            "admin port",
+            serve(incoming, routes, Some(dashboard.clone()), stop.clone()),
+        ));
         if let Some(socket) = socket.as_mut().and_then(AdminSocket::take) {
-            let coming = local.incoming(socket, LocalSocket);
-            let (routes, pages) = (handler(admin_routes(controller, &service)), Some(dashboard.clone()));
-            outside.push(tasks.spawn("admin socket", serve(coming, routes, pages, stop.clone())));
+            let incoming = local.incoming(socket, LocalSocket);
+            let routes = handler(admin_routes(controller, &service));
+            outside.push(tasks.spawn(
+                "admin socket",
+                serve(incoming, routes, Some(dashboard.clone()), stop.clone()),
+            ));
         }
         drop(entered);
         let surface = HttpService {
@@ -110,7 +119,7 @@ impl Ports {
         outside.push(serve_probes(controller, probes, http, surface, stop_peers.clone()));
 
         let peer_port = serve_peers(controller, peers, peer, stop_peers.clone());
-        follow_revocations(controller, &connections);
+        watch_revocations(controller, &connections);
         Self {
             stop,
             stop_peers,
@@ -126,7 +135,8 @@ impl Ports {
     /// are closed.
     pub(crate) async fn stop_outside(&mut self) {
         self.stop.cancel();
-        let mut http = self.outside.pop();
+        // The HTTP port stays open until the end, so that probes see the stop.
+        let http = self.outside.pop();
         let ended = futures::future::join_all(self.outside.iter_mut());
         if tokio::time::timeout(CLOSE_WITHIN, ended).await.is_err() {
             let [routers, admins, local, ..] = &self.connections;
@@ -135,15 +145,15 @@ impl Ports {
             tracing::debug!(open, "close connections that did not end");
             outside.into_iter().for_each(Connections::close_all);
         }
-        self.outside = http.take().into_iter().collect();
+        self.outside = http.into_iter().collect();
     }
 
     /// Closes what is left: the peer port and the port for probes.
     pub(crate) async fn stop_peers(&mut self) {
         self.stop_peers.cancel();
         self.connections.iter().for_each(Connections::close_all);
-        let all = futures::future::join_all(self.outside.iter_mut().chain([&mut self.peers]));
-        if tokio::time::timeout(CLOSE_WITHIN, all).await.is_err() {
+        let ended = futures::future::join_all(self.outside.iter_mut().chain([&mut self.peers]));
+        if tokio::time::timeout(CLOSE_WITHIN, ended).await.is_err() {
             tracing::debug!("left connections open at the end");
         }
     }
@@ -160,25 +170,25 @@ impl Drop for Ports {
 
 /// The connections of each port, with its limits.
 fn port_connections(controller: &Controller) -> [Connections; 5] {
-    let places = ConnectionQuotas::within(descriptors::limit());
+    let quotas = ConnectionQuotas::within(descriptors::limit());
     let connections = |port, limits| Connections::new(limits, controller.metrics.connections_refused(port));
     let routers = connections(
         "router",
-        Limits::of(places.routers)
+        Limits::of(quotas.routers)
             .with_few_anonymous()
             .with_pace(CONNECTIONS_PER_ROUTER),
     );
-    let admins = connections("admin", Limits::of(places.admins));
+    let admins = connections("admin", Limits::of(quotas.admins));
     let peers = connections(
         "peer",
         Limits {
             per_identity: PEER_CONNECTIONS_PER_IDENTITY_MAX,
             handshakes: PEER_HANDSHAKES_MAX,
-            ..Limits::of(places.peers)
+            ..Limits::of(quotas.peers)
         },
     );
-    let local = connections("socket", Limits::of(places.socket));
-    let probes = connections("http", Limits::of(places.probes).with_anonymous_probes());
+    let local = connections("socket", Limits::of(quotas.socket));
+    let probes = connections("http", Limits::of(quotas.probes).with_anonymous_probes());
     [routers, admins, local, peers, probes]
 }
 
@@ -189,8 +199,8 @@ fn serve_probes(
     surface: HttpService,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let coming = probes.incoming(listener, SecuredTcp(controller.security.clone(), ListenerKind::Http));
-    let serving = serve_callers(coming, |io| io.caller().clone(), surface, stop.cancelled_owned());
+    let incoming = probes.incoming(listener, SecuredTcp(controller.security.clone(), ListenerKind::Http));
+    let serving = serve_callers(incoming, |io| io.caller().clone(), surface, stop.cancelled_owned());
     controller.tasks.spawn("http port", serving)
 }
 
@@ -201,7 +211,8 @@ fn serve_peers(
     stop: CancellationToken,
 ) -> JoinHandle<()> {
     let routes = Routes::new(controller.relay_service().server()).add_service(controller.node.peer_service());
-    let (routes, node) = (guarded(routes, judge(controller)), controller.node.clone());
+    let routes = guarded(routes, judge(controller));
+    let node = controller.node.clone();
     let incoming = peers
         .incoming(listener, SecuredTcp(controller.security.clone(), ListenerKind::Peer))
         .map_ok(|connection| {
@@ -215,9 +226,11 @@ fn serve_peers(
     })
 }
 
-/// Nearly all calls are for `RouterControl`, so they skip the table of routes and its layers.
+/// The handler of the router port. Nearly all calls are for `RouterControl`, so they skip tonic's table of routes and
+/// its layers.
 fn router_handler(controller: &Arc<Controller>, timeouts: SessionTimeouts) -> Handler {
-    let (control, judge) = (controller.router_service(timeouts), judge(controller));
+    let control = controller.router_service(timeouts);
+    let judge = judge(controller);
     let others = handler(other_router_routes(controller));
     Arc::new(move |call| {
         if !call.path().starts_with(service::PATH_PREFIX) {
@@ -259,7 +272,8 @@ fn other_router_routes(controller: &Arc<Controller>) -> Routes {
 
 /// Decides which calls a caller may make, according to the applied state.
 fn judge(controller: &Controller) -> Judge {
-    let (node, metrics) = (controller.node.clone(), controller.metrics.clone());
+    let node = controller.node.clone();
+    let metrics = controller.metrics.clone();
     Arc::new(move |path, caller| {
         let status = |role| node.read(|state| state.identity_status(role, caller.made_s()));
         let standing = caller.role().map(status).unwrap_or_default();
@@ -286,8 +300,8 @@ fn with_reflection(routes: Routes, services: &[&str]) -> Routes {
         let builder = builder
             .register_encoded_file_descriptor_set(DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET);
-        let all = services.iter().chain(&["grpc.health.v1.Health"]);
-        all.fold(builder, |builder, service| builder.with_service_name(*service))
+        let names = services.iter().chain(&["grpc.health.v1.Health"]);
+        names.fold(builder, |builder, service| builder.with_service_name(*service))
     };
     match (builder().build_v1(), builder().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => routes.add_service(v1).add_service(v1alpha),
@@ -309,7 +323,7 @@ fn has_leader(controller: &Controller) -> bool {
 fn health(controller: &Arc<Controller>, services: &'static [ServiceHealth]) -> HealthServer<impl Health + use<>> {
     let (reporter, server) = tonic_health::server::health_reporter();
     let watched = controller.clone();
-    controller.tasks.follow("health", async move {
+    controller.tasks.spawn_until_stop("health", async move {
         // The empty name stands for the whole port.
         let services: Vec<ServiceHealth> = services.iter().copied().chain([("", services[0].1)]).collect();
         let mut reported = vec![None; services.len()];
@@ -330,14 +344,22 @@ fn health(controller: &Arc<Controller>, services: &'static [ServiceHealth]) -> H
     server
 }
 
-fn follow_revocations(controller: &Controller, connections: &[Connections; 5]) {
+fn watch_revocations(controller: &Controller, connections: &[Connections; 5]) {
     let Controller { node, tasks, .. } = controller;
-    let close = |is_revoked, after| close_the_revoked(node.clone(), connections.clone(), is_revoked, after);
-    tasks.follow(
-        "bans",
-        close(|standing| standing.banned || standing.replaced, BANNED_CLOSED_AFTER),
+    let bans = close_the_revoked(
+        node.clone(),
+        connections.clone(),
+        |standing| standing.banned || standing.replaced,
+        BANNED_CLOSED_AFTER,
     );
-    tasks.follow("removals", close(|standing| standing.retired, REMOVED_CLOSED_AFTER));
+    tasks.spawn_until_stop("bans", bans);
+    let removals = close_the_revoked(
+        node.clone(),
+        connections.clone(),
+        |standing| standing.retired,
+        REMOVED_CLOSED_AFTER,
+    );
+    tasks.spawn_until_stop("removals", removals);
 }
 
 /// Closes the connections of revoked identities. Their new calls are rejected as soon as the revocation is applied
@@ -349,35 +371,41 @@ async fn close_the_revoked(
     is_revoked: fn(IdentityStatus) -> bool,
     after: Duration,
 ) {
-    let (mut standings, mut news) = (node.access_changes(), true);
-    let is_any_revoked = || is_revoked(node.read(|state| state.revocations()));
-    let is_revoked =
-        |bearer: &Bearer| is_revoked(node.read(|state| state.identity_status(&bearer.role, Some(bearer.made_s))));
+    let mut standings = node.access_changes();
+    // Only the first closing after a change is logged, because a revoked identity may connect again and again.
+    let mut is_news = true;
     loop {
         standings.borrow_and_update();
         // An identity that is revoked during the wait has its own wait after this one.
-        let revoked = connections.each_ref().map(|port| {
-            let bearers = if is_any_revoked() {
-                port.identities()
-            } else {
-                Default::default()
-            };
-            let bearers = bearers.into_iter().filter(is_revoked);
-            (port, bearers.collect::<Vec<_>>())
-        });
+        let revoked = connections
+            .each_ref()
+            .map(|port| (port, revoked_bearers(&node, port, is_revoked)));
         tokio::time::sleep(after).await;
         for (port, bearers) in revoked {
             for bearer in bearers {
                 let closed = port.close(&bearer);
-                if news && closed > 0 {
+                if is_news && closed > 0 {
                     tracing::info!(role = %bearer.role, closed, "closed the connections of a revoked identity");
                 }
             }
         }
         // A revoked identity that connects again gets the reason with its first call, and is then disconnected.
-        news = match tokio::time::timeout(REVOKED_LOOKED_FOR_EVERY, standings.changed()).await {
-            Ok(Err(_)) => return,
-            changed => changed.is_ok(),
+        is_news = match tokio::time::timeout(REVOKED_LOOKED_FOR_EVERY, standings.changed()).await {
+            Ok(Ok(())) => true,
+            Ok(Err(_node_stopped)) => return,
+            Err(_no_change) => false,
         };
     }
+}
+
+/// The revoked identities that have connections to a port.
+fn revoked_bearers(node: &Node, port: &Connections, is_revoked: fn(IdentityStatus) -> bool) -> Vec<Bearer> {
+    // A port may have thousands of identities, so they are listed only if any identity is revoked.
+    if !is_revoked(node.read(|state| state.revocations())) {
+        return Vec::new();
+    }
+    port.identities()
+        .into_iter()
+        .filter(|bearer| is_revoked(node.read(|state| state.identity_status(&bearer.role, Some(bearer.made_s)))))
+        .collect()
 }

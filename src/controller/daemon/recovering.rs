@@ -1,7 +1,7 @@
-//! Recovery from a lost majority, on stopped controllers: shows what each of them still has, and lets one of them, or a
-//! new one with a snapshot, continue alone in a later epoch. The others are added again as new members.
+//! Recovers from a lost majority, on stopped controllers. A survey shows what each of them still has. Then one of them,
+//! or a new one with a snapshot, continues alone in a later epoch. The others are added again as new members.
 //!
-//! Nothing is written before a plan is carried out, and nothing is deleted then.
+//! Nothing is written before a plan is carried out, and even then nothing is deleted.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -99,7 +99,7 @@ pub struct Accepted {
 struct Found {
     marker: Marker,
     state: ClusterState,
-    /// Why it could only be salvaged.
+    /// The damage, if the data could only be salvaged.
     damage: Option<String>,
 }
 
@@ -108,17 +108,24 @@ fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Foun
         return Err(RecoveryError::Blank(data_dir.to_path_buf()));
     }
     let whole = directory.read(|copy| state_of(copy).map(|state| (copy.marker(), state)));
-    let ((marker, state), damage) = match whole.map_err(recovery::Error::from).flatten() {
-        Ok(whole) => (whole, None),
+    match whole.map_err(recovery::Error::from).flatten() {
+        Ok((marker, state)) => Ok(Found {
+            marker,
+            state,
+            damage: None,
+        }),
         Err(damage) if accepted.loss && damage.is_damage() => {
             let salvaged = directory.salvage(|remains| salvaged_state(&remains).map(|state| (remains.marker, state)));
             let (marker, state) = salvaged??;
             state.identity.ok_or(NotRecoverable::NotFounded)?;
-            ((marker, state), Some(damage.while_salvaging()))
+            Ok(Found {
+                marker,
+                state,
+                damage: Some(damage.while_salvaging()),
+            })
         }
-        Err(error) => return Err(error.into()),
-    };
-    Ok(Found { marker, state, damage })
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Reads the state in a data directory, and writes nothing to it. Its controller must not run.
@@ -126,7 +133,7 @@ pub fn survey(data_dir: &Path) -> Result<(Option<ControllerId>, ClusterState), R
     survey_with(data_dir, Accepted::default())
 }
 
-/// The same; with [`Accepted::loss`], what a recovery would salvage of a damaged directory.
+/// Like [`survey`]. With [`Accepted::loss`], it returns what a recovery would salvage of a damaged directory.
 pub fn survey_with(data_dir: &Path, accepted: Accepted) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
     let found = read(&Stopped::at(data_dir)?, data_dir, accepted)?;
     Ok((found.marker.assignment.map(|assignment| assignment.id), found.state))
@@ -140,7 +147,7 @@ pub async fn plan_recovery(config: &ControllerConfig) -> Result<Plan, RecoveryEr
     plan_recovery_with(config, Accepted::default()).await
 }
 
-/// The same, in spite of what is `accepted`.
+/// Like [`plan_recovery`], but goes on in spite of what is `accepted`.
 pub async fn plan_recovery_with(config: &ControllerConfig, accepted: Accepted) -> Result<Plan, RecoveryError> {
     let directory = Stopped::at(&config.data_dir)?;
     let Found {
@@ -192,7 +199,8 @@ pub async fn plan_restore(
     Ok(plan)
 }
 
-/// The same for a snapshot that is already read. The caller must make sure that the snapshot's cluster no longer runs.
+/// Like [`plan_restore`], for a snapshot that is already read. The caller must make sure that the snapshot's cluster no
+/// longer runs.
 #[doc(hidden)]
 pub fn plan_restore_of(config: &ControllerConfig, from: ClusterState) -> Result<Plan, RecoveryError> {
     let directory = Stopped::at(&config.data_dir)?;
@@ -229,11 +237,13 @@ impl Plan {
     /// # Errors
     /// After an error, the directory has either the old data or the new.
     pub async fn carry_out(mut self) -> Result<RecoveryOutcome, RecoveryError> {
-        let made = self.directory.stage()?;
+        let staged = self.directory.stage()?;
         let making = async {
-            make_directory(&made, self.member.incarnation, self.member.id, &self.recovered).await?;
-            let before = self.from.membership.as_ref();
-            before.map_or(Ok(()), |before| recovery::save_former(&made, &before.membership))
+            make_directory(&staged, self.member.incarnation, self.member.id, &self.recovered).await?;
+            match &self.from.membership {
+                Some(before) => recovery::save_former(&staged, &before.membership),
+                None => Ok(()),
+            }
         };
         making.await.inspect_err(|_| self.directory.discard())?;
         Ok(RecoveryOutcome {
@@ -253,10 +263,8 @@ fn continued(
     let configured = [(survivor.member.id, config.services.clone())].into();
     let mut state = recovered_state(state, survivor)?;
     let services = crate::admin::membership::services::wanted(&state, &configured);
-    if let Some(applied) = state
-        .membership
-        .as_mut()
-        .filter(|_| state.level >= Some(FeatureLevel::SEVEN))
+    if state.level >= Some(FeatureLevel::SEVEN)
+        && let Some(applied) = &mut state.membership
     {
         applied.membership = applied.membership.clone().with_services(services);
     }
@@ -310,6 +318,7 @@ fn member(config: &ControllerConfig, id: ControllerId, known: Option<Member>) ->
     })
 }
 
+/// The configured addresses of one kind, or else the listen address if others can use it, or else the known addresses.
 fn addresses(
     kind: &'static str,
     configured: &[Endpoint],
@@ -331,10 +340,10 @@ fn addresses(
 async fn others_that_answer(
     config: &ControllerConfig,
     state: &ClusterState,
-    own: ControllerId,
+    own_id: ControllerId,
 ) -> Result<Vec<ControllerId>, RecoveryError> {
     let dialer: Arc<dyn Dial> = Arc::new(Dialer(config.tls.open()?));
     let members = state.membership.iter().flat_map(|applied| applied.membership.members());
-    let others: Vec<_> = members.filter(|member| member.id != own).cloned().collect();
+    let others: Vec<_> = members.filter(|member| member.id != own_id).cloned().collect();
     Ok(answering(&dialer, state, &others).await)
 }

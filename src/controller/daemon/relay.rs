@@ -1,6 +1,8 @@
-//! What controllers ask each other outside Raft: forwarded registrations and token redemptions, live sessions, events,
-//! state hashes, endorsements, trials of a feature level, and notices of removal. Every caller is identified first.
-//! `peers` has the other side.
+//! The `Relay` service, through which controllers ask each other for things outside Raft: forwarded registrations and
+//! token redemptions, live sessions, events, state hashes, endorsements, trials of a feature level, and notices of
+//! removal. `peers` has the calling side.
+//!
+//! Every call but `membership` must come from a member. That call is how a former member learns of its removal.
 
 use std::mem::take;
 use std::pin::Pin;
@@ -33,13 +35,14 @@ use pilothouse_proto::relay::{
     RemovedRequest, RemovedResponse, SessionsRequest, SessionsResponse, TryLevelRequest, TryLevelResponse,
     TryServiceRequest, TryServiceResponse,
 };
-use pilothouse_proto::router::RegisterResponse;
+use pilothouse_proto::router::register_response::Effect;
+use pilothouse_proto::router::{RegisterRequest, RegisterResponse};
 use pilothouse_raft::codec::definitions::decode_service;
 use pilothouse_raft::{Node, off_worker};
 use pilothouse_rpc::convert::{InvalidRequest, registration, token, upgrade};
 use pilothouse_rpc::errors::RegisterError;
 
-/// Sessions in one message: well below its size limit, even with the longest ids and texts.
+/// Most sessions in one message. This stays well below a message's size limit, even with the longest ids and texts.
 const SESSIONS_PER_MESSAGE: usize = 256;
 /// Longest wait for a majority to confirm that this controller leads.
 const CONFIRMED_WITHIN: Duration = Duration::from_millis(800);
@@ -66,32 +69,58 @@ impl RelayService {
         self.serving.node()
     }
 
-    /// Returns the request of a member, with its id. All others are rejected.
+    /// Checks that the caller is a member, and returns its id and its request.
     fn admit<Q: Relayed>(&self, request: Request<Q>) -> Result<(ControllerId, Q), Status> {
         let caller = caller(request.extensions());
         let mut request = request.into_inner();
         Ok((self.node().admit(&caller, request.header().as_ref())?, request))
     }
 
-    /// Each page also describes this controller.
+    /// Splits this controller's sessions into pages. The fields that describe the controller are repeated on each page.
     fn session_pages(&self, request: &SessionsRequest) -> Vec<SessionsResponse> {
-        let mut own = self.sessions.own(request);
-        own.holders = (request.list_index > 0).then(|| self.sessions.publisher().holders(request.list_index));
-        let (mut live, mut ended) = (take(&mut own.sessions).into_iter(), take(&mut own.ended).into_iter());
-        let mut watching = take(&mut own.watching).into_iter();
-        let pages = live
-            .len()
-            .max(ended.len())
-            .max(watching.len())
-            .div_ceil(SESSIONS_PER_MESSAGE)
-            .max(1);
-        let page = |_| SessionsResponse {
-            sessions: live.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
-            ended: ended.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
-            watching: watching.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
-            ..own.clone()
+        let mut whole = self.sessions.own(request);
+        whole.holders = (request.list_index > 0).then(|| self.sessions.publisher().holders(request.list_index));
+        let mut live = take(&mut whole.sessions).into_iter();
+        let mut ended = take(&mut whole.ended).into_iter();
+        let mut watching = take(&mut whole.watching).into_iter();
+        let longest = live.len().max(ended.len()).max(watching.len());
+        let page_count = longest.div_ceil(SESSIONS_PER_MESSAGE).max(1);
+        let mut pages = Vec::new();
+        for _ in 0..page_count {
+            pages.push(SessionsResponse {
+                sessions: live.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
+                ended: ended.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
+                watching: watching.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
+                ..whole.clone()
+            });
+        }
+        pages
+    }
+
+    /// Registers one router of a batch. Returns `None` if the registration is invalid or was refused. The sender then
+    /// forwards it again alone, which gives it the reason.
+    async fn register_in_batch(
+        &self,
+        wire: RegisterRequest,
+        sender: ControllerId,
+    ) -> Result<Option<Effect>, RegisterError> {
+        let Ok(registration) = registration::from_wire(wire) else {
+            return Ok(None);
         };
-        (0..pages).map(page).collect()
+        match self.registrar.register_forwarded(registration, sender, 1).await {
+            Ok((registered, _)) => Ok(Some(registration::effect(registered))),
+            // The registration may have been written. The sender takes that into account only if the whole call fails.
+            Err(undecided @ RegisterError::NoLeader { .. }) => Err(undecided),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Rejects a request that only the leader may make, unless `sender` is the leader that this controller knows.
+    fn require_leader(&self, sender: ControllerId) -> Result<(), Status> {
+        if self.node().status().leader != Some(sender) {
+            return Err(Status::permission_denied("this controller follows another leader"));
+        }
+        Ok(())
     }
 }
 
@@ -100,7 +129,7 @@ impl Relay for RelayService {
     type SessionsStream = Pin<Box<dyn Stream<Item = Result<SessionsResponse, Status>> + Send>>;
 
     async fn register(&self, request: Request<RelayRegister>) -> Result<Response<RegisterResponse>, Status> {
-        let (by, request) = self.admit(request)?;
+        let (sender, request) = self.admit(request)?;
         let wire = request
             .request
             .ok_or_else(|| Status::invalid_argument("a relayed registration without content"))?;
@@ -108,7 +137,7 @@ impl Relay for RelayService {
         // Zero hops is invalid: the forwarding controller counts itself.
         let (registered, cluster) = self
             .registrar
-            .register_forwarded(registration, by, request.hops.max(1))
+            .register_forwarded(registration, sender, request.hops.max(1))
             .await?;
         Ok(Response::new(registration::answer(registered, cluster)))
     }
@@ -117,28 +146,20 @@ impl Relay for RelayService {
         &self,
         request: Request<RelayRegisterMany>,
     ) -> Result<Response<RelayRegisterManyResponse>, Status> {
-        let (by, request) = self.admit(request)?;
-        let register = async |wire| {
-            let Ok(registration) = registration::from_wire(wire) else {
-                return Ok(None);
-            };
-            match self.registrar.register_forwarded(registration, by, 1).await {
-                // It may have been written. Only a failed call makes the sender remember that when it repeats it.
-                Err(undecided @ RegisterError::NoLeader { .. }) => Err(undecided),
-                decided => Ok(decided.ok().map(|(registered, _)| registration::effect(registered))),
-            }
-        };
+        let (sender, request) = self.admit(request)?;
         if request.requests.len() > FORWARDED_MAX {
             return Err(Status::invalid_argument(format!(
                 "more than {FORWARDED_MAX} registrations in one call"
             )));
         }
-        // Those without an effect are forwarded again, each alone, which gives the reason.
-        let effects = join_all(request.requests.into_iter().map(register)).await;
-        let effects = effects
+        let registrations = request
+            .requests
             .into_iter()
-            .map(|effect| Ok(effect?.unwrap_or_default().into()))
-            .collect::<Result<_, RegisterError>>()?;
+            .map(|wire| self.register_in_batch(wire, sender));
+        let mut effects = Vec::new();
+        for outcome in join_all(registrations).await {
+            effects.push(outcome?.unwrap_or_default().into());
+        }
         Ok(Response::new(RelayRegisterManyResponse { effects }))
     }
 
@@ -157,10 +178,13 @@ impl Relay for RelayService {
             let confirmed = self.node().read_barrier(CONFIRMED_WITHIN).await;
             confirmed.map_err(|why| Status::failed_precondition(format!("this controller does not lead: {why}")))?;
         }
-        // To list thousands of sessions takes tens of milliseconds, and this is the worker of Raft.
-        let pages = || self.session_pages(&request);
-        let is_long = !request.count_only && request.only.is_empty() || request.list_index > 0;
-        let pages = if is_long { off_worker(pages) } else { pages() };
+        // Listing thousands of sessions takes tens of milliseconds, which must not hold up Raft on this worker thread.
+        let lists_all = !request.count_only && request.only.is_empty();
+        let pages = if lists_all || request.list_index > 0 {
+            off_worker(|| self.session_pages(&request))
+        } else {
+            self.session_pages(&request)
+        };
         Ok(Response::new(Box::pin(futures::stream::iter(
             pages.into_iter().map(Ok),
         ))))
@@ -184,22 +208,22 @@ impl Relay for RelayService {
     }
 
     async fn endorse(&self, request: Request<EndorseRequest>) -> Result<Response<EndorseResponse>, Status> {
-        let (by, request) = self.admit(request)?;
-        Ok(Response::new(off_worker(|| self.endorsing.endorse(by, request))))
+        let (sender, request) = self.admit(request)?;
+        Ok(Response::new(off_worker(|| self.endorsing.endorse(sender, request))))
     }
 
     async fn membership(&self, request: Request<MembershipRequest>) -> Result<Response<MembershipResponse>, Status> {
         let request = request.into_inner();
-        let ours = self
+        let is_own_cluster = self
             .node()
             .me()
             .cluster
             .is_some_and(|(own, _)| own.to_bytes()[..] == request.cluster_id);
-        let removed = |id| {
-            self.node()
-                .read(|state| state.identity_status(&Role::Controller(id), None).retired)
-        };
-        let removed = ours && ControllerId::new(request.id).is_some_and(removed);
+        let removed = is_own_cluster
+            && ControllerId::new(request.id).is_some_and(|id| {
+                self.node()
+                    .read(|state| state.identity_status(&Role::Controller(id), None).retired)
+            });
         Ok(Response::new(MembershipResponse { removed }))
     }
 
@@ -213,23 +237,21 @@ impl Relay for RelayService {
     }
 
     async fn dial(&self, request: Request<DialRequest>) -> Result<Response<DialResponse>, Status> {
-        let (by, request) = self.admit(request)?;
-        if self.node().status().leader != Some(by) {
-            return Err(Status::permission_denied("this controller follows another leader"));
-        }
+        let (sender, request) = self.admit(request)?;
+        self.require_leader(sender)?;
         Ok(Response::new(dialing::answer(self.node(), &request).await?))
     }
 
     async fn exchange_checks(&self, request: Request<CheckReport>) -> Result<Response<CheckReport>, Status> {
-        let (by, report) = self.admit(request)?;
-        Ok(Response::new(self.sessions.applications.checker.exchange(by, &report)?))
+        let (sender, report) = self.admit(request)?;
+        Ok(Response::new(
+            self.sessions.applications.checker.exchange(sender, &report)?,
+        ))
     }
 
     async fn try_service(&self, request: Request<TryServiceRequest>) -> Result<Response<TryServiceResponse>, Status> {
-        let (by, request) = self.admit(request)?;
-        if self.node().status().leader != Some(by) {
-            return Err(Status::permission_denied("this controller follows another leader"));
-        }
+        let (sender, request) = self.admit(request)?;
+        self.require_leader(sender)?;
         let decoded = decode_service(request.definition.unwrap_or_default());
         let (name, definition) = decoded.map_err(|why| Status::invalid_argument(why.to_string()))?;
         Ok(Response::new(
@@ -238,16 +260,17 @@ impl Relay for RelayService {
     }
 
     async fn removed(&self, request: Request<RemovedRequest>) -> Result<Response<RemovedResponse>, Status> {
-        let (by, _) = self.admit(request)?;
+        let (sender, _) = self.admit(request)?;
         let own = self.node().me().id;
-        if !self.node().read(|state| state.accepts_removal_notice(own, by)) {
+        if !self.node().read(|state| state.accepts_removal_notice(own, sender)) {
             return Err(Status::permission_denied("only a member can report a removal"));
         }
-        // If the report is true all the same, the leader falls silent, and `removal` asks the voters.
-        if self.node().live_leader().is_some_and(|leader| leader != by) {
+        // If the report is true after all, the leader stops calling this controller, and `removal` then asks the
+        // voters.
+        if self.node().live_leader().is_some_and(|leader| leader != sender) {
             return Err(Status::permission_denied("this controller follows another leader"));
         }
-        tracing::info!(%by, "a peer reported that this controller was removed from the cluster");
+        tracing::info!(by = %sender, "a peer reported that this controller was removed from the cluster");
         self.serving.remove();
         Ok(Response::new(RemovedResponse {}))
     }

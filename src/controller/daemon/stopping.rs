@@ -20,7 +20,7 @@ const RAFT_STOPS_WITHIN: Duration = Duration::from_millis(2_500);
 impl RunningController {
     /// Stops within [`STOP_WITHIN`].
     pub async fn stop(mut self) {
-        self.unready();
+        self.stop_being_ready();
         self.hand_over().await;
         self.drain().await;
         self.close_ports().await;
@@ -29,7 +29,7 @@ impl RunningController {
         tracing::info!("stopped");
     }
 
-    fn unready(&self) {
+    fn stop_being_ready(&self) {
         self.controller.serving.advance(Stage::Draining);
         tracing::info!("stopping: no longer ready");
     }

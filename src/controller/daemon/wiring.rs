@@ -1,4 +1,4 @@
-//! The services of a controller, and what each of them uses.
+//! Creates the services of a controller, and starts their background tasks. The diagram shows what each of them uses.
 //!
 //! ```text
 //! Node ── Serving ── Leader ─┬─ Registrar, Enroller          routers register and get certificates
@@ -106,39 +106,68 @@ pub(crate) struct Controller {
     turns: Turns,
 }
 
+impl Foundation {
+    /// Creates the publisher of the list, and what decides whether and how its sessions are served.
+    fn sessions(&self) -> Sessions {
+        let publisher = ListPublisher::new(self.codec.clone(), self.events.clone(), self.metrics.clone());
+        Sessions {
+            serving: Serving::new(self.node.clone(), publisher.clone(), self.events.clone()),
+            config: self.config.clone(),
+            certificates: Certificates::new(self.node.clone(), self.security.clone(), self.config.certificates),
+            applications: Applications::new(&self.config, publisher.clone()),
+            lost_after: self.patience.router_lost,
+            publisher,
+        }
+    }
+
+    fn list_signer(&self, sessions: &Sessions) -> ListSigner {
+        ListSigner::new(
+            sessions.serving.clone(),
+            sessions.publisher.clone(),
+            self.events.clone(),
+            self.security.store().cloned(),
+            SideFile::endorsed(&self.config.data_dir),
+        )
+    }
+}
+
 impl Controller {
     /// Creates the services, and starts their tasks, which run until the foundation's tasks are stopped.
     pub(crate) fn start(mut foundation: Foundation) -> Self {
-        let (node, events, metrics) = (foundation.node, foundation.events, foundation.metrics);
-        let (tasks, security, config) = (foundation.tasks, foundation.security, foundation.config);
-        let publisher = ListPublisher::new(foundation.codec, events.clone(), metrics.clone());
-        let serving = Serving::new(node.clone(), publisher.clone(), events.clone());
-        let leader = Leader::new(serving.clone(), security.clone());
+        let sessions = foundation.sessions();
+        let leader = Leader::new(sessions.serving.clone(), foundation.security.clone());
+        let endorsing = foundation.list_signer(&sessions);
+        let Foundation {
+            node,
+            events,
+            metrics,
+            tasks,
+            config,
+            ..
+        } = foundation;
         let feed = Arc::new(EventFeed::new(foundation.saved.archive, foundation.alerts));
         let audit_files = Files::of(&config.data_dir).audit;
         let audit = Audit::new(node.clone(), feed.clone(), tasks.clone(), audit_files);
-        let (rate_limits, turns) = (Arc::new(RateLimits::default()), Turns::default());
-        let endorsed = (security.store().cloned(), SideFile::endorsed(&config.data_dir));
-        let endorsing = ListSigner::new(serving.clone(), publisher.clone(), events.clone(), endorsed);
-        let sessions = Sessions {
-            serving: serving.clone(),
-            publisher: publisher.clone(),
-            config: config.clone(),
-            certificates: Certificates::new(node.clone(), security.clone(), config.certificates),
-            applications: Applications::new(&config, publisher.clone()),
-            lost_after: foundation.patience.router_lost,
-        };
+        let rate_limits = Arc::new(RateLimits::default());
+        let turns = Turns::default();
         gauges::register(&mut foundation.registry, leader.clone(), sessions.clone());
-        let (queue, traces) = (Arrivals::default(), Traces::start(&config, &tasks));
-        let registrar = Registrar::start(leader.clone(), metrics.clone(), queue.clone(), traces.clone(), &tasks);
+        let arrivals = Arrivals::default();
+        let traces = Traces::start(&config, &tasks);
+        let registrar = Registrar::start(
+            leader.clone(),
+            metrics.clone(),
+            arrivals.clone(),
+            traces.clone(),
+            &tasks,
+        );
         let controller = Self {
-            inspector: Inspector::new(sessions.clone(), security.clone(), foundation.registry),
+            inspector: Inspector::new(sessions.clone(), foundation.security.clone(), foundation.registry),
             registrar,
             endorsing: Arc::new(endorsing),
             enroller: Enroller {
                 leader: leader.clone(),
-                serving: serving.clone(),
-                publisher: publisher.clone(),
+                serving: sessions.serving.clone(),
+                publisher: sessions.publisher.clone(),
                 authority: foundation.authority,
                 certificates: sessions.certificates.clone(),
                 rate_limits: rate_limits.clone(),
@@ -148,7 +177,7 @@ impl Controller {
             },
             upgrade: Arc::new(Upgrade {
                 leader: leader.clone(),
-                serving: serving.clone(),
+                serving: sessions.serving.clone(),
                 events: events.clone(),
                 metrics: metrics.clone(),
                 audit: audit.clone(),
@@ -157,13 +186,13 @@ impl Controller {
                 intervals: foundation.soak_intervals,
             }),
             node,
-            serving,
-            publisher,
+            serving: sessions.serving.clone(),
+            publisher: sessions.publisher.clone(),
             leader,
             events,
             metrics,
             tasks,
-            security,
+            security: foundation.security,
             feed,
             audit,
             rate_limits,
@@ -172,102 +201,110 @@ impl Controller {
             traces,
             config,
         };
-        controller.start_tasks(queue, foundation.saved.members, foundation.patience);
+        controller.start_tasks(arrivals, foundation.saved.members, foundation.patience);
         controller
     }
 
-    fn watch_links(&self) {
-        let broken_links = follower_links::follow(self.leader.clone(), self.events.clone());
-        self.tasks.follow("links", broken_links);
-        let tls_failures = report_tls_failures(self.serving.clone(), self.security.clone(), self.events.clone());
-        self.tasks.follow("TLS failures", tls_failures);
-    }
-
     fn start_tasks(&self, arrivals: Arrivals, reported: Vec<EventRecord>, patience: Patience) {
-        let Self {
-            node,
-            serving,
-            publisher,
-            leader,
-            events,
-            metrics,
-            tasks,
-            ..
-        } = self;
-        self.start_checks();
         let other_epochs = OtherEpochs::default();
         let checks = Checks {
-            serving: serving.clone(),
+            serving: self.serving.clone(),
             sessions: self.sessions.clone(),
-            events: events.clone(),
-            metrics: metrics.clone(),
+            events: self.events.clone(),
+            metrics: self.metrics.clone(),
             addresses: self.inspector.addresses.clone(),
             other_epochs: other_epochs.clone(),
             reported,
             patience,
             arrivals,
         };
-        tasks.follow("list publication", self.endorsing.clone().follow());
-        tasks.follow("endorsements", self.endorsing.clone().follow_exchange());
-        tasks.follow(
-            "list defects",
-            following::defects(node.clone(), events.clone(), metrics.clone()),
-        );
-        tasks.follow("leaders", following::leaders(serving.clone(), events.clone()));
-        tasks.follow(
-            "catch up",
-            following::changes(serving.clone(), leader.clone(), events.clone()),
-        );
-        tasks.follow(
-            "duplicate sessions",
-            duplicate_sessions::follow(node.clone(), publisher.clone()),
-        );
-        tasks.follow("forgotten routers", forgotten::follow(node.clone(), publisher.clone()));
-        tasks.follow("bans", bans::follow(node.clone(), publisher.clone()));
-        tasks.follow(
-            "remote alerts",
-            remote_alerts::follow(node.clone(), self.sessions.clone(), self.feed.clone()),
-        );
-        tasks.follow("event file", self.event_saver().follow());
-        tasks.follow("findings", checks.follow());
-        tasks.follow("upgrades", self.upgrade.clone().follow());
-        tasks.follow("removal", removal::follow(serving.clone()));
-        tasks.follow("addresses", self.inspector.addresses.clone().follow());
-        tasks.follow(
-            "other epochs",
-            epochs::follow(node.clone(), self.config.data_dir.clone(), other_epochs),
-        );
-        tasks.follow(
-            "placement",
-            placement::follow(self.membership_changes(), patience.steady, events.clone()),
-        );
-        self.watch_links();
-        tasks.follow("crowding", crowding::follow(self.sessions.clone()));
-        tasks.follow(
-            "invitations",
-            invited::follow(self.membership_changes(), events.clone()),
-        );
-        if let Some(backup) = self.config.backup.clone() {
+        self.start_checks();
+        self.start_following_the_log();
+        self.start_watching_the_cluster(checks, other_epochs);
+        self.start_maintenance(patience);
+    }
+
+    /// Starts the tasks that react to what Raft applies.
+    fn start_following_the_log(&self) {
+        let Self {
+            node,
+            serving,
+            publisher,
+            events,
+            tasks,
+            ..
+        } = self;
+        tasks.spawn_until_stop("list publication", self.endorsing.clone().publish_applied_lists());
+        tasks.spawn_until_stop("endorsements", self.endorsing.clone().keep_exchanging());
+        let defects = following::defects(node.clone(), events.clone(), self.metrics.clone());
+        tasks.spawn_until_stop("list defects", defects);
+        tasks.spawn_until_stop("leaders", following::leaders(serving.clone(), events.clone()));
+        let changes = following::changes(serving.clone(), self.leader.clone(), events.clone());
+        tasks.spawn_until_stop("catch up", changes);
+        let duplicates = duplicate_sessions::end_duplicates(node.clone(), publisher.clone());
+        tasks.spawn_until_stop("duplicate sessions", duplicates);
+        let forgotten = forgotten::end_forgotten_sessions(node.clone(), publisher.clone());
+        tasks.spawn_until_stop("forgotten routers", forgotten);
+        tasks.spawn_until_stop("bans", bans::end_banned_sessions(node.clone(), publisher.clone()));
+    }
+
+    /// Starts the tasks that look for problems at intervals, and report them.
+    fn start_watching_the_cluster(&self, checks: Checks, other_epochs: OtherEpochs) {
+        let Self {
+            node,
+            serving,
+            events,
+            tasks,
+            ..
+        } = self;
+        let alerts = remote_alerts::locate_routers(node.clone(), self.sessions.clone(), self.feed.clone());
+        tasks.spawn_until_stop("remote alerts", alerts);
+        tasks.spawn_until_stop("event file", self.event_saver().save_regularly());
+        tasks.spawn_until_stop("findings", checks.run_regularly());
+        tasks.spawn_until_stop("upgrades", self.upgrade.clone().check_regularly());
+        tasks.spawn_until_stop("removal", removal::ask_whether_removed(serving.clone()));
+        tasks.spawn_until_stop("addresses", self.inspector.addresses.clone().check_regularly());
+        let epochs = epochs::look_for_other_epochs(node.clone(), self.config.data_dir.clone(), other_epochs);
+        tasks.spawn_until_stop("other epochs", epochs);
+        let broken_links = follower_links::report_broken_links(self.leader.clone(), events.clone());
+        tasks.spawn_until_stop("links", broken_links);
+        let tls_failures = report_tls_failures(serving.clone(), self.security.clone(), events.clone());
+        tasks.spawn_until_stop("TLS failures", tls_failures);
+    }
+
+    /// Starts the tasks that act without an operator: they move leadership and sessions, admit invited controllers, and
+    /// save backups.
+    fn start_maintenance(&self, patience: Patience) {
+        let Self {
+            leader, events, tasks, ..
+        } = self;
+        let placement = placement::keep_placement(self.membership_changes(), patience.steady, events.clone());
+        tasks.spawn_until_stop("placement", placement);
+        let crowding = crowding::redirect_routers_when_crowded(self.sessions.clone());
+        tasks.spawn_until_stop("crowding", crowding);
+        let invitations = invited::admit_and_promote(self.membership_changes(), events.clone());
+        tasks.spawn_until_stop("invitations", invitations);
+        if let Some(config) = self.config.backup.clone() {
             let name = self.config.name.clone();
-            tasks.follow(
-                "backups",
-                backup::follow(leader.clone(), backup, name, events.clone(), metrics.clone()),
-            );
+            let backups = backup::save_on_schedule(leader.clone(), config, name, events.clone(), self.metrics.clone());
+            tasks.spawn_until_stop("backups", backups);
         }
     }
 
+    /// Starts the tasks of the services' health checks.
     fn start_checks(&self) {
         let checker = &self.sessions.applications.checker;
-        self.tasks.follow("primaries", checker.clone().save_primaries());
-        let deciding = deciding::follow(
+        self.tasks
+            .spawn_until_stop("primaries", checker.clone().save_primaries());
+        let deciding = deciding::run_checks(
             checker.clone(),
             self.publisher.clone(),
             self.node.clone(),
             self.events.clone(),
         );
-        self.tasks.follow("checks", deciding);
+        self.tasks.spawn_until_stop("checks", deciding);
         self.tasks
-            .follow("verdicts", checker.clone().announce(self.publisher.clone()));
+            .spawn_until_stop("verdicts", checker.clone().announce(self.publisher.clone()));
     }
 
     pub(crate) fn router_service(&self, timeouts: SessionTimeouts) -> RouterService {

@@ -25,7 +25,7 @@ use pilothouse_raft::Node;
 use pilothouse_rpc::convert::change::RequestedChange;
 use pilothouse_rpc::errors::AdminError;
 
-/// Longest time that a response waits for the disk. The log contains the same entry.
+/// Longest time that a response waits for the disk. If the write is lost, the process's log still has the entry.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(2);
 /// How often entries are appended. Those that arrive meanwhile are written together.
 const WRITES: Rate = Rate {
@@ -56,14 +56,11 @@ impl Action {
     }
 
     pub(crate) fn of(asked: &RequestedChange) -> Self {
-        let about = |name, id: &ControllerId, verb: &str| {
-            Self::new(name, format!("controller {id}"), format!("{verb} controller {id}"))
-        };
         match asked {
             RequestedChange::Add { peer } => Self::new("add_controller", peer, format!("add the controller at {peer}")),
             RequestedChange::Change(request) => match request {
-                Request::Add(member) => about("add_controller", &member.id, "add"),
-                Request::Promote(id) => about("promote_controller", id, "promote"),
+                Request::Add(member) => Self::about_controller("add_controller", member.id, "add"),
+                Request::Promote(id) => Self::about_controller("promote_controller", *id, "promote"),
                 Request::PromoteAll(first, others) => {
                     let others: String = others.iter().map(|id| format!(", {id}")).collect();
                     Self::new(
@@ -72,13 +69,19 @@ impl Action {
                         format!("promote controllers {first}{others}"),
                     )
                 }
-                Request::Demote(id) => about("demote_controller", id, "demote"),
-                Request::Remove(id) => about("remove_controller", id, "remove"),
-                Request::SetZone(id, _) => about("set_zone", id, "change the zone of"),
+                Request::Demote(id) => Self::about_controller("demote_controller", *id, "demote"),
+                Request::Remove(id) => Self::about_controller("remove_controller", *id, "remove"),
+                Request::SetZone(id, _) => Self::about_controller("set_zone", *id, "change the zone of"),
                 Request::SetServices(_) => Self::new("set_services", "cluster", "change the services"),
-                Request::Readdress { id, .. } => about("readdress_controller", id, "change the addresses of"),
+                Request::Readdress { id, .. } => {
+                    Self::about_controller("readdress_controller", *id, "change the addresses of")
+                }
             },
         }
+    }
+
+    fn about_controller(name: &'static str, id: ControllerId, verb: &str) -> Self {
+        Self::new(name, format!("controller {id}"), format!("{verb} controller {id}"))
     }
 }
 
@@ -105,13 +108,12 @@ struct Entries {
 
 impl Audit {
     pub(crate) fn new(node: Node, feed: Arc<EventFeed>, tasks: Tasks, files: AuditFiles) -> Self {
-        let (kept, written) = (watch::Sender::new(0), watch::Sender::new(0));
         let entries = Entries {
             files: Mutex::new(files),
             instance: rand::random(),
             numbers: AtomicU64::new(1),
-            kept,
-            written,
+            kept: watch::Sender::new(0),
+            written: watch::Sender::new(0),
         };
         Self {
             node,
@@ -121,21 +123,23 @@ impl Audit {
         }
     }
 
-    /// Writes entries until the controller stops.
-    pub(crate) async fn follow(self) {
+    /// Writes entries until the controller stops. Each entry is appended at once, and a few seconds later all of them
+    /// are rewritten into one file.
+    pub(crate) async fn write_entries(self) {
         let mut kept = self.entries.kept.subscribe();
         // Entries may have been kept before this task began.
         kept.mark_changed();
-        let (mut writes, began) = (Bucket::default(), Instant::now());
+        let mut writes = Bucket::default();
+        let began = Instant::now();
         while kept.changed().await.is_ok() {
-            let due = Instant::now() + REWRITE_AFTER;
+            let rewrite_at = Instant::now() + REWRITE_AFTER;
             kept.mark_changed();
-            while Instant::now() < due && timeout_at(due, kept.changed()).await.is_ok() {
-                while let Err(soon) = writes.take(WRITES, millis(began.elapsed())) {
-                    sleep(Duration::from_millis(soon.retry_after_ms)).await;
+            while Instant::now() < rewrite_at && timeout_at(rewrite_at, kept.changed()).await.is_ok() {
+                while let Err(too_soon) = writes.take(WRITES, millis(began.elapsed())) {
+                    sleep(Duration::from_millis(too_soon.retry_after_ms)).await;
                 }
                 let until = *kept.borrow_and_update();
-                // After a failed write, no response waits any longer: the next write contains its entries.
+                // Responses stop waiting even if the write fails. The next write then contains their entries.
                 self.write(AuditFiles::append).await;
                 self.entries.written.send_replace(until);
             }
@@ -151,7 +155,9 @@ impl Audit {
     }
 
     async fn write(&self, write: fn(&mut AuditFiles, &EventFeed, Option<ControllerId>) -> bool) -> bool {
-        let (entries, feed, me) = (self.entries.clone(), self.feed.clone(), self.node.me().id);
+        let entries = self.entries.clone();
+        let feed = self.feed.clone();
+        let me = self.node.me().id;
         blocking(move || write(&mut entries.files.lock(), &feed, me)).await
     }
 
@@ -220,7 +226,7 @@ impl Audit {
         Box::pin(self.run_with_details(origin, action, Box::pin(request), |_| &[]))
     }
 
-    /// The same, and adds to the entry what the request has changed.
+    /// Like [`Self::run`], and adds to the entry the `details` of what the request has changed.
     pub(crate) async fn run_with_details<T: Send + 'static>(
         &self,
         origin: Origin,
@@ -228,21 +234,21 @@ impl Audit {
         request: BoxFuture<'static, Result<T, AdminError>>,
         details: fn(&T) -> &[String],
     ) -> Result<T, AdminError> {
-        let (this, (answer, answered)) = (self.clone(), oneshot::channel());
+        let audit = self.clone();
+        let (answer, answered) = oneshot::channel();
         self.tasks.spawn("operator's request", async move {
             let done = request.await;
             if let Ok(details @ [_, ..]) = done.as_ref().map(details) {
                 action.words += &format!(" ({})", details.join(", "));
             }
-            this.record(&origin, action, outcome(&done)).await;
+            audit.record(&origin, action, outcome(&done)).await;
             let _ = answer.send(done);
         });
         // Without a result, the task has panicked and the process ends.
-        let ended = |_| AdminError::StepFailed {
+        answered.await.map_err(|_| AdminError::StepFailed {
             step: "the request".into(),
             reason: "this controller ended before the outcome was known".into(),
-        };
-        answered.await.map_err(ended)?
+        })?
     }
 }
 

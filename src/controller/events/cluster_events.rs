@@ -18,7 +18,7 @@ use crate::transport::peers;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::{AdminId, ControllerId};
 use pilothouse_domain::principal::Role;
-use pilothouse_ops::events::{Archive, EventRecord, Events};
+use pilothouse_ops::events::{EventRecord, Events};
 use pilothouse_ops::join_all;
 use pilothouse_proto::admin;
 use pilothouse_proto::relay::{EventsRequest, EventsResponse};
@@ -34,9 +34,10 @@ const PAGES_MAX: usize = 20;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Longest interval between two messages to a following operator; a longer silence means a fault.
 const SEND_EVERY: Duration = Duration::from_secs(10);
-/// Most operators that follow events on one controller at a time: for each, every member is asked once a second.
+/// Most operators that follow events on one controller at a time. For each of them, every member is asked once a
+/// second.
 const FOLLOWERS_MAX: usize = 16;
-/// Most of those places that one viewer takes.
+/// Most requests with which one viewer follows events at a time.
 const FOLLOWERS_PER_VIEWER_MAX: usize = 4;
 
 /// The position up to which each controller was read.
@@ -48,10 +49,10 @@ pub(crate) struct ClusterEvents {
     serving: Serving,
     /// Events of this controller.
     own: Events,
-    /// Events that it keeps besides.
+    /// The other events that this controller keeps, such as those of its routers.
     feed: Arc<EventFeed>,
     followers: Arc<Semaphore>,
-    /// The viewers among them, once for each request.
+    /// The viewers that follow events, once for each request.
     viewers: Arc<Mutex<Vec<Weak<AdminId>>>>,
     tasks: Tasks,
 }
@@ -75,16 +76,15 @@ impl ClusterEvents {
     /// The next page of events after the positions in the request.
     pub(crate) fn after(&self, request: &EventsRequest) -> EventsResponse {
         let instance = self.own.instance();
-        let (own, arrival) = match request.instance == instance {
-            true => (request.own_after, request.reported_after),
-            // The positions are unset or belong to an earlier process: start from the beginning.
-            false => (0, 0),
-        };
+        // Positions that are unset, or belong to an earlier process, start from the beginning.
+        let is_continued = request.instance == instance;
+        let own_after = if is_continued { request.own_after } else { 0 };
+        let reported_after = if is_continued { request.reported_after } else { 0 };
         let me = self.node().me().id.map_or(0, ControllerId::get);
-        let mut page = self.own.after(own);
+        let mut page = self.own.after(own_after);
         let more_own = page.events.len() > EVENTS_PER_PAGE_MAX;
         page.events.truncate(EVENTS_PER_PAGE_MAX);
-        let own_until = page.events.last().map_or(own + page.dropped, |last| last.number);
+        let own_until = page.events.last().map_or(own_after + page.dropped, |last| last.number);
         let source = own_source(self.node());
         let mut records: Vec<EventRecord> = page
             .events
@@ -92,18 +92,16 @@ impl ClusterEvents {
             .map(|event| EventRecord::of(event, instance, &source))
             .collect();
         let room = EVENTS_PER_PAGE_MAX - records.len();
-        let after = |archive: &Archive| -> Vec<_> {
-            archive
-                .after(arrival, room + 1)
-                .map(|(number, record)| (number, record.clone()))
-                .collect()
-        };
-        let reported = self.feed.read(after);
+        // One more event than fits is read, to see whether another page follows.
+        let reported: Vec<_> = self.feed.read(|archive| {
+            let later = archive.after(reported_after, room + 1);
+            later.map(|(number, record)| (number, record.clone())).collect()
+        });
         let more = more_own || reported.len() > room;
-        let mut reported_until = arrival;
-        for (number, one) in reported.into_iter().take(room) {
+        let mut reported_until = reported_after;
+        for (number, record) in reported.into_iter().take(room) {
             reported_until = number;
-            records.push(one);
+            records.push(record);
         }
         let events = records.into_iter().map(|record| to_admin(record, me)).collect();
         EventsResponse {
@@ -132,16 +130,16 @@ impl ClusterEvents {
                 )
             }
         });
-        let mut all = admin::EventsResponse::default();
+        let mut gathered = admin::EventsResponse::default();
         for (id, answer) in join_all(asked).await {
             match answer {
-                Ok(answer) => take_over(&mut all, cursors, id, answer),
+                Ok(answer) => add_page(&mut gathered, cursors, id, answer),
                 Err(status) => {
                     let why = match status.code() {
                         tonic::Code::Unimplemented => "its build is older and does not report events".to_owned(),
                         _ => status.message().to_owned(),
                     };
-                    all.not_asked.push(admin::NotAsked {
+                    gathered.not_asked.push(admin::NotAsked {
                         controller: id.get(),
                         why,
                     });
@@ -150,17 +148,20 @@ impl ClusterEvents {
         }
         if let Some(me) = me {
             let cursor = cursors.get(&me).cloned().unwrap_or_default();
-            take_over(&mut all, cursors, me, self.after(&request_after(&cursor)));
+            add_page(&mut gathered, cursors, me, self.after(&request_after(&cursor)));
         }
-        all.events
+        gathered
+            .events
             .sort_by_key(|event| event.told.as_ref().map_or(0, |record| record.at_ms));
-        all
+        gathered
     }
 
     /// Sends all events, and with `follow` also later ones, until the operator disconnects.
-    async fn stream(&self, follow: bool, to: mpsc::Sender<admin::EventsResponse>) {
-        let (mut cursors, mut pages) = (Cursors::new(), 0);
-        let (mut not_asked, mut sent) = (None, Instant::now());
+    async fn stream(&self, follow: bool, operator: mpsc::Sender<admin::EventsResponse>) {
+        let mut cursors = Cursors::new();
+        let mut pages = 0;
+        let mut not_asked = None;
+        let mut sent = Instant::now();
         loop {
             let page = self.gather_events(&mut cursors).await;
             pages += 1;
@@ -169,7 +170,7 @@ impl ClusterEvents {
             if news || sent.elapsed() >= SEND_EVERY {
                 not_asked = Some(page.not_asked.clone());
                 sent = Instant::now();
-                if to.send(page).await.is_err() {
+                if operator.send(page).await.is_err() {
                     return;
                 }
             }
@@ -180,7 +181,7 @@ impl ClusterEvents {
                 pages = 0;
                 tokio::select! {
                     () = tokio::time::sleep(CHECK_EVERY) => {}
-                    () = to.closed() => return,
+                    () = operator.closed() => return,
                 }
             }
         }
@@ -188,14 +189,14 @@ impl ClusterEvents {
 
     /// Counts a request of a viewer until the result is dropped.
     fn admit(&self, viewer: &AdminId) -> Result<Arc<AdminId>, AdminError> {
-        let (place, mut viewers) = (Arc::new(viewer.clone()), self.viewers.lock());
+        let place = Arc::new(viewer.clone());
+        let mut viewers = self.viewers.lock();
         viewers.retain(|other| other.strong_count() > 0);
-        if viewers
+        let requests = viewers
             .iter()
             .filter(|other| other.upgrade().as_ref() == Some(&place))
-            .count()
-            >= FOLLOWERS_PER_VIEWER_MAX
-        {
+            .count();
+        if requests >= FOLLOWERS_PER_VIEWER_MAX {
             return Err(AdminError::Invalid {
                 what: "the request",
                 reason: format!("this viewer already follows events {FOLLOWERS_PER_VIEWER_MAX} times here; end one"),
@@ -212,7 +213,8 @@ impl ClusterEvents {
         if self.node().me().cluster.is_none() || self.serving.is_removed() {
             return Err(AdminError::NotMember);
         }
-        let (follow, caller) = (request.get_ref().follow, caller(request.extensions()));
+        let follow = request.get_ref().follow;
+        let caller = caller(request.extensions());
         let viewer = match caller.role() {
             Some(Role::Viewer(viewer)) => Some(self.admit(viewer)?),
             _ => None,
@@ -225,10 +227,10 @@ impl ClusterEvents {
                 what: "the request",
                 reason: format!("{FOLLOWERS_MAX} operators already follow events here; ask another controller"),
             })?;
-        let this = self.clone();
-        let (to, events) = mpsc::channel(1);
-        self.tasks.follow("events", async move {
-            this.stream(follow, to).await;
+        let cluster_events = self.clone();
+        let (operator, events) = mpsc::channel(1);
+        self.tasks.spawn_until_stop("events", async move {
+            cluster_events.stream(follow, operator).await;
             drop((turn, viewer));
         });
         Ok(events)
@@ -244,12 +246,20 @@ fn request_after(cursor: &EventsResponse) -> EventsRequest {
     }
 }
 
-fn take_over(all: &mut admin::EventsResponse, cursors: &mut Cursors, of: ControllerId, mut answer: EventsResponse) {
-    all.dropped += answer.dropped;
+/// Adds a controller's page to the gathered events, and moves that controller's cursor past it.
+fn add_page(
+    gathered: &mut admin::EventsResponse,
+    cursors: &mut Cursors,
+    sender: ControllerId,
+    mut answer: EventsResponse,
+) {
+    gathered.dropped += answer.dropped;
     // The reporter is the controller that sent the events, whatever the message claims.
-    all.events.extend(answer.events.drain(..).map(|event| admin::Event {
-        reported_by: of.get(),
-        ..event
-    }));
-    cursors.insert(of, answer);
+    gathered
+        .events
+        .extend(answer.events.drain(..).map(|event| admin::Event {
+            reported_by: sender.get(),
+            ..event
+        }));
+    cursors.insert(sender, answer);
 }

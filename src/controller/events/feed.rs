@@ -53,7 +53,9 @@ pub(crate) struct EventFeed {
 #[derive(Debug)]
 struct FeedState {
     archive: Archive,
+    /// The rate limit of each router.
     each: KeyedLimiter<RouterId>,
+    /// The rate limit of all routers together.
     all: Bucket,
 }
 

@@ -1,4 +1,4 @@
-//! Events and the audit trail: kept here, and gathered from the cluster.
+//! Keeps this controller's events and audit trail, and gathers those of the whole cluster.
 
 pub(crate) mod audit;
 pub(crate) mod cluster_events;

@@ -12,20 +12,20 @@ use crate::cluster::all_sessions::Sessions;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_ops::alerts::{AlertSource, RouterLocation};
 use pilothouse_ops::join_all;
-use pilothouse_proto::relay::{SessionsRequest, SessionsResponse};
+use pilothouse_proto::relay::SessionsRequest;
 use pilothouse_raft::Node;
 
-/// How often the routers are located: several times before an alert is posted again.
+/// How often the routers are located, which is several times before an alert is posted again.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// Most routers that other members are asked about in one round; the next round continues with the others.
 const LOOK_UPS_MAX: usize = 16;
 
 /// Locates the routers at regular intervals; never returns.
-pub(crate) async fn follow(node: Node, sessions: Sessions, feed: Arc<EventFeed>) {
-    let mut again = tokio::time::interval(CHECK_EVERY);
-    again.set_missed_tick_behavior(MissedTickBehavior::Delay);
+pub(crate) async fn locate_routers(node: Node, sessions: Sessions, feed: Arc<EventFeed>) {
+    let mut rounds = tokio::time::interval(CHECK_EVERY);
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in 0.. {
-        again.tick().await;
+        rounds.tick().await;
         for alerts in feed.alert_sources() {
             locate(&node, &sessions, alerts, round).await;
         }
@@ -34,43 +34,44 @@ pub(crate) async fn follow(node: Node, sessions: Sessions, feed: Arc<EventFeed>)
 
 /// Runs one round. Other members are asked only about routers without a session here.
 async fn locate(node: &Node, sessions: &Sessions, alerts: &AlertSource, round: usize) {
-    // Registered, and not banned.
-    let is_admitted =
-        |router: &RouterId| node.read(|state| state.routers.contains(router) && !state.banned.contains(router));
     let mut missing = Vec::new();
     for source in alerts.sources() {
         match router_of(&source) {
             Some(router) if sessions.publisher().has_session(&router) => {
                 alerts.set_location(&source, RouterLocation::Here);
             }
-            Some(router) if is_admitted(&router) => missing.push((source, router)),
+            Some(router) if is_admitted(node, &router) => missing.push((source, router)),
             _ => alerts.set_location(&source, RouterLocation::Forgotten),
         }
     }
-    let asked = turn(&missing, round).map(|(source, router)| async move {
-        let only = router.to_string();
-        let answers = sessions
-            .ask_members(SessionsRequest {
-                only,
-                ..Default::default()
-            })
-            .await;
-        let has_session = |answer: SessionsResponse| !answer.sessions.is_empty();
-        let elsewhere = answers.into_iter().any(|(_, answer)| answer.is_some_and(has_session));
-        (
-            source,
-            if elsewhere {
-                RouterLocation::Elsewhere
-            } else {
-                RouterLocation::Away
-            },
-        )
-    });
-    for (source, at) in join_all(asked).await {
-        alerts.set_location(source, at);
+    let lookups =
+        turn(&missing, round).map(|(source, router)| async move { (source, look_up(sessions, router).await) });
+    for (source, location) in join_all(lookups).await {
+        alerts.set_location(source, location);
     }
 }
 
+/// Whether the router is registered, and not banned.
+fn is_admitted(node: &Node, router: &RouterId) -> bool {
+    node.read(|state| state.routers.contains(router) && !state.banned.contains(router))
+}
+
+/// Asks the other members whether the router has a session with one of them.
+async fn look_up(sessions: &Sessions, router: &RouterId) -> RouterLocation {
+    let request = SessionsRequest {
+        only: router.to_string(),
+        ..Default::default()
+    };
+    let answers = sessions.ask_members(request).await;
+    let has_session = answers
+        .into_iter()
+        .any(|(_, answer)| answer.is_some_and(|answer| !answer.sessions.is_empty()));
+    if has_session {
+        RouterLocation::Elsewhere
+    } else {
+        RouterLocation::Away
+    }
+}
 /// The routers to ask about in this round.
 fn turn<T>(missing: &[T], round: usize) -> impl Iterator<Item = &T> {
     let chunks = missing.len().div_ceil(LOOK_UPS_MAX).max(1);

@@ -24,12 +24,14 @@ use pilothouse_storage::{AppendFile, SideFile};
 const REPORTED_SAVED_MAX: usize = 256;
 /// Time between two writes of the events.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
-/// Offset between the number of a condition's start and that of its end, if the process did not see the end.
+/// If a condition was active when the process ended, the next process records its end. That record gets the number of
+/// the start plus this offset.
 const UNSEEN_END: u64 = 1 << 32;
 
 /// Limits how often failed writes are logged.
 static SAVE_FAILURES: LogThrottle = LogThrottle::new();
 
+/// The files in the data directory that hold events and the audit trail.
 #[derive(Debug)]
 pub(crate) struct Files {
     pub(crate) events: SideFile,
@@ -62,7 +64,9 @@ impl Files {
         ];
         let mut archive = Archive::default();
         for (section, records) in sections {
-            records.into_iter().for_each(|record| _ = archive.add(section, record));
+            for record in records {
+                archive.add(section, record);
+            }
         }
         SavedEvents { archive, members }
     }
@@ -76,13 +80,14 @@ pub(crate) struct AuditFiles {
     newest: AppendFile,
     /// Arrival number of the last entry that is on disk.
     written: u64,
-    /// The same for `all`.
+    /// Arrival number of the last entry that is in `all`.
     rewritten: u64,
 }
 
 impl AuditFiles {
     fn load(&self) -> Vec<EventRecord> {
-        let (mut entries, newest) = (read(&self.all), decode(self.newest.path(), self.newest.load()));
+        let mut entries = read(&self.all);
+        let newest = decode(self.newest.path(), self.newest.load());
         if !newest.is_empty() {
             entries.extend(newest);
             // An older build may have run since they were appended.
@@ -111,7 +116,8 @@ impl AuditFiles {
             warn_unsaved(self.all.path(), &error);
             return false;
         }
-        (self.written, self.rewritten) = (last, last);
+        self.written = last;
+        self.rewritten = last;
         // If this fails, so does the next append, and its entry is saved here.
         let _ = self.newest.clear();
         true
@@ -131,7 +137,7 @@ fn read(file: &SideFile) -> Vec<EventRecord> {
     decode(file.path(), file.load().map(Option::unwrap_or_default))
 }
 
-/// Several payloads in a row are one, because protobuf joins repeated fields.
+/// Decodes a file's events. Appended payloads decode as one, because protobuf joins repeated fields.
 fn decode(path: &Path, payload: io::Result<Vec<u8>>) -> Vec<EventRecord> {
     let payload = payload.unwrap_or_else(|error| {
         tracing::warn!(file = %path.display(), %error, "cannot read earlier events; ignoring them");
@@ -157,18 +163,22 @@ fn end_conditions(earlier: &mut Vec<EventRecord>, now: Duration) -> Vec<EventRec
             Phase::Occurred => {}
         }
     }
-    let watched = |record: &EventRecord| {
-        record.source == CLUSTER && (member_of(record).is_some() || finding_about_routers(record).is_some())
-    };
-    let (members, ended): (Vec<_>, Vec<_>) = lasting.into_values().partition(watched);
-    let end = |record: EventRecord| EventRecord {
-        phase: Phase::Resolved,
-        at: now,
-        number: record.number.saturating_add(UNSEEN_END),
-        ..record
-    };
-    earlier.extend(ended.into_iter().map(end));
-    members
+    let mut watched = Vec::new();
+    for record in lasting.into_values() {
+        let is_watched =
+            record.source == CLUSTER && (member_of(&record).is_some() || finding_about_routers(&record).is_some());
+        if is_watched {
+            watched.push(record);
+        } else {
+            earlier.push(EventRecord {
+                phase: Phase::Resolved,
+                at: now,
+                number: record.number.saturating_add(UNSEEN_END),
+                ..record
+            });
+        }
+    }
+    watched
 }
 
 /// The member that a condition of the cluster concerns, and whether it is down rather than behind.
@@ -214,7 +224,7 @@ pub(crate) struct EventSaver {
 
 impl EventSaver {
     /// Saves new events every few seconds, until the controller stops.
-    pub(crate) async fn follow(self) {
+    pub(crate) async fn save_regularly(self) {
         let mut newest = self.own.newest();
         loop {
             tokio::select! {
@@ -234,7 +244,8 @@ impl EventSaver {
     }
 
     fn payload(&self) -> Vec<u8> {
-        let (instance, source) = (self.own.instance(), own_source(&self.node));
+        let instance = self.own.instance();
+        let source = own_source(&self.node);
         let own = self.own.kept();
         let own = own.iter().map(|event| EventRecord::of(event, instance, &source));
         let (earlier, reported) = self.feed.read(|archive| {
@@ -245,10 +256,9 @@ impl EventSaver {
             )
         });
         let mut kept = Archive::default();
-        earlier
-            .into_iter()
-            .chain(own)
-            .for_each(|record| _ = kept.add(Section::Earlier, record));
+        for record in earlier.into_iter().chain(own) {
+            kept.add(Section::Earlier, record);
+        }
         let records = kept
             .of(Section::Earlier)
             .cloned()
@@ -258,7 +268,8 @@ impl EventSaver {
     }
 }
 
-/// The last save of a stopping controller can meet a periodic one. They share a temporary file, and the newer must win.
+/// Saves the events, one save at a time. The last save of a stopping controller can meet a periodic one. The two share
+/// a temporary file, and the newer one must win.
 fn save_in_turn(feed: &EventFeed, file: &SideFile, payload: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
     let _turn = feed.saving.lock();
     file.save(&payload())

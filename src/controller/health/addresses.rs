@@ -19,7 +19,7 @@ use pilothouse_ops::join_all;
 use pilothouse_raft::Node;
 use pilothouse_tls::Security;
 
-/// Delay of the first round: a start takes time, and the membership on disk may be out of date.
+/// Delay of the first round. A start takes time, and the membership on disk may be out of date.
 const FIRST_AFTER: Duration = Duration::from_secs(5);
 /// Time between two rounds if every address responds.
 const TRY_EVERY: Duration = Duration::from_secs(60);
@@ -38,7 +38,7 @@ pub(crate) struct AddressCheck {
 }
 
 /// The addresses of one port.
-struct Kind {
+struct PortAddresses {
     name: &'static str,
     /// Addresses in the membership that do not lead to this controller.
     lost: Vec<Endpoint>,
@@ -66,7 +66,7 @@ impl AddressCheck {
     }
 
     /// Checks the addresses until the controller stops.
-    pub(crate) async fn follow(self) {
+    pub(crate) async fn check_regularly(self) {
         tokio::time::sleep(FIRST_AFTER).await;
         let mut before = None;
         loop {
@@ -80,7 +80,7 @@ impl AddressCheck {
             *self.found.lock() = found.clone().filter(|_| lasts);
             let pause = match found {
                 None => TRY_EVERY,
-                // Only a change of the membership ends this.
+                // Only a change of the membership ends this finding, and such a change starts a round anyway.
                 Some(Finding::AddressUnlisted { .. }) if lasts => TRY_EVERY,
                 Some(_) => AGAIN_AFTER,
             };
@@ -100,7 +100,8 @@ impl AddressCheck {
         Some([member.peer, member.router, member.admin])
     }
 
-    /// Other changes of the list start no round, because its handshakes would delay that list on its way to the routers.
+    /// Waits until the membership has other addresses for this controller than those that were `tried`. Other changes
+    /// of the list start no round, because a round's handshakes would delay that list on its way to the routers.
     async fn until_readdressed(&self, tried: Option<[Vec<Endpoint>; 3]>) -> Result<(), RecvError> {
         let mut lists = self.node().lists();
         while self.listed() == tried {
@@ -113,62 +114,69 @@ impl AddressCheck {
         let me = self.node().me().id?;
         let [peer, router, admin] = self.listed()?;
         let own = self.node().settings();
-        let kinds = [
-            ("peer", peer, &own.peer),
-            ("router", router, &own.router),
-            ("admin", admin, &own.admin),
+        let ports = [
+            self.try_port(me, "peer", peer, &own.peer),
+            self.try_port(me, "router", router, &own.router),
+            self.try_port(me, "admin", admin, &own.admin),
         ];
-        let tried = kinds.into_iter().map(|(name, listed, own)| async move {
-            let leads_here = join_all(listed.iter().map(|at| self.leads_here(me, name, at))).await;
-            let mut unlisted = own.clone();
-            unlisted.retain(|at| listed.iter().all(|known| known.place() != at.place()));
-            let lost = listed
-                .into_iter()
-                .zip(leads_here)
-                .filter(|(_, here)| !here)
-                .map(|(at, _)| at)
-                .collect();
-            Kind {
-                name,
-                lost,
-                unlisted,
-                own: own.clone(),
-            }
-        });
-        judge(me, &join_all(tried).await)
+        judge(me, &join_all(ports).await)
+    }
+
+    /// Tries the `listed` addresses of one port, and compares them with those in this controller's `own` configuration.
+    async fn try_port(
+        &self,
+        me: ControllerId,
+        name: &'static str,
+        listed: Vec<Endpoint>,
+        own: &[Endpoint],
+    ) -> PortAddresses {
+        let leads_here = join_all(listed.iter().map(|address| self.leads_here(me, name, address))).await;
+        let mut unlisted = own.to_vec();
+        unlisted.retain(|address| listed.iter().all(|known| known.place() != address.place()));
+        let lost = listed
+            .into_iter()
+            .zip(leads_here)
+            .filter(|(_, here)| !here)
+            .map(|(address, _)| address)
+            .collect();
+        PortAddresses {
+            name,
+            lost,
+            unlisted,
+            own: own.to_vec(),
+        }
     }
 
     /// Whether an address leads to this controller. Without TLS, only the peer port reveals its identity.
-    async fn leads_here(&self, me: ControllerId, kind: &str, at: &Endpoint) -> bool {
-        if kind == "peer" {
-            let record = self.node().identify(at, Some(me)).await;
+    async fn leads_here(&self, me: ControllerId, port: &str, address: &Endpoint) -> bool {
+        if port == "peer" {
+            let record = self.node().identify(address, Some(me)).await;
             return record.is_ok_and(|record| record.incarnation == self.node().me().incarnation);
         }
         let dialed = self
             .security
-            .dial_expecting(at, ANSWERS_WITHIN, pilothouse_tls::expect_controller(Some(me)));
+            .dial_expecting(address, ANSWERS_WITHIN, pilothouse_tls::expect_controller(Some(me)));
         tokio::time::timeout(ANSWERS_WITHIN, dialed)
             .await
             .is_ok_and(|dialed| dialed.is_ok())
     }
 }
 
-fn judge(me: ControllerId, kinds: &[Kind]) -> Option<Finding> {
-    let texts = |all: &mut dyn Iterator<Item = &Endpoint>| all.map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let moved: Vec<_> = kinds
+fn judge(me: ControllerId, ports: &[PortAddresses]) -> Option<Finding> {
+    let moved: Vec<_> = ports
         .iter()
-        .filter(|kind| kind.lost.iter().any(|at| !kind.own.contains(at)))
+        .filter(|port| port.lost.iter().any(|address| !port.own.contains(address)))
         .collect();
-    let edited: Vec<_> = kinds.iter().filter(|kind| !kind.unlisted.is_empty()).collect();
+    let edited: Vec<_> = ports.iter().filter(|port| !port.unlisted.is_empty()).collect();
     if moved.is_empty() && !edited.is_empty() {
         return Some(Finding::AddressUnlisted {
             controller: me,
-            addresses: texts(&mut edited.iter().flat_map(|kind| &kind.unlisted)),
+            addresses: joined(edited.iter().flat_map(|port| &port.unlisted)),
             command: set_address(me, &edited),
         });
     }
     if moved.is_empty() {
-        let lost = texts(&mut kinds.iter().flat_map(|kind| &kind.lost));
+        let lost = joined(ports.iter().flat_map(|port| &port.lost));
         return (!lost.is_empty()).then_some(Finding::AddressSilent {
             controller: me,
             addresses: lost,
@@ -176,18 +184,21 @@ fn judge(me: ControllerId, kinds: &[Kind]) -> Option<Finding> {
     }
     Some(Finding::AddressDiffers {
         controller: me,
-        listed: texts(&mut moved.iter().flat_map(|kind| &kind.lost)),
-        own: texts(&mut moved.iter().flat_map(|kind| &kind.own)),
+        listed: joined(moved.iter().flat_map(|port| &port.lost)),
+        own: joined(moved.iter().flat_map(|port| &port.own)),
         command: set_address(me, &moved),
     })
 }
 
+fn joined<'a>(addresses: impl Iterator<Item = &'a Endpoint>) -> String {
+    addresses.map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
 /// The command that gives these ports their configured addresses.
-fn set_address(me: ControllerId, kinds: &[&Kind]) -> String {
+fn set_address(me: ControllerId, ports: &[&PortAddresses]) -> String {
     let mut command = format!("pilothouse cluster set-address {me}");
-    for kind in kinds {
-        for at in &kind.own {
-            command += &format!(" --{} {at}", kind.name);
+    for port in ports {
+        for address in &port.own {
+            command += &format!(" --{} {address}", port.name);
         }
     }
     command
@@ -200,7 +211,7 @@ mod tests {
     #[test]
     fn names_the_command_that_updates_moved_addresses() {
         let at = |port: u16| format!("http://127.0.0.1:{port}").parse::<Endpoint>().unwrap();
-        let kind = |name, lost: &[u16], own: u16| Kind {
+        let kind = |name, lost: &[u16], own: u16| PortAddresses {
             name,
             lost: lost.iter().copied().map(at).collect(),
             unlisted: Vec::new(),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::cluster::maintenance::membership;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
@@ -17,7 +18,7 @@ use pilothouse_ops::events::Finding;
 use pilothouse_ops::join_all;
 use pilothouse_raft::{Node, PeerError, PeerRecord, recovery};
 
-/// Delay of the first round: all controllers of a host or a rack may start at the same time.
+/// Delay of the first round, because all controllers of a host or a rack may start at the same time.
 const FIRST_AFTER: Duration = Duration::from_secs(5);
 /// Time between two rounds. What they find lasts until an operator decides.
 const ASK_EVERY: Duration = Duration::from_secs(60);
@@ -34,25 +35,16 @@ impl OtherEpochs {
 }
 
 /// Asks the members, and those from before a recovery, until the controller stops.
-pub(crate) async fn follow(node: Node, data_dir: PathBuf, found: OtherEpochs) {
+pub(crate) async fn look_for_other_epochs(node: Node, data_dir: PathBuf, found: OtherEpochs) {
     let former = recovery::former(&data_dir);
     tokio::time::sleep(FIRST_AFTER).await;
     loop {
         if let (Some(me), Some(cluster)) = (node.me().id, node.me().cluster) {
-            let members: Vec<_> = node.read(|state| {
-                let membership = state.membership.as_ref().map(|applied| &applied.membership);
-                membership
-                    .into_iter()
-                    .flat_map(|membership| membership.members())
-                    .cloned()
-                    .collect()
-            });
-            let members = members
-                .iter()
-                .map(|member| (member, false))
-                .chain(former.iter().map(|member| (member, true)));
+            let membership = node.read(membership);
+            let current = membership.members().map(|member| (member, false));
+            let members = current.chain(former.iter().map(|member| (member, true)));
             let others = members.filter(|(member, _)| member.id != me);
-            let asked = others.map(|(member, former)| ask(&node, member, former, cluster));
+            let asked = others.map(|(member, is_former)| ask(&node, member, is_former, cluster));
             let findings = join_all(asked).await.into_iter().flatten().collect();
             *found.0.lock() = findings;
         }
@@ -60,10 +52,10 @@ pub(crate) async fn follow(node: Node, data_dir: PathBuf, found: OtherEpochs) {
     }
 }
 
-async fn ask(node: &Node, member: &Member, former: bool, own: (ClusterId, Epoch)) -> Option<Finding> {
+async fn ask(node: &Node, member: &Member, is_former: bool, own: (ClusterId, Epoch)) -> Option<Finding> {
     for at in &member.peer {
         let answer = node.identify(at, Some(member.id)).await;
-        if let Some(theirs) = other_epoch(answer, member.id, former, own) {
+        if let Some(theirs) = other_epoch(answer, member.id, is_former, own) {
             let own = own.1.get();
             return Some(Finding::EpochsDiffer {
                 controller: member.id,
@@ -81,7 +73,7 @@ async fn ask(node: &Node, member: &Member, former: bool, own: (ClusterId, Epoch)
 fn other_epoch(
     answer: Result<PeerRecord, PeerError>,
     id: ControllerId,
-    former: bool,
+    is_former: bool,
     (cluster, own): (ClusterId, Epoch),
 ) -> Option<Option<u32>> {
     match answer {
@@ -89,7 +81,7 @@ fn other_epoch(
             let (theirs, epoch) = record.cluster?;
             // Two recoveries in the same second have the same epoch, but a former member can only be in the other
             // cluster.
-            (theirs == cluster && record.id == Some(id) && (former || epoch != own)).then_some(Some(epoch.get()))
+            (theirs == cluster && record.id == Some(id) && (is_former || epoch != own)).then_some(Some(epoch.get()))
         }
         // A cluster that was recovered without this controller rejects its requests.
         Err(PeerError::Retired { .. }) => Some(None),

@@ -31,8 +31,8 @@ struct Failure {
     message: String,
 }
 
-/// Runs until the controller stops.
-pub(crate) async fn follow(leader: Leader, events: Events) {
+/// Tests the links and reports the broken ones, until the controller stops.
+pub(crate) async fn report_broken_links(leader: Leader, events: Events) {
     let node = leader.node();
     let mut failing = FailingLinks::default();
     let mut conditions = ActiveConditions::default();
@@ -42,6 +42,7 @@ pub(crate) async fn follow(leader: Leader, events: Events) {
         node.links()
             .set_broken(failing.broken().map(|(pair, _)| *pair).collect());
         conditions.replace(failing.events(costs_all_tolerance(&leader)), &events);
+        // While a failure is not confirmed yet, the next round follows after the short interval alone.
         if failing.broken().count() == failing.0.len() {
             let _ = timeout(ROUND_INTERVAL, node.await_term_after(term)).await;
         }
@@ -63,6 +64,7 @@ async fn try_links(node: &Node) -> Vec<Unreached> {
     join_all(attempts).await.into_iter().flatten().collect()
 }
 
+/// Whether the cluster could survive a failure with all links working, but cannot as they are.
 fn costs_all_tolerance(leader: &Leader) -> bool {
     let members = leader.node().read(membership);
     let present = leader.present();

@@ -22,55 +22,55 @@ const APPLY: Declared = declared!(Histogram "pilothouse_raft_apply_seconds", "Ti
 const SYNC: Declared = declared!(Histogram "pilothouse_log_sync_seconds", "Time of one fsync of the log");
 
 const GAUGES: &[Scraped<Source>] = scraped! {
-    Gauge "pilothouse_raft_leader", "Id of the known leader, or 0" => |own| own.known_leader().map_or(0, ControllerId::get);
-    Gauge "pilothouse_raft_has_leader", "1 while a leader is known" => |own| u64::from(own.known_leader().is_some());
-    Gauge "pilothouse_raft_leads", "1 while this controller leads" => |own| u64::from(own.node().status().leads());
-    Gauge "pilothouse_raft_term", "Raft term" => |own| own.node().status().term;
-    Gauge "pilothouse_raft_last_log_index", "Index of the last log entry" => |own| own.node().status().last_log.unwrap_or(0);
-    Gauge "pilothouse_raft_committed_index", "Highest known committed index" => |own| index(own.node().status().committed);
-    Gauge "pilothouse_raft_applied_index", "Last applied index" => |own| index(own.node().status().applied);
-    Gauge "pilothouse_raft_purged_index", "Index of the last purged log entry" => |own| index(own.node().status().purged);
+    Gauge "pilothouse_raft_leader", "Id of the known leader, or 0" => |source| source.known_leader().map_or(0, ControllerId::get);
+    Gauge "pilothouse_raft_has_leader", "1 while a leader is known" => |source| u64::from(source.known_leader().is_some());
+    Gauge "pilothouse_raft_leads", "1 while this controller leads" => |source| u64::from(source.node().status().leads());
+    Gauge "pilothouse_raft_term", "Raft term" => |source| source.node().status().term;
+    Gauge "pilothouse_raft_last_log_index", "Index of the last log entry" => |source| source.node().status().last_log.unwrap_or(0);
+    Gauge "pilothouse_raft_committed_index", "Highest known committed index" => |source| index(source.node().status().committed);
+    Gauge "pilothouse_raft_applied_index", "Last applied index" => |source| index(source.node().status().applied);
+    Gauge "pilothouse_raft_purged_index", "Index of the last purged log entry" => |source| index(source.node().status().purged);
     Gauge "pilothouse_snapshots_without_room",
         "Snapshots of the log that were skipped since the start because the disk was too full"
-        => |own| own.node().skipped_snapshots();
-    Gauge "pilothouse_failure_tolerance", "Voters that may fail before the controllers accept no more changes; only on the leader" => |own| own.tolerance();
+        => |source| source.node().skipped_snapshots();
+    Gauge "pilothouse_failure_tolerance", "Voters that may fail before the controllers accept no more changes; only on the leader" => |source| source.tolerance();
     Gauge "pilothouse_snapshot_age_seconds", "Age of the newest snapshot"
-        => |own| own.node().snapshot_age().map(|age| age.as_secs_f64());
-    Gauge "pilothouse_log_live_bytes", "Size of the log entries that are not purged" => |own| own.node().log_bytes() as f64;
-    Gauge "pilothouse_log_disk_bytes", "Size of the files of the log" => |own| own.node().log_file_bytes() as f64;
+        => |source| source.node().snapshot_age().map(|age| age.as_secs_f64());
+    Gauge "pilothouse_log_live_bytes", "Size of the log entries that are not purged" => |source| source.node().log_bytes() as f64;
+    Gauge "pilothouse_log_disk_bytes", "Size of the files of the log" => |source| source.node().log_file_bytes() as f64;
     Gauge "pilothouse_list_committed_index", "Index of the committed list, whether it is published or not"
-        => |own| own.sessions.serving.committed().map(|version| version.index as f64);
+        => |source| source.sessions.serving.committed().map(|version| version.index as f64);
     Gauge "pilothouse_list_convergence_seconds", "Time from the commit of the newest list to its last acknowledgement here"
-        => |own| own.convergence_s();
-    Gauge[member] "pilothouse_raft_lag_entries", "Log entries that a member lacks; only on the leader" => |own| own.lags();
-    Gauge[protocol] "pilothouse_sessions_by_protocol", "Live sessions by negotiated protocol" => |own| own.by_protocol();
+        => |source| source.convergence_s();
+    Gauge[member] "pilothouse_raft_lag_entries", "Log entries that a member lacks; only on the leader" => |source| source.lags();
+    Gauge[protocol] "pilothouse_sessions_by_protocol", "Live sessions by negotiated protocol" => |source| source.by_protocol();
     Gauge[state] "pilothouse_sessions_by_list", "Live sessions by their router's list, compared with the committed one"
-        => |own| own.by_list();
+        => |source| source.by_list();
     Gauge[limit] "pilothouse_limit_used", "Use of a named limit"
-        => |own| Reading::series(usage(&own.sessions).into_iter().map(|(what, used, ..)| ([what], used)));
+        => |source| Reading::series(usage(&source.sessions).into_iter().map(|(what, used, ..)| ([what], used)));
     Gauge[limit] "pilothouse_limit_max", "A named limit"
-        => |own| Reading::series(usage(&own.sessions).into_iter().map(|(what, _, most, _)| ([what], most)));
+        => |source| Reading::series(usage(&source.sessions).into_iter().map(|(what, _, most, _)| ([what], most)));
     Gauge[service] "pilothouse_service_down", "1 if a new client of the service would fail; on the leader, or on each voter without one"
-        => |own| own.by_service(|one| (one.health.state == ServiceState::Down).into());
+        => |source| source.by_service(|service| (service.health.state == ServiceState::Down).into());
     Gauge[service, address] "pilothouse_service_address_working",
         "1 if the address of a service is known to work; on the same controllers"
-        => |own| own.by_address(|one| (one.state == ServerState::Working).into());
+        => |source| source.by_address(|server| (server.state == ServerState::Working).into());
     Gauge[service, address] "pilothouse_service_address_failing",
         "1 if the address is in service, and fails its check, is unreachable or is mute; on the same controllers"
-        => |own| own.by_address(|one| (one.state.is_faulty() && one.facts.drain.is_none()).into());
+        => |source| source.by_address(|server| (server.state.is_faulty() && server.facts.drain.is_none()).into());
     Gauge[service, address] "pilothouse_service_address_routers_down",
         "Routers that cannot connect to the address; on the same controllers"
-        => |own| own.by_address(|one| one.facts.down);
+        => |source| source.by_address(|server| server.facts.down);
     Gauge[service, address] "pilothouse_service_address_connections", "Forwarded connections to the address; on the same controllers"
-        => |own| own.by_address(|one| one.connections);
+        => |source| source.by_address(|server| server.connections);
     Gauge[service, address] "pilothouse_service_address_drained", "1 if the address or its host is drained; on the same controllers"
-        => |own| own.by_address(|one| one.facts.drain.is_some().into());
+        => |source| source.by_address(|server| server.facts.drain.is_some().into());
     Gauge[service] "pilothouse_service_routers_cut_off",
         "Routers that can use no healthy server of a service that is not down; on the same controllers"
-        => |own| own.by_service(|one| one.cut_off.as_ref().map_or(0, |group| group.count));
+        => |source| source.by_service(|service| service.cut_off.as_ref().map_or(0, |group| group.count));
     Counter[service, address] "pilothouse_service_address_failures_total",
         "Times that the address has gone from passing its check to failing it; on each controller"
-        => |own| Reading::series(own.sessions.applications.checker.failures());
+        => |source| Reading::series(source.sessions.applications.checker.failures());
 };
 
 pub(crate) fn register(registry: &mut Registry, leader: Leader, sessions: Sessions) {
@@ -91,6 +91,7 @@ fn index(at: Option<LogPosition>) -> u64 {
     at.map_or(0, |at| at.index)
 }
 
+/// What the metrics are read from.
 struct Source {
     leader: Leader,
     sessions: Sessions,
@@ -126,7 +127,7 @@ impl Source {
     fn by_protocol(&self) -> Reading {
         let mut counts: BTreeMap<_, _> = ProtocolRange::SUPPORTED
             .versions()
-            .map(|one| ([one.get()], 0))
+            .map(|version| ([version.get()], 0))
             .collect();
         for session in self.sessions.publisher.sessions() {
             *counts.entry([session.protocol.get()]).or_default() += 1;
@@ -152,14 +153,14 @@ impl Source {
     fn by_service(&self, value: fn(&Service) -> u64) -> Reading {
         let overview = self.sessions.applications.overview.lock();
         let services = overview.services.iter();
-        Reading::series(services.map(|one| ([&one.name], value(one))))
+        Reading::series(services.map(|service| ([&service.name], value(service))))
     }
 
     fn by_address(&self, value: fn(&ListedServer) -> u64) -> Reading {
         let mut series = Vec::new();
         for service in &self.sessions.applications.overview.lock().services {
-            for one in &service.addresses {
-                series.push(([service.name.to_string(), one.address.to_string()], value(one)));
+            for server in &service.addresses {
+                series.push(([service.name.to_string(), server.address.to_string()], value(server)));
             }
         }
         Reading::series(series)

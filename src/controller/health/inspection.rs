@@ -22,7 +22,6 @@ use pilothouse_proto::admin::{Certificate, InspectRequest, Inspection, Probe};
 use pilothouse_proto::router::Diagnosis;
 use pilothouse_raft::RaftRole;
 use pilothouse_rpc::errors::AdminError;
-use pilothouse_rpc::session::LeaderView;
 use pilothouse_tls::{Security, expect_controller};
 
 /// Longest wait for an address of another member, or for a router.
@@ -39,21 +38,19 @@ pub(crate) struct Inspector {
     security: Security,
     config: Arc<ControllerConfig>,
     pub(crate) registry: Arc<Registry>,
-    /// Held while addresses are probed, so that viewers cannot use up this controller's places on other members.
+    /// Held while addresses are probed, so that viewers cannot use up the connections that other members allow this
+    /// controller.
     probing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Inspector {
-    pub(crate) fn new(
-        Sessions {
+    pub(crate) fn new(sessions: Sessions, security: Security, registry: Registry) -> Self {
+        let Sessions {
             serving,
             publisher,
             config,
             ..
-        }: Sessions,
-        security: Security,
-        registry: Registry,
-    ) -> Self {
+        } = sessions;
         let addresses = AddressCheck::new(serving.clone(), security.clone());
         Self {
             serving,
@@ -67,7 +64,8 @@ impl Inspector {
     }
 
     pub(crate) async fn inspect(&self, request: InspectRequest) -> Inspection {
-        let (me, raft) = (self.serving.node().me(), self.serving.node().status());
+        let me = self.serving.node().me();
+        let raft = self.serving.node().status();
         let credentials = self.security.store().map(|store| store.current());
         let certificates = credentials.iter().flat_map(|credentials| credentials.validities());
         let mut inspection = Inspection {
@@ -173,6 +171,30 @@ fn probe(name: String, outcome: Result<(), String>) -> Probe {
     }
 }
 
+fn check_storage(controller: &Inspector) -> Result<(), String> {
+    let node = controller.serving.node();
+    let has_stopped = node.status().role == RaftRole::Stopped;
+    if node.have_files_returned() {
+        Err(STORAGE_RETURNED.into())
+    } else if node.lost_file().is_some() {
+        Err(STORAGE_LOST.into())
+    } else if has_stopped {
+        Err("Raft has stopped; see the log".into())
+    } else {
+        Ok(())
+    }
+}
+
+fn check_leader(controller: &Inspector) -> Result<(), String> {
+    let view = controller.serving.leader();
+    if view.leader.is_some() {
+        return Ok(());
+    }
+    match view.contact_age {
+        Some(age) => Err(format!("no contact to a leader for {} s", age.as_secs())),
+        None => Err("no contact to a leader since the start".into()),
+    }
+}
 fn check_membership(controller: &Inspector) -> Result<(), String> {
     let node = controller.serving.node();
     if controller.serving.is_removed() {
@@ -195,20 +217,9 @@ pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
         Check::new(name, move || run(&controller))
     };
     vec![
-        check("storage", |controller| match controller.serving.node().status().role {
-            _ if controller.serving.node().have_files_returned() => Err(STORAGE_RETURNED.into()),
-            _ if controller.serving.node().lost_file().is_some() => Err(STORAGE_LOST.into()),
-            RaftRole::Stopped => Err("Raft has stopped; see the log".into()),
-            _ => Ok(()),
-        }),
+        check("storage", check_storage),
         check("member", check_membership),
-        check("leader", |controller| match controller.serving.leader() {
-            LeaderView { leader: Some(_), .. } => Ok(()),
-            LeaderView {
-                contact_age: Some(age), ..
-            } => Err(format!("no contact to a leader for {} s", age.as_secs())),
-            LeaderView { contact_age: None, .. } => Err("no contact to a leader since the start".into()),
-        }),
+        check("leader", check_leader),
         check("caught-up", |controller| {
             if controller.serving.stage() > Stage::CatchingUp {
                 Ok(())
@@ -235,15 +246,17 @@ pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
             Some(moved @ Finding::AddressDiffers { .. }) => Err(moved.to_string()),
             _ => Ok(()),
         }),
-        check("maintenance", |controller| match controller.serving.is_drained() {
-            true => Err("this controller is drained; `pilothouse cluster undrain` ends that".into()),
-            false => Ok(()),
+        check("maintenance", |controller| {
+            if controller.serving.is_drained() {
+                return Err("this controller is drained; `pilothouse cluster undrain` ends that".into());
+            }
+            Ok(())
         }),
         check("draining", |controller| {
-            match controller.serving.stage() == Stage::Draining {
-                true => Err("this controller is stopping".into()),
-                false => Ok(()),
+            if controller.serving.stage() == Stage::Draining {
+                return Err("this controller is stopping".into());
             }
+            Ok(())
         }),
     ]
 }

@@ -1,4 +1,4 @@
-//! What this controller finds out about itself and its cluster.
+//! Finds out what is wrong with this controller or its cluster, and reports it as events, metrics and readiness.
 
 pub(crate) mod addresses;
 pub(crate) mod epochs;

@@ -13,6 +13,7 @@ const DEPARTURES_MAX: usize = 20_000;
 
 #[derive(Debug)]
 pub(super) struct Departures {
+    /// For each router, when its last session ended, and that session.
     pub(super) sessions: BTreeMap<RouterId, (Instant, Arc<LiveSession>)>,
     complete_since: Instant,
 }
@@ -27,7 +28,8 @@ impl Default for Departures {
 }
 
 impl Departures {
-    /// At the limit, this forgets the oldest tenth, so that the search for them is rare.
+    /// Remembers an ended session. At the limit, this forgets the oldest tenth at once, so that the search for the
+    /// oldest is rare.
     pub(super) fn add(&mut self, session: Arc<LiveSession>, now: Instant) {
         if self.sessions.len() >= DEPARTURES_MAX {
             let mut ends: Vec<_> = self.sessions.values().map(|(ended, _)| *ended).collect();
@@ -37,7 +39,7 @@ impl Departures {
         self.sessions.insert(session.router.clone(), (now, session));
     }
 
-    /// No router that left within this time is missing.
+    /// How far back the memory is complete: no router that left within this time is missing.
     pub(super) fn complete_for(&self) -> Duration {
         self.complete_since.elapsed()
     }

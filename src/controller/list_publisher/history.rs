@@ -39,7 +39,7 @@ pub(crate) struct CommittedList {
     pub(crate) no_removal_since: Instant,
 }
 
-/// Newest first.
+/// The latest committed lists, newest first.
 #[derive(Debug, Default)]
 pub(super) struct History(pub(super) VecDeque<CommittedList>);
 
@@ -52,8 +52,11 @@ impl History {
         // Only the newest list needs its catalog.
         let before = self.0.front_mut().map(|before| std::mem::take(&mut before.catalog));
         let controllers: Vec<_> = list.controllers().iter().map(|controller| controller.id).collect();
-        let is_kept = |before: &&CommittedList| before.controllers.iter().all(|id| controllers.contains(id));
-        let no_removal_since = self.0.front().filter(is_kept).map(|before| before.no_removal_since);
+        let unshrunk = self
+            .0
+            .front()
+            .filter(|before| before.controllers.iter().all(|id| controllers.contains(id)));
+        let no_removal_since = unshrunk.map(|before| before.no_removal_since);
         self.0.push_front(CommittedList {
             no_removal_since: no_removal_since.unwrap_or_else(Instant::now),
             changes: before.map(|before| catalog.changes_since(&before)).unwrap_or_default(),
@@ -70,7 +73,8 @@ impl History {
         self.0.truncate(LISTS_KEPT_MAX);
     }
 
-    /// The time since the commit. A session that was opened after it says nothing about how fast the list spread.
+    /// Counts an acknowledgement, and returns the time since the list's commit. A session that was `opened` after the
+    /// commit says nothing about how fast the list spread, and does not count.
     pub(super) fn acknowledged(&mut self, version: ListVersion, opened: Instant) -> Option<Duration> {
         let list = self
             .0

@@ -1,4 +1,4 @@
-//! The place of one session or watch in the publisher.
+//! Counts one session or watch towards the publisher's limit for as long as it lasts.
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub struct Subscription {
 #[derive(Debug)]
 enum Owner {
     Session(Arc<LiveSession>),
-    /// The router, if it is known.
+    /// A watch, with its router if that is known.
     Watcher(Option<RouterId>),
 }
 
@@ -42,11 +42,14 @@ impl Drop for Subscription {
         match &self.owner {
             Owner::Watcher(router) => {
                 occupancy.watchers -= 1;
-                let watches = router.clone().map(|router| occupancy.watches.entry(router));
-                if let Some(Entry::Occupied(mut watches)) = watches {
+                if let Some(router) = router
+                    && let Entry::Occupied(mut watches) = occupancy.watches.entry(router.clone())
+                {
                     *watches.get_mut() -= 1;
                     if *watches.get() == 0 {
-                        let ended = LiveSession::new(watches.remove_entry().0, None, "", ProtocolVersion::FLAT, None);
+                        // The end of a router's last watch is remembered like the end of a session.
+                        let (router, _) = watches.remove_entry();
+                        let ended = LiveSession::new(router, None, "", ProtocolVersion::FLAT, None);
                         occupancy.departures.add(ended.into(), Instant::now());
                     }
                 }
@@ -61,6 +64,6 @@ impl Drop for Subscription {
                 }
             }
         }
-        self.publisher.count(&occupancy);
+        self.publisher.update_counts(&occupancy);
     }
 }

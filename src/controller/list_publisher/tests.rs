@@ -8,8 +8,9 @@ use prometheus_client::registry::Registry;
 
 use super::*;
 use pilothouse_domain::fixtures::Draft;
-use pilothouse_domain::ids::BootId;
+use pilothouse_domain::ids::{BootId, ControllerId};
 use pilothouse_domain::negotiation::{ProtocolRange, ProtocolVersion};
+use pilothouse_rpc::errors::NotServing;
 use pilothouse_rpc::list_codec;
 
 /// The list of a cluster of `controllers`, from the membership entry at `log_index`.

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use pilothouse_domain::ids::RouterId;
 
-/// Twice the longest pause of a superseded router.
+/// An id is forgotten after this long without such a session. It is twice the longest pause of a superseded router.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(20 * 60);
 /// Most ids that are tracked.
 const TWINS_MAX: usize = 64;
 
-/// For each id, whether that has happened repeatedly, and when last.
+/// For each id, whether a superseded process has opened a session more than once, and when it last did.
 #[derive(Debug, Default)]
 pub(super) struct Twins(BTreeMap<RouterId, (bool, Instant)>);
 
@@ -22,7 +22,8 @@ impl Twins {
         }
     }
 
-    /// One such session can be the last of a process that is being replaced.
+    /// The ids for which that has happened repeatedly. A single such session can be the last one of a process that is
+    /// being replaced.
     pub(super) fn found(&mut self, now: Instant) -> Vec<RouterId> {
         self.0.retain(|_, (_, last)| now < *last + FORGOTTEN_AFTER);
         let repeated = self.0.iter().filter(|(_, (is_repeated, _))| *is_repeated);

@@ -13,7 +13,7 @@ use pilothouse_rpc::session::Farewell;
 const SESSIONS_PER_READ: usize = 256;
 
 /// Ends the sessions of banned routers, until the node stops.
-pub(crate) async fn follow(node: Node, publisher: std::sync::Arc<ListPublisher>) {
+pub(crate) async fn end_banned_sessions(node: Node, publisher: std::sync::Arc<ListPublisher>) {
     let mut changes = node.access_changes();
     loop {
         changes.borrow_and_update();
@@ -45,9 +45,10 @@ fn end_banned(node: &Node, publisher: &ListPublisher) {
     if node.read(|state| state.banned.is_empty()) {
         return;
     }
-    for some in publisher.sessions().chunks(SESSIONS_PER_READ) {
+    for batch in publisher.sessions().chunks(SESSIONS_PER_READ) {
         let banned: Vec<_> = node.read(|state| {
-            some.iter()
+            batch
+                .iter()
                 .filter(|session| state.banned.contains(&session.router))
                 .cloned()
                 .collect()

@@ -16,7 +16,7 @@ use pilothouse_rpc::session::LiveSession;
 const SESSIONS_PER_READ: usize = 256;
 
 /// Ends the sessions that applied registrations supersede, until the node stops.
-pub(crate) async fn follow(node: Node, publisher: Arc<ListPublisher>) {
+pub(crate) async fn end_duplicates(node: Node, publisher: Arc<ListPublisher>) {
     let mut registered = node.registrations();
     loop {
         let sessions = match registered.recv().await {
@@ -39,9 +39,10 @@ pub(crate) fn is_outdated(state: &ClusterState, session: &LiveSession) -> bool {
 }
 
 fn end_outdated(node: &Node, publisher: &ListPublisher, sessions: &[Arc<LiveSession>]) {
-    for some in sessions.chunks(SESSIONS_PER_READ) {
+    for batch in sessions.chunks(SESSIONS_PER_READ) {
         let outdated: Vec<_> = node.read(|state| {
-            some.iter()
+            batch
+                .iter()
                 .filter(|session| is_outdated(state, session))
                 .cloned()
                 .collect()

@@ -1,6 +1,7 @@
-//! Ends the session of a router when its record is deleted, because a router registers only when a session opens.
+//! Ends the session of a router when its record is deleted. A router registers only when it opens a session, so a
+//! forgotten router that still runs would otherwise stay unregistered.
 //!
-//! A missing record ends no session: a router may never register, or the cluster may be unable to write.
+//! A missing record alone ends no session: a router may never register, or the cluster may be unable to write.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use pilothouse_raft::Node;
 use pilothouse_rpc::session::Farewell;
 
 /// Runs until the node stops.
-pub(crate) async fn follow(node: Node, publisher: Arc<ListPublisher>) {
+pub(crate) async fn end_forgotten_sessions(node: Node, publisher: Arc<ListPublisher>) {
     let mut forgotten = node.forgotten_routers();
     let mut spread_until = Instant::now();
     loop {

@@ -1,4 +1,5 @@
-//! What the router service and each of its sessions share.
+//! What routers call: registration, sessions, watches and enrolment. This file has the state that those calls share,
+//! and [`service`] answers them.
 
 pub(crate) mod bans;
 pub(crate) mod duplicate_sessions;
@@ -24,7 +25,6 @@ use crate::services::Applications;
 use crate::transport::rate_limits::RateLimits;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::negotiation::ProtocolSupport;
-use pilothouse_domain::rate_limit::RateLimited;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_rpc::convert::events::CAPABILITY;
 use pilothouse_rpc::convert::session::PACED;
@@ -93,10 +93,11 @@ impl Routers {
         let node = self.serving.node();
         self.serving.check()?;
         bans::check(node, &session.router)?;
-        let often = |why: RateLimited| NotServing::TooOften {
-            retry_after_ms: why.retry_after_ms,
-        };
-        self.rate_limits.session(&session.router).map_err(often)?;
+        self.rate_limits
+            .session(&session.router)
+            .map_err(|why| NotServing::TooOften {
+                retry_after_ms: why.retry_after_ms,
+            })?;
         if node.read(|state| is_outdated(state, &session)) {
             return self.publisher.subscribe_outdated(session);
         }

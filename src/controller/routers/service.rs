@@ -1,5 +1,9 @@
-//! The gRPC service for routers: `Register`, `Session` and `Watch`. It validates requests, negotiates the protocol, and
-//! admits sessions and watches.
+//! The `RouterControl` gRPC service, which routers call: `Register`, `Session` and `Watch`. It validates requests,
+//! negotiates the protocol, and admits sessions and watches.
+//!
+//! There is no `impl RouterControl` here. tonic's generated server is too slow for sending one list to thousands of
+//! sessions, so `RouterService::serve` takes the calls directly from the controller's own HTTP/2 server.
+//! `transport/server/mod.rs` gives the reason.
 
 use std::sync::Arc;
 
@@ -24,7 +28,8 @@ use pilothouse_rpc::errors::{NotServing, RegisterError};
 use pilothouse_rpc::list_codec::ENDORSEMENTS_BYTES_MAX;
 use pilothouse_rpc::status::incompatible;
 
-/// Largest message in bytes, in both directions. The largest of a controller is a list with its signatures.
+/// Largest message in bytes, in both directions. The largest message that a controller sends is a list with its
+/// signatures.
 pub const ROUTER_MESSAGE_BYTES_MAX: usize = 256 * 1024;
 const _: () = assert!(LIST_BYTES_MAX + ENDORSEMENTS_BYTES_MAX < ROUTER_MESSAGE_BYTES_MAX);
 /// How the paths of this service begin.
@@ -35,7 +40,8 @@ pub(crate) struct RouterService(pub(crate) Arc<Routers>);
 impl RouterService {
     /// Starts to answer a call that the caller is allowed to make.
     pub(crate) fn serve(&self, call: Call) {
-        let (routers, tasks) = (self.0.clone(), &self.0.tasks);
+        let routers = self.0.clone();
+        let tasks = &self.0.tasks;
         match call.path().strip_prefix(PATH_PREFIX) {
             Some("Register") => {
                 let answer = |caller, request| register(routers, caller, request);
@@ -113,14 +119,14 @@ impl Watch {
         let info = routers.info()?;
         let agreed = negotiate(&info.support, &theirs).map_err(|why| incompatible(&why))?;
         // A watch counts for the router in the certificate, even if the request does not state it.
-        let shown = match caller.role() {
-            Some(Role::Router(shown)) => Some(shown.clone()),
+        let certified = match caller.role() {
+            Some(Role::Router(certified)) => Some(certified.clone()),
             _ => None,
         };
-        let router = router.or(shown);
-        router
-            .as_ref()
-            .map_or(Ok(()), |router| bans::check(routers.serving.node(), router))?;
+        let router = router.or(certified);
+        if let Some(router) = &router {
+            bans::check(routers.serving.node(), router)?;
+        }
         Ok(Self {
             _subscription: routers.publisher.subscribe_watcher(router.as_ref())?,
             router,
@@ -130,7 +136,8 @@ impl Watch {
 
     /// Sends the current list and all later ones, until the router or the controller ends the stream.
     async fn run(self, routers: Arc<Routers>, mut replies: Replies) {
-        let (mut lists, mut nonce) = (routers.publisher.published(), 0);
+        let mut lists = routers.publisher.published();
+        let mut nonce = 0;
         lists.mark_changed();
         let mut ended = std::pin::pin!(self.ended(&routers));
         loop {

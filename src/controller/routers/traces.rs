@@ -1,4 +1,5 @@
-//! OpenTelemetry traces of routers that start: their registration through follower, leader and log, and their first list.
+//! Sends OpenTelemetry traces of routers that start. A trace shows the registration on its way through follower, leader
+//! and log, and then the router's first list.
 //!
 //! The id of a trace is the router's boot id, which every controller sees anyway. So no context travels in messages,
 //! also not in the batches that mix many routers, and all controllers sample the same routers.
@@ -23,7 +24,7 @@ const SPANS_WAITING_MAX: usize = 4_096;
 const EXPORT_EVERY: Duration = Duration::from_millis(500);
 const EXPORT_WITHIN: Duration = Duration::from_secs(10);
 
-/// Starts traces. Without a collector it starts none.
+/// Starts traces. It holds the queue of spans and the percentage of sampled routers, or `None` without a collector.
 #[derive(Debug, Clone)]
 pub(crate) struct Traces(Option<(mpsc::Sender<Value>, u8)>);
 
@@ -50,14 +51,15 @@ impl Traces {
     pub(crate) fn start(config: &ControllerConfig, tasks: &Tasks) -> Self {
         Self(config.traces.as_ref().map(|traces| {
             let (spans, waiting) = mpsc::channel(SPANS_WAITING_MAX);
-            tasks.follow("traces", export(traces.clone(), config.name.to_string(), waiting));
+            tasks.spawn_until_stop("traces", export(traces.clone(), config.name.to_string(), waiting));
             (spans, traces.percent)
         }))
     }
 
     /// The top of the trace of a router's start, if it is sampled.
     pub(crate) fn of(&self, router: &RouterId, boot: BootId) -> Option<Parent> {
-        let ((spans, percent), trace) = (self.0.as_ref()?, u128::from_be_bytes(boot.to_bytes()));
+        let (spans, percent) = self.0.as_ref()?;
+        let trace = u128::from_be_bytes(boot.to_bytes());
         (trace % 100 < u128::from(*percent)).then(|| Parent {
             spans: spans.clone(),
             trace,
@@ -134,33 +136,41 @@ async fn export(config: TracesConfig, controller: String, mut waiting: mpsc::Rec
         attribute("service.name", "pilothouse"),
         attribute("service.instance.id", &controller),
     ];
-    let (mut spans, throttle) = (Vec::new(), LogThrottle::new());
+    let mut spans = Vec::new();
+    let throttle = LogThrottle::new();
     while waiting.recv_many(&mut spans, SPANS_WAITING_MAX).await > 0 {
-        let own = json!({ "resource": { "attributes": attributes }, "scopeSpans": [{ "spans": spans }] });
+        let resource = json!({ "resource": { "attributes": attributes }, "scopeSpans": [{ "spans": spans }] });
         spans.clear();
-        let (body, mut failure) = (json!({ "resourceSpans": [own] }).to_string(), None);
-        for attempt in 0..=RETRIES_MAX {
-            let post = async {
-                let stream = webhook_tls::dial(&config.to, config.ca.clone()).await?;
-                post_json(stream, &config.to.authority(), "/v1/traces", body.clone()).await
-            };
-            let posted = tokio::time::timeout(EXPORT_WITHIN, post)
-                .await
-                .unwrap_or_else(|late| Err(late.into()));
-            let is_final = |status: &http::StatusCode| !matches!(status.as_u16(), 429 | 502..=504);
-            let is_busy = !posted.as_ref().is_ok_and(is_final);
-            failure = match posted {
-                Ok(status) => (!status.is_success()).then(|| status.to_string()),
-                Err(error) => Some(error.to_string()),
-            };
-            if !is_busy || attempt == RETRIES_MAX {
-                break;
-            }
-            tokio::time::sleep(EXPORT_EVERY + delay(Backoff::DIAL, attempt + 2, rand::random())).await;
-        }
-        if let Some(failure) = failure.filter(|_| throttle.allow()) {
+        let body = json!({ "resourceSpans": [resource] }).to_string();
+        if let Err(failure) = post_with_retries(&config, body).await
+            && throttle.allow()
+        {
             tracing::warn!(url = %config.to, "dropped spans, check traces.url: {failure}");
         }
         tokio::time::sleep(EXPORT_EVERY).await;
+    }
+}
+
+async fn post_with_retries(config: &TracesConfig, body: String) -> Result<(), String> {
+    let mut attempt = 0;
+    loop {
+        let post = async {
+            let stream = webhook_tls::dial(&config.to, config.ca.clone()).await?;
+            post_json(stream, &config.to.authority(), "/v1/traces", body.clone()).await
+        };
+        let posted = tokio::time::timeout(EXPORT_WITHIN, post)
+            .await
+            .unwrap_or_else(|late| Err(late.into()));
+        let failure = match posted {
+            Ok(status) if status.is_success() => return Ok(()),
+            Ok(status) if !matches!(status.as_u16(), 429 | 502..=504) => return Err(status.to_string()),
+            Ok(status) => status.to_string(),
+            Err(error) => error.to_string(),
+        };
+        if attempt == RETRIES_MAX {
+            return Err(failure);
+        }
+        tokio::time::sleep(EXPORT_EVERY + delay(Backoff::DIAL, attempt + 2, rand::random())).await;
+        attempt += 1;
     }
 }

@@ -40,14 +40,15 @@ use pilothouse_rpc::convert::verdicts::bounded;
 use pilothouse_rpc::session::LiveSession;
 use pilothouse_storage::SideFile;
 
-/// For how long the sums are used although a report has changed, for each session.
+/// After a report has changed, the old sums are still used for this long, multiplied by the number of sessions.
 const SUMS_LAST_PER_SESSION: Duration = Duration::from_micros(100);
 
+/// This controller's services, its checks of them, and the sums of what its routers report about them.
 pub(crate) struct Applications {
     pub(crate) checker: Arc<Checker>,
     /// The configured services. The leader copies them into the list.
     services: Mutex<ServiceAddresses>,
-    /// What this controller saw at its last look; empty while it follows a leader.
+    /// The judgement of all services at the last check; empty while this controller follows a leader.
     pub(crate) overview: Mutex<Overview>,
     publisher: Arc<ListPublisher>,
     /// The sums of the routers' reports, with the list that they are for and the time of their count.
@@ -69,11 +70,14 @@ impl Applications {
         Arc::new(applications)
     }
 
-    /// Checks that stay keep their verdicts.
+    /// Applies the services and checks of a configuration. A check that has not changed keeps its verdicts.
     pub(crate) fn configure(&self, config: &ControllerConfig) {
         self.services.lock().clone_from(&config.services);
-        let replace = |checks: &mut _| std::mem::replace(checks, config.checks.clone()) != config.checks;
-        self.checker.configured.send_if_modified(replace);
+        self.checker.configured.send_if_modified(|checks| {
+            let has_changed = *checks != config.checks;
+            checks.clone_from(&config.checks);
+            has_changed
+        });
     }
 
     pub(crate) fn services(&self) -> ServiceAddresses {
@@ -86,7 +90,7 @@ impl Applications {
         self.has_new_reports.store(true, SeqCst);
     }
 
-    /// Must be called after a session has begun or ended.
+    /// Has the sums counted again. This must be called after a session has begun or ended.
     pub(crate) fn count_again(&self, session: &LiveSession) {
         if session.read(|facts| facts.outputs.is_some()) {
             self.has_new_reports.store(true, SeqCst);
@@ -100,7 +104,7 @@ impl Applications {
         applications
     }
 
-    /// Why the checks of these services do not do what their author meant.
+    /// The services whose checks do not do what their author meant, each with the reason.
     pub(crate) fn ineffective_checks(&self) -> BTreeMap<String, String> {
         let mut found = BTreeMap::new();
         let Some(newest) = self.publisher.newest() else {
@@ -122,7 +126,7 @@ impl Applications {
         found
     }
 
-    /// The sums are cached, so a fleet at rest costs nothing.
+    /// The sums of the routers' reports. They are cached, so that a fleet at rest costs nothing.
     fn sums(&self) -> relay::Applications {
         let Some(newest) = self.publisher.newest() else {
             return relay::Applications::default();
@@ -134,10 +138,10 @@ impl Applications {
             let catalog = Catalog::of(&newest.held().list);
             let mut usage = Usage::new(&catalog, &self.checker.definitions.lock());
             for session in self.publisher.sessions() {
-                let report = session.read(|facts| facts.outputs.as_ref().map(|_| facts.forwarding.clone()));
-                report
-                    .into_iter()
-                    .for_each(|report| usage.add(session.router.as_str(), report.as_deref()));
+                // Only routers with outputs count. One without a report is too old to send any.
+                if let Some(report) = session.read(|facts| facts.outputs.as_ref().map(|_| facts.forwarding.clone())) {
+                    usage.add(session.router.as_str(), report.as_deref());
+                }
             }
             *sums = usage.into_wire();
             *version = Some(newest.held().list.version());

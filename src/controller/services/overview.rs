@@ -1,4 +1,5 @@
-//! Joins what all controllers know about the applications, for operators and guards. Pure. Routers never get it.
+//! Joins what all controllers know about the applications into one overview, for operators and guards. Routers never
+//! get it. Nothing here does I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +40,7 @@ pub(crate) struct Overview {
     pub(super) unresolved: BTreeMap<Address, (ControllerId, String)>,
 }
 
+/// What all controllers and their routers know about one service.
 #[derive(Debug)]
 pub(crate) struct Service {
     pub(crate) name: ServiceName,
@@ -54,6 +56,7 @@ pub(crate) struct Service {
     pub(super) unusable_by_router: BTreeSet<UnusableServers>,
 }
 
+/// What they know about one of its servers.
 #[derive(Debug)]
 pub(crate) struct ListedServer {
     pub(crate) address: Address,
@@ -73,7 +76,8 @@ pub(crate) struct ListedServer {
 }
 
 impl Overview {
-    /// The services that the state has. Its own `drained` follow a drain a moment later.
+    /// The published services of the state, with the hosts that are drained now. The services' own record of those
+    /// follows a drain only a moment later.
     pub(crate) fn listed(state: &ClusterState) -> Services {
         state.services().published().with_drained(state.drained.clone())
     }
@@ -88,44 +92,19 @@ impl Overview {
             .flatten()
             .filter_map(|answer| answer.applications.as_ref())
             .collect();
-        let each = services.providers().into_iter();
+        let providers = services.providers().into_iter();
         let mut overview = Self {
-            services: each
+            services: providers
                 .map(|(name, members)| Service::of(name, &members, services, definitions, &known))
                 .collect(),
-            outdated: largest(known.iter().map(|one| &one.outdated)),
+            outdated: largest(known.iter().map(|applications| &applications.outdated)),
+            differing: differing_checks(&known),
             ..Self::default()
         };
-        let partial = largest(known.iter().map(|one| &one.partial));
-        for group in overview.outdated.iter().chain(&partial) {
-            join(
-                &mut overview.unreporting,
-                group.count,
-                group.examples.iter().map(String::as_str),
-            );
-        }
-        for (id, answer) in answers {
-            let older = answer
-                .as_ref()
-                .filter(|answer| answer.applications.is_none() && answer.count > 0);
-            if let Some(answer) = older {
-                join(
-                    &mut overview.unreporting,
-                    answer.count,
-                    [format!("those of controller {id}").as_str()],
-                );
-            }
-        }
-        let differs = |name: &&String| {
-            known
-                .iter()
-                .any(|one| one.checks.get(*name) != known[0].checks.get(*name))
-        };
-        let checked = known.iter().flat_map(|one| one.checks.keys());
-        overview.differing = checked.filter(differs).filter_map(|name| name.parse().ok()).collect();
+        overview.add_unreporting(&known, answers);
         overview.add_checks(answers);
         overview.add_lost_checks(definitions);
-        if known.iter().all(|own| own.sends_fallback) {
+        if known.iter().all(|applications| applications.sends_fallback) {
             overview.mark_fallbacks();
         }
         overview.add_states();
@@ -133,11 +112,36 @@ impl Overview {
         overview
     }
 
+    /// Finds the routers whose connections are not all counted: old ones, those with a partial report, and all routers
+    /// of an old controller.
+    fn add_unreporting(&mut self, known: &[&Applications], answers: &Answers) {
+        let partial = largest(known.iter().map(|applications| &applications.partial));
+        for group in self.outdated.iter().chain(&partial) {
+            join(
+                &mut self.unreporting,
+                group.count,
+                group.examples.iter().map(String::as_str),
+            );
+        }
+        for (id, answer) in answers {
+            if let Some(answer) = answer
+                && answer.applications.is_none()
+                && answer.count > 0
+            {
+                join(
+                    &mut self.unreporting,
+                    answer.count,
+                    [format!("those of controller {id}").as_str()],
+                );
+            }
+        }
+    }
+
     pub(crate) fn service(&self, name: &ServiceName) -> Option<&Service> {
         self.services.iter().find(|service| service.name == *name)
     }
 
-    /// What the files have made of a service.
+    /// The definition that the controllers' configuration files give a service.
     pub(crate) fn of_files(&self, name: &ServiceName) -> Definition {
         let service = self.service(name);
         let listed = service.iter().flat_map(|service| &service.addresses);
@@ -160,12 +164,13 @@ impl Overview {
 
     /// The servers whose ports the controllers should probe again.
     pub(crate) fn doubted(&self) -> Vec<String> {
-        let all = self.services.iter().flat_map(|service| &service.addresses);
-        let doubted = all.filter(|listed| listed.is_doubted());
+        let servers = self.services.iter().flat_map(|service| &service.addresses);
+        let doubted = servers.filter(|listed| listed.is_doubted());
         doubted.map(|listed| listed.address.to_string()).collect()
     }
 
-    /// A former primary has had a bad status at the port for replicas all along. That is a fault only since its demotion.
+    /// Corrects since when a former primary has been failing the check of a service for replicas. It has had a bad
+    /// status there all along, but that is a fault only since its demotion.
     fn date_failures(&mut self) {
         let with_roles = self.services.iter().filter(|service| service.primary);
         let judged = with_roles
@@ -186,27 +191,28 @@ impl Overview {
 
     fn add_checks(&mut self, answers: &Answers) {
         for (id, answer) in answers {
-            let Some(own) = answer.as_ref().and_then(|answer| answer.applications.as_ref()) else {
+            let Some(applications) = answer.as_ref().and_then(|answer| answer.applications.as_ref()) else {
                 continue;
             };
             for service in self
                 .services
                 .iter_mut()
-                .filter(|service| own.checks.contains_key(service.name.as_str()))
+                .filter(|service| applications.checks.contains_key(service.name.as_str()))
             {
                 service.checked_by.insert(*id);
             }
             for listed in self.services.iter().flat_map(|service| &service.addresses) {
-                if let Some(reason) = own.unresolved.get(&listed.address.to_string()) {
+                if let Some(reason) = applications.unresolved.get(&listed.address.to_string()) {
                     self.unresolved
                         .entry(listed.address.clone())
                         .or_insert((*id, excerpt(reason, REASON_CHARS_MAX)));
                 }
             }
-            if !own.dissent.is_empty() {
-                self.dissenting.insert(*id, excerpt(&own.dissent, 2 * REASON_CHARS_MAX));
+            if !applications.dissent.is_empty() {
+                self.dissenting
+                    .insert(*id, excerpt(&applications.dissent, 2 * REASON_CHARS_MAX));
             }
-            for (name, reason) in own.ineffective.iter().take(CHECKS_MAX) {
+            for (name, reason) in applications.ineffective.iter().take(CHECKS_MAX) {
                 self.ineffective
                     .extend(name.parse().map(|name| (name, excerpt(reason, REASON_CHARS_MAX))));
             }
@@ -223,9 +229,11 @@ impl Overview {
         }
     }
 
+    /// Marks the servers of services without a primary that are the working primary of another service. Routers fall
+    /// back to them.
     fn mark_fallbacks(&mut self) {
-        let all = self.services.iter().flat_map(|service| &service.addresses);
-        let working = all.filter(|listed| listed.facts.is_primary && listed.facts.passes());
+        let servers = self.services.iter().flat_map(|service| &service.addresses);
+        let working = servers.filter(|listed| listed.facts.is_primary && listed.facts.passes());
         let primaries: BTreeSet<_> = working.map(|listed| listed.address.clone()).collect();
         let balanced = self.services.iter_mut().filter(|service| !service.primary);
         for listed in balanced.flat_map(|service| &mut service.addresses) {
@@ -254,13 +262,28 @@ impl Overview {
     }
 }
 
-/// A router has sessions with several controllers, so this is the least number of routers in the groups.
+/// The services for which the controllers have different checks.
+fn differing_checks(known: &[&Applications]) -> BTreeSet<ServiceName> {
+    let mut differing = BTreeSet::new();
+    for name in known.iter().flat_map(|applications| applications.checks.keys()) {
+        let first = known[0].checks.get(name);
+        let differs = known.iter().any(|applications| applications.checks.get(name) != first);
+        if differs && let Ok(name) = name.parse() {
+            differing.insert(name);
+        }
+    }
+    differing
+}
+
+/// Merges the groups that several controllers report. A router has sessions with several controllers, so the counts are
+/// not added up. The result is the least number of routers that the groups can have.
 fn largest<'a>(groups: impl Iterator<Item = &'a Option<RouterGroup>>) -> Option<RouterGroup> {
-    let (mut all, mut count) = (None, 0);
+    let mut merged = None;
+    let mut count = 0;
     for group in groups.flatten() {
         count = group.count.max(count);
         join(
-            &mut all,
+            &mut merged,
             0,
             group
                 .examples
@@ -269,9 +292,9 @@ fn largest<'a>(groups: impl Iterator<Item = &'a Option<RouterGroup>>) -> Option<
                 .filter(|id| RouterId::new(*id).is_ok()),
         );
     }
-    all.map(|all| RouterGroup {
-        count: count.max(all.examples.len() as u64),
-        ..all
+    merged.map(|merged| RouterGroup {
+        count: count.max(merged.examples.len() as u64),
+        ..merged
     })
 }
 
@@ -313,16 +336,19 @@ impl Service {
             }
             addresses.push(listed);
         }
-        addresses.sort_by_key(|one| {
+        addresses.sort_by_key(|listed| {
             (
-                stored.iter().position(|address| *address == one.address),
-                one.members.first().copied(),
+                stored.iter().position(|address| *address == listed.address),
+                listed.members.first().copied(),
             )
         });
         Self {
             cut_off: reachability::cut_off(name.as_str(), known),
             unusable_by_router: reachability::unusable_by_router(name.as_str(), known),
-            is_unconfirmed: !views.is_empty() && !known.iter().any(|own| has_majority(own, name.as_str())),
+            is_unconfirmed: !views.is_empty()
+                && !known
+                    .iter()
+                    .any(|applications| has_majority(applications, name.as_str())),
             primary: definitions
                 .services
                 .get(&name)
@@ -336,19 +362,23 @@ impl Service {
     }
 }
 
-fn has_majority(own: &Applications, name: &str) -> bool {
-    own.decided.iter().any(|decided| decided == name)
+fn has_majority(applications: &Applications, name: &str) -> bool {
+    applications.decided.iter().any(|decided| decided == name)
 }
 
-/// The verdicts on a service. Those that rest on a majority hide those of controllers that are cut off, or of 0.7.
+/// The controllers' verdicts on a service. If any rest on a majority, only those count, because the others come from
+/// controllers that are cut off, or that run 0.7.
 fn views_of<'a>(name: &str, known: &[&'a Applications]) -> Vec<&'a ServiceVerdicts> {
-    let mut sources: Vec<_> = known.iter().filter(|own| has_majority(own, name)).collect();
+    let mut sources: Vec<_> = known
+        .iter()
+        .filter(|applications| has_majority(applications, name))
+        .collect();
     if sources.is_empty() {
         sources.extend(known);
     }
     let views = sources
         .into_iter()
-        .flat_map(|own| &own.verdicts)
+        .flat_map(|applications| &applications.verdicts)
         .flat_map(|all| &all.services);
     views.filter(|view| view.name == name).collect()
 }
@@ -382,7 +412,7 @@ const fn checked(verdict: &Verdict) -> MajorityResult {
 }
 
 impl ListedServer {
-    /// Whether a router contradicts the check, or a new result might make a controller a witness.
+    /// Whether a router contradicts the check, or a new probe might let a controller confirm what the routers see.
     fn is_doubted(&self) -> bool {
         let ServerFacts {
             up,
@@ -391,7 +421,7 @@ impl ListedServer {
             port,
             ..
         } = self.facts;
-        down > 0 || up > 0 && (checked == Some(MajorityResult::NoResponse) || port != Port::Open)
+        down > 0 || (up > 0 && (checked == Some(MajorityResult::NoResponse) || port != Port::Open))
     }
 
     /// What the controllers and their routers see of an address.
@@ -407,17 +437,18 @@ impl ListedServer {
         let verdicts = views
             .iter()
             .flat_map(|view| &view.verdicts)
-            .filter(|one| one.address == text);
-        // Routers use the same rule.
-        let latest = verdicts.clone().min_by_key(|one| one.age_ms);
-        // A controller that has just started knows it for the shortest time.
-        let agreeing = verdicts.filter(|one| Some(checked(one)) == latest.map(checked));
-        let uses = known.iter().flat_map(|one| &one.uses);
+            .filter(|verdict| verdict.address == text);
+        // The newest verdict counts, as it does for routers.
+        let latest = verdicts.clone().min_by_key(|verdict| verdict.age_ms);
+        // The age is the longest among the controllers that agree, because one that has just started has known the
+        // verdict for a shorter time.
+        let agreeing = verdicts.filter(|verdict| Some(checked(verdict)) == latest.map(checked));
+        let uses = known.iter().flat_map(|applications| &applications.uses);
         let uses: Vec<_> = uses
-            .filter(|one| one.service == name.as_str() && one.address == text)
+            .filter(|used| used.service == name.as_str() && used.address == text)
             .collect();
-        let sum = |of: fn(&AddressUse) -> f64| whole(uses.iter().map(|one| of(one)).sum());
-        let verdict_age_ms = agreeing.map(|one| one.age_ms).max().unwrap_or(0);
+        let sum = |share: fn(&AddressUse) -> f64| whole(uses.iter().map(|used| share(used)).sum());
+        let verdict_age_ms = agreeing.map(|verdict| verdict.age_ms).max().unwrap_or(0);
         Self {
             is_still_open: reachability::port(&text, verdict_age_ms, known) == Port::Open,
             drained_since_ms: None,
@@ -425,18 +456,18 @@ impl ListedServer {
                 checked: latest.map(checked),
                 is_primary: named.is_some_and(|view| view.primary_address == text),
                 port: reachability::port(&text, u64::MAX, known),
-                up: sum(|one| one.up - one.mute),
-                mute: sum(|one| one.mute),
-                untried: sum(|one| one.routers - one.up - one.down),
-                down: sum(|one| one.down),
+                up: sum(|used| used.up - used.mute),
+                mute: sum(|used| used.mute),
+                untried: sum(|used| used.routers - used.up - used.down),
+                down: sum(|used| used.down),
                 ..ServerFacts::default()
             },
-            dependent: sum(|one| one.dependent),
-            connections: sum(|one| one.connections),
-            routers: sum(|one| one.routers),
+            dependent: sum(|used| used.dependent),
+            connections: sum(|used| used.connections),
+            routers: sum(|used| used.routers),
             verdict_age_ms,
             reason: latest
-                .map(|one| excerpt(&one.reason, REASON_CHARS_MAX))
+                .map(|verdict| excerpt(&verdict.reason, REASON_CHARS_MAX))
                 .unwrap_or_default(),
             state: ServerState::Unknown,
             address,

@@ -1,4 +1,5 @@
-//! Joins the evidence other than verdicts: the controllers' probes of ports, and what single routers cannot use. Pure.
+//! Joins the evidence about servers that does not come from checks: the controllers' probes of ports, and what single
+//! routers cannot use. Nothing here does I/O.
 
 use std::collections::BTreeSet;
 
@@ -10,18 +11,20 @@ use pilothouse_proto::admin::RouterGroup;
 use pilothouse_proto::relay::Applications;
 use pilothouse_rpc::fleet::EXAMPLES;
 
-/// Rounds a sum of shares. It is not 0 if any report has a part in it, even if a copy of that report is missing.
+/// Rounds a sum of shares to a number of routers. A router reports to several controllers, each of which counts a share
+/// of it. Any share counts as at least one router, even if the other shares are missing.
 pub(super) fn whole(sum: f64) -> u64 {
     // A difference of two sums may leave a rounding error.
-    u64::from((sum.round() as u32).max((sum > 1e-6).into()))
+    let has_share = sum > 1e-6;
+    u64::from((sum.round() as u32).max(has_share.into()))
 }
 
-/// What most of the probes within this time have found. A tie is open, as a tie of checks passes.
+/// What most of the probes within this time have found. With a tie the port counts as open, as a tie of checks passes.
 pub(super) fn port(address: &str, within_ms: u64, known: &[&Applications]) -> Port {
-    let each = known
+    let probes = known
         .iter()
-        .filter_map(|own| own.ports.iter().find(|probe| probe.address == address));
-    let probes: Vec<_> = each.filter(|probe| probe.age_ms <= within_ms).collect();
+        .filter_map(|applications| applications.ports.iter().find(|probe| probe.address == address));
+    let probes: Vec<_> = probes.filter(|probe| probe.age_ms <= within_ms).collect();
     let failed = probes.iter().filter(|probe| !probe.connects).count();
     if probes.is_empty() {
         Port::Unknown
@@ -36,7 +39,7 @@ pub(super) fn port(address: &str, within_ms: u64, known: &[&Applications]) -> Po
 pub(super) fn cut_off(service: &str, known: &[&Applications]) -> Option<RouterGroup> {
     let uses = known
         .iter()
-        .flat_map(|own| &own.services)
+        .flat_map(|applications| &applications.services)
         .filter(|used| used.service == service);
     let count = whole(uses.clone().map(|used| used.cut_off).sum());
     let ids: BTreeSet<_> = uses
@@ -50,32 +53,40 @@ pub(super) fn cut_off(service: &str, known: &[&Applications]) -> Option<RouterGr
     })
 }
 
+/// The different sets of a service's servers that single routers cannot use.
 pub(super) fn unusable_by_router(service: &str, known: &[&Applications]) -> BTreeSet<UnusableServers> {
-    let mut all = BTreeSet::new();
-    for own in known {
-        match own.services.iter().find(|used| used.service == service) {
-            Some(used) => all.extend(used.viewpoints.iter().take(VIEWPOINTS_MAX).map(|one| UnusableServers {
-                down: one.down.iter().flat_map(|text| text.parse()).collect(),
-                mute: one.mute.iter().flat_map(|text| text.parse()).collect(),
-            })),
-            None => all.extend(of_older_controller(service, own)),
+    let mut unusable = BTreeSet::new();
+    for applications in known {
+        match applications.services.iter().find(|used| used.service == service) {
+            Some(used) => {
+                unusable.extend(
+                    used.viewpoints
+                        .iter()
+                        .take(VIEWPOINTS_MAX)
+                        .map(|viewpoint| UnusableServers {
+                            down: viewpoint.down.iter().flat_map(|text| text.parse()).collect(),
+                            mute: viewpoint.mute.iter().flat_map(|text| text.parse()).collect(),
+                        }),
+                )
+            }
+            None => unusable.extend(of_older_controller(service, applications)),
         }
     }
-    all
+    unusable
 }
 
-/// A controller before 0.10 says only on which servers some routers depend.
-fn of_older_controller(service: &str, own: &Applications) -> Vec<UnusableServers> {
-    let uses = own.uses.iter().filter(|used| used.service == service);
-    let mut all = Vec::new();
+/// Derives those sets for a controller before 0.10, which reports only on which servers some routers depend.
+fn of_older_controller(service: &str, applications: &Applications) -> Vec<UnusableServers> {
+    let uses = applications.uses.iter().filter(|used| used.service == service);
+    let mut unusable = Vec::new();
     for needed in uses.clone().filter(|used| used.dependent > 0.0) {
         let down = uses
             .clone()
             .filter(|used| used.down > 0.0 && used.address != needed.address);
-        all.push(UnusableServers {
+        unusable.push(UnusableServers {
             down: down.flat_map(|used| used.address.parse()).collect(),
             mute: BTreeSet::new(),
         });
     }
-    all
+    unusable
 }

@@ -1,4 +1,5 @@
-//! What has lately happened to each server, so that a switchover or a flapping server does not flood the events.
+//! Remembers what has lately happened to each server, so that a switchover or a flapping server does not flood the
+//! events.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,6 +24,7 @@ pub(super) struct Recent {
     primaries: BTreeMap<String, Instant>,
 }
 
+/// The recent history of one server.
 #[derive(Default)]
 struct Course {
     state: ServerState,
@@ -31,7 +33,7 @@ struct Course {
 }
 
 impl Recent {
-    pub(super) fn follow(&mut self, overview: &Overview) {
+    pub(super) fn record(&mut self, overview: &Overview) {
         self.primaries.retain(|_, at| at.elapsed() < DEMOTION_TIMEOUT);
         for address in overview.primaries() {
             self.primaries.insert(address.to_string(), Instant::now());
@@ -41,7 +43,7 @@ impl Recent {
             for listed in service.addresses.iter().filter(|listed| listed.facts.drain.is_none()) {
                 let key = (service.name.to_string(), listed.address.to_string());
                 let mut course = before.remove(&key).unwrap_or_default();
-                course.follow(listed.state);
+                course.record(listed.state);
                 self.courses.insert(key, course);
             }
         }
@@ -77,7 +79,7 @@ impl Recent {
 }
 
 impl Course {
-    fn follow(&mut self, state: ServerState) {
+    fn record(&mut self, state: ServerState) {
         if self.recovered_at.is_some_and(|at| at.elapsed() >= FLAP_INTERVAL) {
             self.recoveries = 0;
         }

@@ -1,4 +1,4 @@
-//! Builds the input of the guard, for every command. Pure.
+//! Builds the situation of a service, on which the guard of every command decides. Nothing here does I/O.
 
 use super::overview::Overview;
 use pilothouse_domain::services::definitions::Definition;
@@ -9,7 +9,7 @@ use pilothouse_proto::admin::{AddressTrial, Recheck};
 use pilothouse_rpc::readiness::result_of;
 
 impl Overview {
-    /// `trials` are in the order of the definition's addresses.
+    /// The situation of a service with this definition. `trials` are in the order of the definition's addresses.
     pub(crate) fn situation(&self, name: &ServiceName, definition: &Definition, trials: &[AddressTrial]) -> Situation {
         let primaries = self.primaries();
         let service = self.service(name);
@@ -30,7 +30,7 @@ impl Overview {
                 address: address.clone(),
                 facts,
                 trial: result_of(trial),
-                connects: trial.connects || is_walled_off && facts.up + facts.mute > 0,
+                connects: trial.connects || (is_walled_off && facts.up + facts.mute > 0),
             });
         }
         Situation {
@@ -43,7 +43,8 @@ impl Overview {
     }
 }
 
-/// For a second look after a wait, takes back the drain of these servers.
+/// The situation as it would be without a drain that the command has begun itself. A command needs that when it checks
+/// again after a wait. `is_taken` says which servers it has drained.
 pub(crate) fn before_drain(
     mut now: Situation,
     recheck: Option<Recheck>,
@@ -52,7 +53,7 @@ pub(crate) fn before_drain(
 ) -> Situation {
     let Some(recheck) = recheck else { return now };
     for server in now.servers.iter_mut().filter(|server| is_taken(&server.address)) {
-        server.facts.drain.take_if(|own| *own == drain);
+        server.facts.drain.take_if(|current| *current == drain);
     }
     if recheck.ignore_single_routers {
         now.unusable_by_router.clear();

@@ -1,4 +1,4 @@
-//! Sums up what the routers of this controller report about their forwarders. Pure.
+//! Sums up what the routers of this controller report about their forwarders. Nothing here does I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +24,8 @@ pub(super) struct Usage<'a> {
 
 #[derive(Default)]
 struct ServiceSums<'a> {
-    /// By address. Drained servers are missing here, but their open connections are still counted.
+    /// The servers in the list, by address. Drained servers are missing here, but their open connections are still
+    /// counted.
     listed: BTreeMap<String, &'a Backend>,
     uses: BTreeMap<String, AddressUse>,
     cut_off: f64,
@@ -61,13 +62,15 @@ impl<'a> Usage<'a> {
     /// Counts a router with outputs. `report` is `None` if it is too old to send one.
     pub(super) fn add(&mut self, router: &str, report: Option<&Forwarding>) {
         let Some(report) = report else {
-            return join(&mut self.outdated, 1, [router]);
+            join(&mut self.outdated, 1, [router]);
+            return;
         };
         if report.partial {
             join(&mut self.partial, 1, [router]);
         }
+        // The router sends the same report to several controllers, so each of them counts only a share of it.
         let share = 1.0 / f64::from(report.copies);
-        for seen in report.addresses.chunk_by(|one, next| one.service == next.service) {
+        for seen in report.addresses.chunk_by(|server, next| server.service == next.service) {
             if let Some(sums) = self.services.get_mut(seen[0].service.as_str()) {
                 sums.add_servers(seen, share);
                 sums.add_faults(router, seen, share);
@@ -76,67 +79,67 @@ impl<'a> Usage<'a> {
     }
 
     pub(super) fn into_wire(self) -> Applications {
-        let mut all = Applications {
+        let mut applications = Applications {
             outdated: self.outdated,
             partial: self.partial,
             ..Applications::default()
         };
         for (service, sums) in self.services {
             for (address, used) in sums.uses.into_iter().filter(|(_, used)| used.routers > 0.0) {
-                all.uses.push(AddressUse {
+                applications.uses.push(AddressUse {
                     service: service.to_owned(),
                     address,
                     ..used
                 });
             }
-            all.services.push(ServiceUse {
+            applications.services.push(ServiceUse {
                 service: service.to_owned(),
                 cut_off: sums.cut_off,
                 examples: sums.examples.into_iter().collect(),
                 viewpoints: sums.viewpoints,
             });
         }
-        all
+        applications
     }
 }
 
 impl ServiceSums<'_> {
     fn add_servers(&mut self, seen: &[ForwardedAddress], share: f64) {
-        let may_work = seen.iter().filter(|one| health(one) != Health::Down);
+        let may_work = seen.iter().filter(|server| health(server) != Health::Down);
         let serving = may_work
-            .filter_map(|one| self.listed.get(&one.address))
+            .filter_map(|server| self.listed.get(&server.address))
             .filter(|backend| !backend.drained);
         let members: Vec<_> = serving.map(|backend| backend.controller).collect();
-        for one in seen {
-            let Some(sums) = self.uses.get_mut(&one.address) else {
+        for server in seen {
+            let Some(sums) = self.uses.get_mut(&server.address) else {
                 continue;
             };
             sums.routers += share;
-            sums.connections += share * one.connections as f64;
-            match health(one) {
+            sums.connections += share * server.connections as f64;
+            match health(server) {
                 Health::Down => sums.down += share,
                 Health::Up | Health::Mute => {
                     sums.up += share;
-                    let owner = self.listed.get(&one.address).map(|backend| backend.controller);
+                    let owner = self.listed.get(&server.address).map(|backend| backend.controller);
                     if members.iter().all(|member| Some(*member) == owner) {
                         sums.dependent += share;
                     }
                 }
                 _ => {}
             }
-            if health(one) == Health::Mute {
+            if health(server) == Health::Mute {
                 sums.mute += share;
             }
         }
     }
 
     fn add_faults(&mut self, router: &str, seen: &[ForwardedAddress], share: f64) {
-        if !seen.iter().any(|one| health(one).is_faulty()) {
+        if !seen.iter().any(|server| health(server).is_faulty()) {
             return;
         }
         let listed: Vec<_> = seen
             .iter()
-            .filter(|one| self.listed.contains_key(&one.address))
+            .filter(|server| self.listed.contains_key(&server.address))
             .collect();
         if is_cut_off(&listed) {
             self.cut_off += share;
@@ -146,13 +149,13 @@ impl ServiceSums<'_> {
             }
         }
         let viewpoint = Viewpoint {
-            down: having(&listed, Health::Down),
-            mute: having(&listed, Health::Mute),
+            down: addresses_with(&listed, Health::Down),
+            mute: addresses_with(&listed, Health::Mute),
         };
         if !self.viewpoints.contains(&viewpoint) {
             self.viewpoints.push(viewpoint);
             self.viewpoints
-                .sort_by_key(|one| std::cmp::Reverse(one.down.len() + one.mute.len()));
+                .sort_by_key(|viewpoint| std::cmp::Reverse(viewpoint.down.len() + viewpoint.mute.len()));
             self.viewpoints.truncate(VIEWPOINTS_MAX);
         }
     }
@@ -162,15 +165,16 @@ fn health(server: &ForwardedAddress) -> Health {
     server.health.parse().unwrap_or(Health::Unknown)
 }
 
-fn having(servers: &[&ForwardedAddress], wanted: Health) -> Vec<String> {
-    let those = servers.iter().filter(|server| health(server) == wanted);
-    those.map(|server| server.address.clone()).collect()
+fn addresses_with(servers: &[&ForwardedAddress], wanted: Health) -> Vec<String> {
+    let matching = servers.iter().filter(|server| health(server) == wanted);
+    matching.map(|server| server.address.clone()).collect()
 }
 
 /// Whether a router can use none of the servers that pass their check, or none at all in a service without a check.
 fn is_cut_off(servers: &[&ForwardedAddress]) -> bool {
-    let mut all = servers.iter().filter_map(|server| verdicts::named(&server.verdict));
-    let best = all.find(|verdict| *verdict == Verdict::Passing);
+    let mut known_verdicts = servers.iter().filter_map(|server| verdicts::named(&server.verdict));
+    // This is `None` if no server passes, and then it selects the servers that have no verdict.
+    let best = known_verdicts.find(|verdict| *verdict == Verdict::Passing);
     let healthy: Vec<_> = servers
         .iter()
         .filter(|server| verdicts::named(&server.verdict) == best)

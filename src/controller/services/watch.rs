@@ -14,9 +14,9 @@ use pilothouse_ops::events::{Event, Events, Kind, Subject};
 
 /// How long a finding must last. A switchover, or an address that one client has found slow, takes less.
 const REPORTED_AFTER: Duration = Duration::from_secs(2);
-/// The same for routers that are cut off. They notice an outage some seconds before the controllers have confirmed it.
+/// That time for routers that are cut off. They notice an outage some seconds before the controllers have confirmed it.
 const CUT_OFF_REPORTED_AFTER: Duration = Duration::from_secs(5);
-/// The same for a server that has just recovered. Shorter failures are reported together, as flapping.
+/// That time for a server that has just recovered. Its shorter failures are reported together, as flapping.
 const RELAPSE_REPORTED_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
@@ -31,22 +31,23 @@ impl ServiceWatch {
         !self.reported.is_empty()
     }
 
-    /// Only a controller that `is_in_charge` raises new conditions.
+    /// Raises and resolves conditions according to the overview. Only a controller that `is_in_charge` raises new ones.
     pub(crate) fn look(&mut self, overview: &Overview, is_in_charge: bool, events: &Events) {
         let before = std::mem::take(&mut self.found_since);
-        self.recent.follow(overview);
+        self.recent.record(overview);
         for finding in findings(overview).into_iter().chain(self.recent.flapping()) {
             let key = (finding.kind(), finding.subject());
             let since = before.get(&key).copied().unwrap_or_else(Instant::now);
             self.found_since.insert(key.clone(), since);
-            if is_in_charge && since.elapsed() >= self.patience(&finding) || self.reported.contains_key(&key) {
+            let is_due = is_in_charge && since.elapsed() >= self.patience(&finding);
+            if is_due || self.reported.contains_key(&key) {
                 self.reported.insert(key, finding.clone());
                 events.raise(finding);
             }
         }
         self.reported.retain(|key, condition| {
-            let lasts =
-                self.found_since.contains_key(key) || overview.services.iter().any(|of| may_last(condition, of));
+            let lasts = self.found_since.contains_key(key)
+                || overview.services.iter().any(|judged| may_last(condition, judged));
             if !lasts {
                 events.resolve(key.0, &key.1);
             }
@@ -69,17 +70,19 @@ impl ServiceWatch {
 }
 
 /// Whether a condition that is no longer found is only hidden, by an outage or by a lack of evidence.
-fn may_last(condition: &Event, of: &Service) -> bool {
+fn may_last(condition: &Event, judged: &Service) -> bool {
     match condition {
         Event::ServiceDown { service, .. } | Event::NoReplica { service, .. } | Event::BackupInUse { service, .. }
-            if service == of.name.as_str() =>
+            if service == judged.name.as_str() =>
         {
-            of.checked && matches!(of.health.state, ServiceState::Down | ServiceState::Unknown)
+            judged.checked && matches!(judged.health.state, ServiceState::Down | ServiceState::Unknown)
         }
-        Event::AddressFailing { service, address, .. } if service == of.name.as_str() => {
-            let mut in_service = of.addresses.iter().filter(|listed| listed.facts.drain.is_none());
-            let own = in_service.find(|listed| listed.address.to_string() == *address);
-            own.is_some_and(|own| own.state.is_faulty() || of.checked && own.state == ServerState::Unknown)
+        Event::AddressFailing { service, address, .. } if service == judged.name.as_str() => {
+            let mut in_service = judged.addresses.iter().filter(|listed| listed.facts.drain.is_none());
+            let server = in_service.find(|listed| listed.address.to_string() == *address);
+            server.is_some_and(|server| {
+                server.state.is_faulty() || (judged.checked && server.state == ServerState::Unknown)
+            })
         }
         _ => false,
     }

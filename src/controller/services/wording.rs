@@ -1,4 +1,4 @@
-//! Puts the judgement of a service into words, once for events and all views. Pure.
+//! Puts the judgement of a service into words, so that events and all views say the same. Nothing here does I/O.
 
 use super::overview::{ListedServer, Service};
 use pilothouse_domain::services::judgement::{MajorityResult, Port, Problem, ServerState};
@@ -65,42 +65,42 @@ impl Service {
                 service,
                 addresses: self.passing(),
             },
-            Problem::OnlyPrimary(at) => Event::NoReplica {
+            Problem::OnlyPrimary(index) => Event::NoReplica {
                 service,
-                address: self.addresses[at].address.to_string(),
+                address: self.addresses[index].address.to_string(),
             },
-            Problem::BackupInUse(at) => Event::BackupInUse {
+            Problem::BackupInUse(index) => Event::BackupInUse {
                 service,
-                address: self.addresses[at].address.to_string(),
+                address: self.addresses[index].address.to_string(),
             },
-            Problem::PrimaryReturning(at) => Event::PrimaryReturning {
+            Problem::PrimaryReturning(index) => Event::PrimaryReturning {
                 service,
-                address: self.addresses[at].address.to_string(),
+                address: self.addresses[index].address.to_string(),
             },
             Problem::RoutersCutOff => Event::RoutersCutOff {
                 service,
                 routers: self.cut_off_routers(),
             },
-            Problem::Faulty(at) => Event::AddressFailing {
+            Problem::Faulty(index) => Event::AddressFailing {
                 service,
-                address: self.addresses[at].address.to_string(),
-                reason: self.addresses[at].fault() + self.doubt(),
+                address: self.addresses[index].address.to_string(),
+                reason: self.addresses[index].fault() + self.doubt(),
             },
         }
     }
 
     fn hint(&self, problem: Problem) -> String {
         match problem {
-            Problem::Down { spare: Some(at), .. } => {
+            Problem::Down { spare: Some(index), .. } => {
                 format!(
                     "run `pilothouse cluster services undrain {}`",
-                    self.addresses[at].address
+                    self.addresses[index].address
                 )
             }
-            Problem::PrimaryReturning(at) => format!(
+            Problem::PrimaryReturning(index) => format!(
                 "no action needed if that server has the backup's writes; otherwise run `pilothouse cluster services \
                  drain {}` now",
-                self.addresses[at].address
+                self.addresses[index].address
             ),
             _ => self.event(problem).hint().to_owned(),
         }
@@ -110,16 +110,16 @@ impl Service {
         let mut parts = match self.health.problems.first().copied() {
             Some(Problem::Down { blamed, spare }) => return format!("has {}", self.outage(blamed, spare)),
             Some(Problem::SeveralPrimaries) => vec![format!("has several primaries: {}", self.passing())],
-            Some(Problem::OnlyPrimary(at)) => {
+            Some(Problem::OnlyPrimary(index)) => {
                 vec![format!(
                     "has no working replica: its clients reach the primary {}",
-                    self.addresses[at].address
+                    self.addresses[index].address
                 )]
             }
             _ => [vec![self.headline()], self.faults()].concat(),
         };
         let drained = self.addresses.iter().filter(|listed| listed.facts.drain.is_some());
-        parts.extend(those(drained, "is drained", "are drained"));
+        parts.extend(name_or_count(drained, "is drained", "are drained"));
         parts.join("; ")
     }
 
@@ -167,12 +167,12 @@ impl Service {
                 _ => {}
             }
         }
-        let mut parts = Vec::from_iter(those(broken, "does not work", "do not work"));
-        parts.extend(those(mute, "is mute", "are mute"));
+        let mut parts = Vec::from_iter(name_or_count(broken, "does not work", "do not work"));
+        parts.extend(name_or_count(mute, "is mute", "are mute"));
         if self.cut_off.is_some() {
             parts.push(format!("{} cannot use it", self.cut_off_routers()));
         } else {
-            parts.extend(those(
+            parts.extend(name_or_count(
                 unreached,
                 "is out of reach for some routers",
                 "are out of reach for some routers",
@@ -191,6 +191,8 @@ impl Service {
         }
     }
 
+    /// Says what the service lacks, and why the `blamed` server does not work. `spare` is a drained server that could
+    /// help.
     fn outage(&self, blamed: usize, spare: Option<usize>) -> String {
         let blamed = &self.addresses[blamed];
         let missing = match blamed.state {
@@ -198,7 +200,7 @@ impl Service {
             ServerState::Unreachable => "reachable primary",
             _ => "primary",
         };
-        let spare = spare.map(|at| format!("; {} is drained", self.addresses[at].address));
+        let spare = spare.map(|index| format!("; {} is drained", self.addresses[index].address));
         format!(
             "no {missing}: {}: {}{}",
             blamed.address,
@@ -221,7 +223,11 @@ impl Service {
 }
 
 /// Names one server, or counts several.
-fn those<'a>(servers: impl IntoIterator<Item = &'a ListedServer>, singular: &str, plural: &str) -> Option<String> {
+fn name_or_count<'a>(
+    servers: impl IntoIterator<Item = &'a ListedServer>,
+    singular: &str,
+    plural: &str,
+) -> Option<String> {
     match &Vec::from_iter(servers)[..] {
         [] => None,
         [only] => Some(format!("{} {singular}", only.address)),

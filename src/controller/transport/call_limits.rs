@@ -3,8 +3,8 @@
 //! Calls that the client cancels early have a separate limit, because a client that resets streams right after opening
 //! them (CVE-2023-44487) causes far more work than it has itself.
 //!
-//! All connections with one certificate share that limit, and those of a router both, or each new connection would
-//! bring a new burst.
+//! All connections with one certificate share the limit of cancelled calls, because each new connection would otherwise
+//! bring a new burst. The connections of a router also share the limit of all calls.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -84,7 +84,7 @@ impl CallLimits {
     }
 
     pub(crate) fn begin(self: &Arc<Self>) -> PendingCall {
-        // An operator's scripts may run many commands at once.
+        // Only routers share this limit among their connections. An operator's scripts may run many commands at once.
         let router = self
             .bearer
             .as_ref()

@@ -14,7 +14,8 @@ pub struct Dialer(pub Security);
 
 impl Dial for Dialer {
     fn dial(&self, to: &Endpoint, whom: Option<ControllerId>) -> DialFuture {
-        let (security, to) = (self.0.clone(), to.clone());
+        let security = self.0.clone();
+        let to = to.clone();
         Box::pin(async move {
             let within = Duration::from_millis(DIAL_MS_MAX);
             let dialed = security

@@ -111,9 +111,8 @@ fn advertised(configured: &[Endpoint], bound: &TcpListener, scheme: Scheme) -> R
     }
     let address = bound.local_addr().map_err(ControllerError::Address)?;
     let endpoint = format!("{}://{address}", scheme.as_str()).parse();
-    Ok(vec![endpoint.map_err(|_| {
-        ControllerError::Address(io::Error::other("it has no port"))
-    })?])
+    let endpoint = endpoint.map_err(|_| ControllerError::Address(io::Error::other("it has no port")))?;
+    Ok(vec![endpoint])
 }
 
 /// A unix socket that only its owner may use; removed when it is dropped.

@@ -1,4 +1,4 @@
-//! Requests to other controllers outside Raft, on their peer ports. `relay` serves them.
+//! Sends requests to other controllers outside Raft, on their peer ports. `daemon/relay.rs` serves them.
 
 use std::time::Duration;
 
@@ -158,20 +158,20 @@ pub(crate) async fn redeem_token(
 /// The live sessions of a controller, or only their number.
 pub(crate) async fn sessions(
     node: &Node,
-    of: ControllerId,
+    member: ControllerId,
     request: SessionsRequest,
     within: Duration,
 ) -> Result<SessionsResponse, Status> {
     if request.count_only {
-        return first_page(node, of, request, within).await;
+        return first_page(node, member, request, within).await;
     }
     // A busy controller needs longer for thousands of sessions. It gets that time if it still answers a short request.
     let probing = async {
         tokio::time::sleep(within / 4).await;
-        first_page(node, of, count_request(), within * 3 / 4).await
+        first_page(node, member, count_request(), within * 3 / 4).await
     };
     tokio::select! {
-        listed = all_pages(node, of, request) => listed,
+        listed = all_pages(node, member, request) => listed,
         Err(silent) = probing => Err(silent),
     }
 }
@@ -184,16 +184,16 @@ pub(crate) fn count_request() -> SessionsRequest {
     }
 }
 
-async fn all_pages(node: &Node, of: ControllerId, request: SessionsRequest) -> Result<SessionsResponse, Status> {
-    in_time(of, LISTING_TIMEOUT, async {
-        let mut pages = ask(node, of, request, LISTING_TIMEOUT).await?;
-        let mut all = pages.message().await?.unwrap_or_default();
+async fn all_pages(node: &Node, member: ControllerId, request: SessionsRequest) -> Result<SessionsResponse, Status> {
+    in_time(member, LISTING_TIMEOUT, async {
+        let mut pages = ask(node, member, request, LISTING_TIMEOUT).await?;
+        let mut whole = pages.message().await?.unwrap_or_default();
         while let Some(mut page) = pages.message().await? {
-            all.sessions.append(&mut page.sessions);
-            all.ended.append(&mut page.ended);
-            all.watching.append(&mut page.watching);
+            whole.sessions.append(&mut page.sessions);
+            whole.ended.append(&mut page.ended);
+            whole.watching.append(&mut page.watching);
         }
-        Ok(all)
+        Ok(whole)
     })
     .await
 }
@@ -201,25 +201,30 @@ async fn all_pages(node: &Node, of: ControllerId, request: SessionsRequest) -> R
 /// The first page of sessions, which also describes the controller.
 async fn first_page(
     node: &Node,
-    of: ControllerId,
+    member: ControllerId,
     request: SessionsRequest,
     within: Duration,
 ) -> Result<SessionsResponse, Status> {
-    let page = in_time(of, within, async {
-        ask(node, of, request, within).await?.message().await
+    let page = in_time(member, within, async {
+        ask(node, member, request, within).await?.message().await
     });
-    page.await?.ok_or_else(|| unreachable(of, &"its response is empty"))
+    page.await?.ok_or_else(|| unreachable(member, &"its response is empty"))
 }
 
 /// How many routers are connected to a controller, and how many of them hold a list. Both are 0 for an older build,
 /// which does not report them. `None` if the controller does not respond.
-pub(crate) async fn holders(node: &Node, of: ControllerId, list_index: u64, within: Duration) -> Option<(u64, u64)> {
+pub(crate) async fn holders(
+    node: &Node,
+    member: ControllerId,
+    list_index: u64,
+    within: Duration,
+) -> Option<(u64, u64)> {
     let request = SessionsRequest {
         count_only: true,
         list_index,
         ..Default::default()
     };
-    let page = first_page(node, of, request, within).await.ok()?;
+    let page = first_page(node, member, request, within).await.ok()?;
     Some(page.holders.map_or((0, 0), |holders| (page.count, holders)))
 }
 
@@ -234,8 +239,8 @@ pub(crate) async fn applied_by_leader(node: &Node, leader: ControllerId, within:
 }
 
 /// The newest state hashes of a controller. `Unimplemented` if its build has none.
-pub(crate) async fn checkpoints(node: &Node, of: ControllerId, within: Duration) -> Result<Checkpoints, Status> {
-    let answer = ask(node, of, CheckpointsRequest::default(), within);
+pub(crate) async fn checkpoints(node: &Node, member: ControllerId, within: Duration) -> Result<Checkpoints, Status> {
+    let answer = ask(node, member, CheckpointsRequest::default(), within);
     Ok(upgrade::checkpoints_from_wire(answer.await?))
 }
 

@@ -99,7 +99,8 @@ impl RateLimits {
         self.refused_enrolments.lock().take(&attempt, self.now_ms()).is_ok()
     }
 
-    /// Admits or rejects a request that may be a guess.
+    /// Admits or rejects an attempt to enrol that may be a guess at a token. `known` says whether the token's id
+    /// exists.
     pub(crate) fn enrolment(&self, token: TokenId, known: bool) -> Result<(), RateLimited> {
         let now_ms = self.now_ms();
         let mut failed = self.failed.lock();

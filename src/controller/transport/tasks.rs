@@ -24,12 +24,13 @@ impl Tasks {
         tokio::spawn(self.watched(name, Box::pin(task)))
     }
 
-    /// The same, as a part of the task of the calling connection.
+    /// Like [`Tasks::spawn`], but the task runs as a part of the task of the calling connection.
     pub(crate) fn spawn_in_connection(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         super::server::connection_task::spawn(self.watched(name, Box::pin(task)));
     }
 
-    /// Has one type for all tasks. Otherwise tokio's code for tasks would be compiled again for each of them.
+    /// Wraps a task so that its panic is recorded. All tasks have one type here, because tokio's code for tasks would
+    /// otherwise be compiled again for each of them.
     fn watched(&self, name: &'static str, task: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         let panicked = self.panicked.clone();
         Box::pin(async move {
@@ -37,24 +38,36 @@ impl Tasks {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
                 tracing::error!(task = name, "a task panicked: the process has to be restarted");
                 // The first panic is the cause; later ones may be consequences.
-                panicked.send_if_modified(|first| first.is_none() && first.replace(name).is_none());
+                panicked.send_if_modified(|first| {
+                    if first.is_some() {
+                        return false;
+                    }
+                    *first = Some(name);
+                    true
+                });
             }
         })
     }
 
     /// Runs a task until it ends by itself or [`Tasks::stop`] is called.
-    pub fn follow(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.follow_boxed(name, Box::pin(task));
+    pub(crate) fn spawn_until_stop(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed_until_stop(name, Box::pin(task));
     }
 
-    fn follow_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+    /// Runs a task until it ends by itself or [`Tasks::stop`] is called. This is the released name of
+    /// `spawn_until_stop`.
+    pub fn follow(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_until_stop(name, task);
+    }
+
+    fn spawn_boxed_until_stop(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         self.spawn(name, async move {
             stop.run_until_cancelled_owned(task).await;
         });
     }
 
-    /// Ends the tasks that were started with [`Tasks::follow`].
+    /// Ends all tasks but those that were started to run until they end by themselves.
     pub fn stop(&self) {
         self.stop.cancel();
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use pilothouse_raft::recovery::Copy;
 use pilothouse_rpc::errors::AdminError;
@@ -16,7 +16,7 @@ pub(super) const COPIES_MAX: usize = 4;
 /// How long a copy waits for a client that lost its connection.
 pub(super) const RESUME_WITHIN: Duration = Duration::from_secs(60);
 
-/// Random, so that no other client can guess it.
+/// The name by which a client resumes a copy. It is random, so that no other client can guess it.
 type Name = [u8; 16];
 
 #[derive(Debug)]
@@ -28,17 +28,19 @@ pub(super) struct Copies {
 #[derive(Debug)]
 struct StoredCopy {
     copy: Copy,
-    /// How many readers resumed the copy. Only the latest one decides when it is removed.
+    /// How many readers have resumed the copy. Only the latest reader decides when the copy is removed.
     reads: u64,
     /// Whether a client is reading the copy now.
     in_use: bool,
     _place: OwnedSemaphorePermit,
 }
 
+/// One client's stream of a copy.
 #[derive(Debug)]
 pub(super) struct Reader {
     pub(super) name: Name,
     pub(super) copy: Copy,
+    /// The number of this reader, which the copy's `reads` equals as long as no later reader has come.
     read: u64,
 }
 
@@ -54,14 +56,18 @@ impl Default for Copies {
 impl Copies {
     /// Reserves the place of another copy. If all are taken, a copy that only waits for its client is removed.
     pub(super) fn reserve(&self) -> Result<OwnedSemaphorePermit, AdminError> {
-        let free = || self.places.clone().try_acquire_owned();
-        let place = free().or_else(|full| {
-            let mut copies = self.kept.lock();
-            let waiting = copies.iter().find(|(_, kept)| !kept.in_use).map(|(name, _)| *name);
-            copies.remove(&waiting.ok_or(full)?);
-            free()
-        });
-        place.map_err(|_: TryAcquireError| AdminError::TooManyCopies { limit: COPIES_MAX })
+        if let Ok(place) = self.places.clone().try_acquire_owned() {
+            return Ok(place);
+        }
+        let mut copies = self.kept.lock();
+        let Some(idle) = copies.iter().find(|(_, kept)| !kept.in_use).map(|(name, _)| *name) else {
+            return Err(AdminError::TooManyCopies { limit: COPIES_MAX });
+        };
+        copies.remove(&idle);
+        self.places
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| AdminError::TooManyCopies { limit: COPIES_MAX })
     }
 
     /// Keeps a new copy for its first reader.
@@ -84,7 +90,8 @@ impl Copies {
         let name = Name::try_from(name).map_err(|_| AdminError::CopyGone)?;
         let mut copies = self.kept.lock();
         let kept = copies.get_mut(&name).ok_or(AdminError::CopyGone)?;
-        (kept.reads, kept.in_use) = (kept.reads + 1, true);
+        kept.reads += 1;
+        kept.in_use = true;
         Ok(Reader {
             name,
             copy: kept.copy.clone(),
@@ -92,13 +99,10 @@ impl Copies {
         })
     }
 
-    /// The reader is done or lost its connection: from now on the copy waits.
-    pub(super) fn rest(&self, reader: &Reader) {
-        if let Some(kept) = self
-            .kept
-            .lock()
-            .get_mut(&reader.name)
-            .filter(|kept| kept.reads == reader.read)
+    /// Notes that the reader is done, or has lost its connection. From now on the copy waits for its client.
+    pub(super) fn mark_idle(&self, reader: &Reader) {
+        if let Some(kept) = self.kept.lock().get_mut(&reader.name)
+            && kept.reads == reader.read
         {
             kept.in_use = false;
         }

@@ -14,14 +14,15 @@ use pilothouse_rpc::errors::AdminError;
 mod copies;
 mod scheduled;
 
-pub(crate) use scheduled::follow;
+pub(crate) use scheduled::save_on_schedule;
 
 use copies::{Copies, RESUME_WITHIN, Reader};
 
-/// Longest wait until this controller has applied what the leader had applied when asked.
+/// The longest wait until this controller has applied everything that the leader had applied at the time of the
+/// request.
 const CURRENT_WITHIN: Duration = Duration::from_secs(10);
-/// Shortest time between two pieces of 1 MiB. A state of a million routers takes half a minute, and writes hardly slow
-/// down meanwhile.
+/// The shortest time between two pieces of 1 MiB. At this pace, a state of a million routers takes half a minute, and
+/// writes hardly slow down meanwhile.
 const PIECE_EVERY: Duration = Duration::from_millis(250);
 /// Pieces of 1 MiB that are buffered for a slow client.
 const PIECES_MAX: usize = 2;
@@ -29,7 +30,7 @@ const PIECES_MAX: usize = 2;
 /// The pieces of a snapshot that an operator saves.
 type Pieces = mpsc::Receiver<Result<SnapshotPiece, AdminError>>;
 
-/// Sends snapshots to operators. Clones share the copies.
+/// Sends snapshots to operators. Its clones share the temporary copies of the state.
 #[derive(Clone)]
 pub(crate) struct Snapshots {
     leader: Leader,
@@ -46,62 +47,69 @@ impl Snapshots {
         }
     }
 
-    /// Sends a snapshot of the state that the whole cluster has agreed on, or with `stale` of the state that is applied
-    /// here. If the request names a copy, the snapshot continues from its offset.
+    /// Sends a snapshot of the state that the whole cluster has agreed on. With `stale`, it sends the state that is
+    /// applied here. If the request names an earlier copy, the snapshot continues from the request's offset.
     pub(crate) async fn send(&self, request: SaveSnapshotRequest) -> Result<Pieces, AdminError> {
         if self.leader.node().me().cluster.is_none() {
             return Err(AdminError::NotMember);
         }
         let reader = if request.copy.is_empty() {
-            self.copy(request.stale).await?
+            self.copy_state(request.stale).await?
         } else {
             self.copies.resume(&request.copy)?
         };
-        let (to, pieces) = mpsc::channel(PIECES_MAX);
+        let (sender, pieces) = mpsc::channel(PIECES_MAX);
         let copies = self.copies.clone();
-        self.tasks.follow("snapshot for an operator", async move {
-            send(&reader, request.offset, to).await;
-            // The copy is kept after the last piece, too: that piece may be lost with the connection, and the client
-            // returns for it.
-            copies.rest(&reader);
+        self.tasks.spawn_until_stop("snapshot for an operator", async move {
+            send_pieces(&reader, request.offset, sender).await;
+            // The copy is kept even after the last piece, because that piece may be lost with the connection. The
+            // client then returns for it.
+            copies.mark_idle(&reader);
             tokio::time::sleep(RESUME_WITHIN).await;
             copies.remove(&reader);
         });
         Ok(pieces)
     }
 
-    async fn copy(&self, stale: bool) -> Result<Reader, AdminError> {
+    async fn copy_state(&self, stale: bool) -> Result<Reader, AdminError> {
         let place = self.copies.reserve()?;
         if !stale {
             self.leader.catch_up(CURRENT_WITHIN).await?;
         }
-        Ok(self
-            .copies
-            .begin(place, self.leader.node().copy_of_state().await.map_err(failed)?))
+        let copy = self.leader.node().copy_of_state().await.map_err(snapshot_failed)?;
+        Ok(self.copies.begin(place, copy))
     }
 }
 
-/// Sends everything from an offset on, unless the client disconnects.
-async fn send(reader: &Reader, offset: u64, to: mpsc::Sender<Result<SnapshotPiece, AdminError>>) {
-    let (mut sent, total_bytes) = (offset, reader.copy.length_bytes());
-    let mut turn = tokio::time::interval(PIECE_EVERY);
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while sent < total_bytes {
-        turn.tick().await;
-        let piece = reader.copy.read(sent).await.map_err(failed);
-        let piece = piece.map(|content| SnapshotPiece {
+/// Sends the copy from `offset` on. It stops early if the client disconnects, or if the copy cannot be read.
+async fn send_pieces(reader: &Reader, mut offset: u64, sender: mpsc::Sender<Result<SnapshotPiece, AdminError>>) {
+    let total_bytes = reader.copy.length_bytes();
+    let mut pace = tokio::time::interval(PIECE_EVERY);
+    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while offset < total_bytes {
+        pace.tick().await;
+        let content = match reader.copy.read(offset).await {
+            Ok(content) => content,
+            Err(error) => {
+                // The client may be gone.
+                let _ = sender.send(Err(snapshot_failed(error))).await;
+                return;
+            }
+        };
+        offset += content.len() as u64;
+        let piece = SnapshotPiece {
             content: content.to_vec(),
             total_bytes,
             copy: reader.name.to_vec(),
-        });
-        sent += piece.as_ref().map_or(total_bytes, |piece| piece.content.len() as u64);
-        if to.send(piece).await.is_err() {
+        };
+        drop(content);
+        if sender.send(Ok(piece)).await.is_err() {
             return;
         }
     }
 }
 
-fn failed(why: impl std::fmt::Display) -> AdminError {
+fn snapshot_failed(why: impl std::fmt::Display) -> AdminError {
     AdminError::StepFailed {
         step: "the snapshot".to_owned(),
         reason: why.to_string(),

@@ -1,7 +1,7 @@
-//! Backups: snapshots that a controller saves on a schedule.
+//! Saves backups, which are snapshots that a controller writes on a schedule.
 //!
-//! Each snapshot is checked before the oldest one is removed. A command of the operator then copies it to another host,
-//! because a backup beside the cluster is lost with it.
+//! Each snapshot is checked before the oldest one is removed. The operator's command `after_save` then copies it to
+//! another host, because a backup beside the cluster is lost with the cluster.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -34,7 +34,7 @@ const AGAIN: Backoff = Backoff {
 const MEMBER_LOOK: Duration = Duration::from_secs(5);
 
 /// Saves snapshots on schedule; never returns.
-pub(crate) async fn follow(
+pub(crate) async fn save_on_schedule(
     leader: Leader,
     backup: BackupConfig,
     name: ControllerName,
@@ -48,45 +48,47 @@ pub(crate) async fn follow(
         }
     };
     // Controllers of several clusters may share a name and a directory.
-    let begin = format!("pilothouse-{}-{name}-", cluster.split('-').next().unwrap_or_default());
+    let prefix = format!("pilothouse-{}-{name}-", cluster.split('-').next().unwrap_or_default());
     let files = BackupFiles {
         dir: backup.dir.clone(),
-        begin,
+        prefix,
     };
-    let before = files.newest().ok().flatten();
-    if let Some(before) = before.as_ref().filter(|_| backup.after_save.is_none()) {
-        metrics.backed_up(before.at);
+    let newest = files.newest().ok().flatten();
+    if let Some(newest) = &newest
+        && backup.after_save.is_none()
+    {
+        metrics.backed_up(newest.at);
     }
-    let mut wait = before.as_ref().map_or(Duration::ZERO, |before| {
-        due_in(before.at, SystemTime::now(), backup.every)
+    let mut wait = newest.as_ref().map_or(Duration::ZERO, |newest| {
+        due_in(newest.at, SystemTime::now(), backup.every)
     });
-    // It is unknown whether the command succeeded before the restart, so it runs again.
-    let mut unsent = before.filter(|_| backup.after_save.is_some());
+    // It is unknown whether `after_save` succeeded before the restart, so it runs again.
+    let mut unsent = if backup.after_save.is_some() { newest } else { None };
     if unsent.is_some() {
         wait = Duration::ZERO;
     }
-    let mut failed = 0;
+    let mut failures = 0;
     loop {
         tokio::time::sleep(wait).await;
         let taken = back_up(&leader, &events, &backup, &files, &mut unsent).await;
         wait = match taken {
             Ok(saved) => {
-                failed = 0;
+                failures = 0;
                 metrics.backed_up(saved);
                 events.resolve(Kind::BackupFailed, &Subject::Itself);
                 due_in(saved, SystemTime::now(), backup.every)
             }
             Err(message) => {
-                failed += 1;
+                failures += 1;
                 events.raise(Event::BackupFailed { message });
-                retry::delay(AGAIN, failed - 1, leader.node().random()).min(backup.every)
+                retry::delay(AGAIN, failures - 1, leader.node().random()).min(backup.every)
             }
         };
     }
 }
 
-/// Saves a snapshot, unless the last one still waits for its command, and runs the command. Returns the snapshot's
-/// time.
+/// Saves a snapshot, and runs `after_save` for it. `unsent` holds a snapshot whose command has not succeeded yet, which
+/// is used instead of a new one until the next is due. Returns the snapshot's time.
 async fn back_up(
     leader: &Leader,
     events: &Events,
@@ -120,21 +122,9 @@ struct SavedSnapshot {
 async fn save(leader: &Leader, events: &Events, files: &BackupFiles, keep: usize) -> Result<SavedSnapshot, String> {
     leader.catch_up(CURRENT_WITHIN).await.map_err(|why| why.to_string())?;
     let copy = leader.node().copy_of_state().await.map_err(|why| why.to_string())?;
-    let (files, dir) = (files.clone(), files.dir.clone());
-    let saving = move || {
-        let at = SystemTime::now();
-        let file = files.dir.join(files.name_at(at));
-        files
-            .remove_unfinished()
-            .map_err(|why| format!("{}: {why}", files.dir.display()))?;
-        copy.save_as(&file).map_err(|why| why.to_string())?;
-        tracing::info!(file = %file.display(), "saved a snapshot of the cluster");
-        if let Err(why) = files.keep_with(&file, keep) {
-            tracing::warn!(dir = %files.dir.display(), %why, "cannot remove older backups");
-        }
-        Ok(SavedSnapshot { file, at })
-    };
-    let mut saving = tokio::task::spawn_blocking(saving);
+    let dir = files.dir.clone();
+    let files = files.clone();
+    let mut saving = tokio::task::spawn_blocking(move || write_backup(&files, &copy, keep));
     let saved = match tokio::time::timeout(SAVE_MAX, &mut saving).await {
         Ok(saved) => saved,
         // A thread that waits for a disk cannot be stopped, and a second one would wait, too.
@@ -148,18 +138,37 @@ async fn save(leader: &Leader, events: &Events, files: &BackupFiles, keep: usize
     saved.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))
 }
 
+/// Writes the snapshot file, and then removes all but the newest `keep` backups. It blocks.
+fn write_backup(
+    files: &BackupFiles,
+    copy: &pilothouse_raft::recovery::Copy,
+    keep: usize,
+) -> Result<SavedSnapshot, String> {
+    let at = SystemTime::now();
+    let file = files.dir.join(files.name_at(at));
+    files
+        .remove_unfinished()
+        .map_err(|why| format!("{}: {why}", files.dir.display()))?;
+    copy.save_as(&file).map_err(|why| why.to_string())?;
+    tracing::info!(file = %file.display(), "saved a snapshot of the cluster");
+    if let Err(why) = files.keep_with(&file, keep) {
+        tracing::warn!(dir = %files.dir.display(), %why, "cannot remove older backups");
+    }
+    Ok(SavedSnapshot { file, at })
+}
+
 /// Time until the next snapshot, given the time of the last one. After the clock was set back, it is at most the usual
 /// interval.
 fn due_in(saved: SystemTime, now: SystemTime, every: Duration) -> Duration {
     every.saturating_sub(now.duration_since(saved).unwrap_or_default())
 }
 
-/// The backups of one controller. Others may keep theirs in the same directory.
+/// The backups of one controller. Other controllers may keep theirs in the same directory.
 #[derive(Debug, Clone)]
 struct BackupFiles {
     dir: PathBuf,
     /// Prefix of their names.
-    begin: String,
+    prefix: String,
 }
 
 impl BackupFiles {
@@ -167,10 +176,11 @@ impl BackupFiles {
     fn name_at(&self, at: SystemTime) -> String {
         let since_1970 = at.duration_since(UNIX_EPOCH).unwrap_or_default();
         let at = OffsetDateTime::UNIX_EPOCH + since_1970;
-        let (date, time) = (at.date(), at.time());
+        let date = at.date();
+        let time = at.time();
         format!(
             "{}{:04}{:02}{:02}T{:02}{:02}{:02}Z.snapshot",
-            self.begin,
+            self.prefix,
             date.year(),
             u8::from(date.month()),
             date.day(),
@@ -180,17 +190,16 @@ impl BackupFiles {
         )
     }
 
-    /// Whether a file is one of these, and not, for example, one of `edge-1-2` where this is `edge-1`.
+    /// Whether a file is a backup of this controller. The prefix alone does not show that, because the backups of
+    /// `edge-1-2` begin with the prefix of `edge-1`.
     fn is_own(&self, name: &OsStr) -> bool {
         const FORM: &str = "00000000T000000Z.snapshot";
-        let time = name.to_str().and_then(|name| name.strip_prefix(&self.begin));
-        time.is_some_and(|time| {
-            time.len() == FORM.len()
-                && time
-                    .chars()
-                    .zip(FORM.chars())
-                    .all(|(is, form)| is == form || form == '0' && is.is_ascii_digit())
-        })
+        let Some(time) = name.to_str().and_then(|name| name.strip_prefix(&self.prefix)) else {
+            return false;
+        };
+        let mut pairs = time.chars().zip(FORM.chars());
+        time.len() == FORM.len()
+            && pairs.all(|(found, expected)| found == expected || (expected == '0' && found.is_ascii_digit()))
     }
 
     /// The complete snapshots, oldest first.
@@ -245,7 +254,7 @@ mod tests {
     fn files(dir: &Path) -> BackupFiles {
         BackupFiles {
             dir: dir.to_path_buf(),
-            begin: "pilothouse-edge-1-".to_owned(),
+            prefix: "pilothouse-edge-1-".to_owned(),
         }
     }
 

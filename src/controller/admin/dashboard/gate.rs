@@ -1,5 +1,5 @@
-//! Who may use the dashboard. A browser presents its certificate for any page that asks it to, so the certificate alone
-//! does not show that the operator wants a request.
+//! Decides who may use the dashboard. A browser presents its certificate for any page that asks it to, so the
+//! certificate alone does not show that the operator wants a request.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use pilothouse_domain::access::{self, Access, Denial};
 use pilothouse_raft::Node;
 
 const TOKEN_HEADER: &str = "x-pilothouse-token";
-/// No inline script or style, nothing from other hosts, and no frame around the page.
+/// This policy allows no inline script or style, nothing from other hosts, and no frame around the page.
 const CONTENT_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 const NO_CERTIFICATE: &str = "<!doctype html><html lang=en><title>Pilothouse</title>\
@@ -57,22 +57,25 @@ impl Gate {
 
     fn grant(&self, access: Access, extensions: &Extensions) -> Result<Access, Denial> {
         let caller = caller(extensions);
-        let status = |role| self.node.read(|state| state.identity_status(role, caller.made_s()));
-        access::grant(access, &caller, caller.role().map(status).unwrap_or_default())
+        let status = match caller.role() {
+            Some(role) => self.node.read(|state| state.identity_status(role, caller.made_s())),
+            None => Default::default(),
+        };
+        access::grant(access, &caller, status)
     }
 
-    /// The owner of any other name could point it at this controller, and so read it from a page of theirs.
-    fn is_own(&self, host: &str) -> bool {
+    /// Whether the `Host` header names this controller. The owner of any other name could point that name at this
+    /// controller, and then read the dashboard from a page of their own.
+    fn is_own_host(&self, host: &str) -> bool {
         host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             || self.hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
     }
 
     fn check(&self, request: &Request) -> Result<(), Problem> {
-        let forbidden = |reason, message: &str, hint| Problem::new(StatusCode::FORBIDDEN, reason, message, hint);
-        let host = text(request.headers(), "host").unwrap_or_default();
+        let host = header_text(request.headers(), "host").unwrap_or_default();
         if !host
             .parse::<Authority>()
-            .is_ok_and(|authority| self.is_own(authority.host()))
+            .is_ok_and(|authority| self.is_own_host(authority.host()))
         {
             return Err(forbidden(
                 "wrong_host",
@@ -80,7 +83,7 @@ impl Gate {
                 "add it to dashboard_hosts",
             ));
         }
-        if text(request.headers(), "origin")
+        if header_text(request.headers(), "origin")
             .is_some_and(|origin| origin.split_once("://").is_none_or(|(_, from)| from != host))
         {
             return Err(forbidden(
@@ -99,7 +102,8 @@ impl Gate {
                 )
             })?;
         // Hashes are compared, so that the time reveals nothing about the token.
-        if acts && text(request.headers(), TOKEN_HEADER).map(Sha256::digest) != Some(Sha256::digest(&self.token)) {
+        if acts && header_text(request.headers(), TOKEN_HEADER).map(Sha256::digest) != Some(Sha256::digest(&self.token))
+        {
             return Err(forbidden(
                 "wrong_token",
                 "the request lacks the token of /api/v1/session",
@@ -110,19 +114,25 @@ impl Gate {
     }
 }
 
-fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
+fn forbidden(reason: &str, message: &str, hint: &str) -> Problem {
+    Problem::new(StatusCode::FORBIDDEN, reason, message, hint)
+}
+
+fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
-fn is_lost_browser(request: &Request) -> bool {
-    let wants_page = text(request.headers(), "accept").is_some_and(|kinds| kinds.starts_with("text/html"));
+fn is_browser_without_certificate(request: &Request) -> bool {
+    let wants_page = header_text(request.headers(), "accept").is_some_and(|kinds| kinds.starts_with("text/html"));
     wants_page && caller(request.extensions()).is_stranger()
 }
 
 pub(super) async fn admit(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
     let mut response = match gate.check(&request) {
         Ok(()) => next.run(request).await,
-        Err(_) if is_lost_browser(&request) => (StatusCode::FORBIDDEN, Html(NO_CERTIFICATE)).into_response(),
+        Err(_) if is_browser_without_certificate(&request) => {
+            (StatusCode::FORBIDDEN, Html(NO_CERTIFICATE)).into_response()
+        }
         Err(problem) => problem.into_response(),
     };
     let headers = [

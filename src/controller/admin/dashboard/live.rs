@@ -13,7 +13,7 @@ use tokio_stream::wrappers::WatchStream;
 
 use crate::transport::tasks::Tasks;
 
-/// A value that is fetched again and again while a browser follows it.
+/// A value that is fetched again and again while a browser subscribes to it.
 #[derive(Clone)]
 pub(super) struct Feed {
     name: &'static str,
@@ -21,7 +21,8 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    /// `fetch` returns JSON. `pause` gives the time until the next call from the time that the last one took.
+    /// Starts the task that fetches the value. `fetch` returns JSON. `pause` computes the time until the next call from
+    /// the time that the last call took.
     pub(super) fn start(
         name: &'static str,
         tasks: &Tasks,
@@ -33,7 +34,7 @@ impl Feed {
             newest: watch::Sender::new(None),
         };
         let newest = feed.newest.clone();
-        tasks.follow("dashboard", async move {
+        tasks.spawn_until_stop("dashboard", async move {
             loop {
                 let began = Instant::now();
                 let value = if newest.is_closed() {
@@ -49,7 +50,7 @@ impl Feed {
     }
 
     /// A browser that reads slowly gets the newest value, not a queue.
-    pub(super) fn follow(&self) -> impl Stream<Item = Event> + use<> {
+    pub(super) fn subscribe(&self) -> impl Stream<Item = Event> + use<> {
         let name = self.name;
         WatchStream::new(self.newest.subscribe()).filter_map(move |json| Some(Event::default().event(name).data(json?)))
     }

@@ -1,4 +1,5 @@
-//! The dashboard and its JSON API. They call the service for operators, so they can do nothing that it cannot.
+//! The dashboard and its JSON API. Its handlers call the admin service, so they can do nothing that the admin service
+//! cannot.
 
 mod gate;
 mod live;
@@ -40,14 +41,14 @@ use pilothouse_proto::admin::{
 };
 use pilothouse_rpc::convert::events::concerns;
 
-/// Most streams of server-sent events, so that they leave room on the port for probes.
+/// The most streams of server-sent events. The limit leaves room on the port for health probes.
 const STREAMS_MAX: usize = 12;
-/// Pause between two looks at the members. A new leader is shown within two seconds.
+/// The pause between two requests for the cluster's status. A new leader is shown within two seconds.
 const STATUS_EVERY: Duration = Duration::from_millis(300);
 /// Shortest pause between two counts of the routers. A large fleet is counted for at most a fifth of the time.
 const FLEET_EVERY: Duration = Duration::from_secs(1);
 
-/// Path, media type and content.
+/// The static files, each with its path, media type and content.
 const FILES: [(&str, &str, &str); 4] = [
     ("/", "text/html; charset=utf-8", include_str!("index.html")),
     (
@@ -85,26 +86,27 @@ pub(crate) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: C
             "cluster",
             &admin.tasks,
             |_| STATUS_EVERY,
-            move || for_status.clone().cluster_with_problems().map(text).boxed(),
+            move || for_status.clone().cluster_with_problems().map(report_as_json).boxed(),
         ),
         Feed::start(
             "fleet",
             &admin.tasks,
             |took| FLEET_EVERY.max(took * 4),
-            move || for_fleet.clone().fleet().map(text).boxed(),
+            move || for_fleet.clone().fleet().map(report_as_json).boxed(),
         ),
     ];
-    let file = |routes: Router<_>, (path, kind, content)| routes.route(path, get(([(CONTENT_TYPE, kind)], content)));
-    FILES
-        .into_iter()
-        .fold(Router::new(), file)
+    let mut routes = Router::new();
+    for (path, media_type, content) in FILES {
+        routes = routes.route(path, get(([(CONTENT_TYPE, media_type)], content)));
+    }
+    routes
         .route("/api/v1/session", get(session))
         .route("/api/v1/cluster", get(cluster))
         .route("/api/v1/fleet", get(fleet))
         .route("/api/v1/routers", get(routers))
         .route("/api/v1/events", get(events))
-        .route("/api/v1/events/stream", get(follow_events))
-        .route("/api/v1/live", get(follow_all))
+        .route("/api/v1/events/stream", get(stream_events))
+        .route("/api/v1/live", get(stream_live_updates))
         .route("/api/v1/actions", post(act))
         .route_layer(middleware::from_fn_with_state(gate.clone(), gate::admit))
         .with_state(Arc::new(Dashboard {
@@ -117,20 +119,21 @@ pub(crate) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: C
         }))
 }
 
-async fn session(this: Shared, extensions: Extensions) -> Json<Value> {
-    let (controller, token) = (&this.admin.sessions.config.name, this.gate.token_for(&extensions));
+async fn session(dashboard: Shared, extensions: Extensions) -> Json<Value> {
+    let controller = &dashboard.admin.sessions.config.name;
+    let token = dashboard.gate.token_for(&extensions);
     Json(json!({ "caller": caller(&extensions).to_string(), "controller": controller, "token": token }))
 }
 
-async fn cluster(this: Shared) -> Answer {
-    Ok(Json(this.reports.clone().cluster().await?))
+async fn cluster(dashboard: Shared) -> Answer {
+    Ok(Json(dashboard.reports.clone().cluster().await?))
 }
 
-async fn fleet(this: Shared) -> Answer {
-    Ok(Json(this.reports.clone().fleet().await?))
+async fn fleet(dashboard: Shared) -> Answer {
+    Ok(Json(dashboard.reports.clone().fleet().await?))
 }
 
-fn text(report: Result<Value, tonic::Status>) -> String {
+fn report_as_json(report: Result<Value, tonic::Status>) -> String {
     report
         .unwrap_or_else(|status| json!({ "problem": Problem::from(status) }))
         .to_string()
@@ -147,7 +150,7 @@ struct Search {
 }
 
 async fn routers(
-    this: Shared,
+    dashboard: Shared,
     Query(Search {
         id,
         state,
@@ -162,7 +165,7 @@ async fn routers(
         controller,
         ..RouterFilter::default()
     });
-    let page = this
+    let page = dashboard
         .admin
         .find_routers(Request::new(FindRoutersRequest { filter, after, limit }))
         .await?;
@@ -176,8 +179,9 @@ struct EventFilter {
     since_ms: u64,
 }
 
-async fn events(this: Shared, Query(filter): Query<EventFilter>) -> Answer {
-    let (mut pages, mut all) = (this.events(filter, false).await?, EventsResponse::default());
+async fn events(dashboard: Shared, Query(filter): Query<EventFilter>) -> Answer {
+    let mut pages = dashboard.events(filter, false).await?;
+    let mut all = EventsResponse::default();
     while let Some(mut page) = pages.next().await {
         all.events.append(&mut page.events);
         all.dropped += page.dropped;
@@ -188,25 +192,26 @@ async fn events(this: Shared, Query(filter): Query<EventFilter>) -> Answer {
     Ok(Json(json!(all)))
 }
 
-async fn follow_events(this: Shared, Query(filter): Query<EventFilter>) -> Result<Response, Problem> {
-    this.stream(this.events(filter, true).await?.map(as_event).boxed())
+async fn stream_events(dashboard: Shared, Query(filter): Query<EventFilter>) -> Result<Response, Problem> {
+    dashboard.stream(dashboard.events(filter, true).await?.map(as_event).boxed())
 }
 
 const EVENTS_RETRY: Duration = Duration::from_secs(1);
 
-async fn follow_all(this: Shared) -> Result<Response, Problem> {
+async fn stream_live_updates(dashboard: Shared) -> Result<Response, Problem> {
     // The rest of the page works without events, for example while this controller is no member yet.
-    let dashboard = this.0.clone();
+    let subscriber = dashboard.0.clone();
     let subscribed = async move {
         loop {
-            match dashboard.events(EventFilter::default(), true).await {
+            match subscriber.events(EventFilter::default(), true).await {
                 Ok(events) => return events,
                 Err(_) => tokio::time::sleep(EVENTS_RETRY).await,
             }
         }
     };
     let events = stream::once(subscribed).flatten().map(as_event).boxed();
-    this.stream(stream::select_all(this.feeds.iter().map(|feed| feed.follow().boxed()).chain([events])).boxed())
+    let feeds = dashboard.feeds.iter().map(|feed| feed.subscribe().boxed());
+    dashboard.stream(stream::select_all(feeds.chain([events])).boxed())
 }
 
 fn as_event(page: EventsResponse) -> Event {
@@ -232,17 +237,18 @@ impl Dashboard {
         Ok(filtered.boxed())
     }
 
+    /// Responds with a stream of server-sent events, which ends when the controller stops.
     fn stream(&self, events: BoxStream<'static, Event>) -> Result<Response, Problem> {
-        let message = format!("{STREAMS_MAX} clients follow this controller, which is its limit");
-        let full = |_| {
-            Problem::new(
+        let Ok(place) = self.streams.clone().try_acquire_owned() else {
+            let message = format!("{STREAMS_MAX} clients follow this controller, which is its limit");
+            return Err(Problem::new(
                 StatusCode::TOO_MANY_REQUESTS,
                 "too_many_streams",
                 &message,
                 "use another one",
-            )
+            ));
         };
-        let place = self.streams.clone().try_acquire_owned().map_err(full)?;
+        // The stream keeps its place until it is dropped.
         let end = self.stop.clone().cancelled_owned().map(move |()| drop(place));
         Ok(Sse::new(events.take_until(end).map(Ok::<_, Infallible>)).into_response())
     }
@@ -269,7 +275,7 @@ enum Verb {
 
 /// Responds with the plan, or with `null` if the action has none.
 async fn act(
-    this: Shared,
+    dashboard: Shared,
     extensions: Extensions,
     Json(Action {
         action,
@@ -277,7 +283,7 @@ async fn act(
         dry_run,
     }): Json<Action>,
 ) -> Result<Json<Option<ChangePlan>>, Problem> {
-    // With the caller, whom the audit trail names.
+    // The request keeps the extensions, because they hold the caller whom the audit trail names.
     let request = Request::from_parts(MetadataMap::new(), extensions, ());
     let change = match action {
         Verb::Promote => Change::Promote(controller),
@@ -285,7 +291,8 @@ async fn act(
         Verb::Remove => Change::Remove(controller),
         Verb::Transfer => {
             if !dry_run {
-                this.admin
+                dashboard
+                    .admin
                     .transfer(request.map(|()| TransferRequest { to: controller }))
                     .await?;
             }
@@ -299,7 +306,7 @@ async fn act(
                 ..DrainRequest::default()
             };
             return Ok(Json(Some(
-                this.admin.drain(request.map(|()| drain)).await?.into_inner(),
+                dashboard.admin.drain(request.map(|()| drain)).await?.into_inner(),
             )));
         }
     };
@@ -308,9 +315,10 @@ async fn act(
         ..ChangeRequest::default()
     });
     if dry_run {
-        return Ok(Json(Some(this.admin.plan_change(request).await?.into_inner())));
+        return Ok(Json(Some(dashboard.admin.plan_change(request).await?.into_inner())));
     }
-    this.admin
+    dashboard
+        .admin
         .change(request)
         .await?
         .into_inner()

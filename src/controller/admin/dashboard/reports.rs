@@ -18,10 +18,10 @@ use pilothouse_proto::admin::{RouterFilter, StatusRequest, StatusResponse, Upgra
 use pilothouse_rpc::problems;
 use pilothouse_rpc::problems::routers::Fleet;
 
-/// Oldest count of the routers from which problems are listed. An open page renews the count much sooner.
+/// Problems are listed from a count of the routers that is at most this old. An open page renews the count much sooner.
 const COUNT_AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Clones share the last count of the routers, which costs too much to repeat with each look at the members.
+/// Clones share the last count of the routers, which costs too much to repeat for each status of the cluster.
 #[derive(Clone)]
 pub(super) struct Reports {
     admin: AdminService,
@@ -59,7 +59,7 @@ impl Reports {
         let mut described = self.describe(&status);
         described["problems"] = findings
             .iter()
-            .map(|one| json!({ "code": one.code, "severity": one.severity, "message": one.message, "hint": one.hint }))
+            .map(|finding| json!({ "code": finding.code, "severity": finding.severity, "message": finding.message, "hint": finding.hint }))
             .collect();
         Ok(described)
     }

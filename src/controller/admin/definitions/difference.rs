@@ -1,4 +1,5 @@
-//! What a change of a definition adds and removes, for the operator and the audit trail. Pure, and without secrets.
+//! Lists what a change of a definition adds and removes, for the operator and the audit trail. The lines contain no
+//! secrets.
 
 use sha2::{Digest as _, Sha256};
 
@@ -8,7 +9,7 @@ use crate::config::stored_checks::effective;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::services::definitions::{Definition, Definitions};
 
-/// One server or key. Two lines that look the same may differ in what they hide.
+/// One server or one key of a definition. Two lines that look the same may differ in what they hide.
 #[derive(PartialEq)]
 struct Line {
     shown: String,
@@ -31,21 +32,29 @@ impl Line {
     }
 }
 
-/// Compares the checks in effect, so that a first definition shows what it drops of `of_file`.
+/// Compares the checks that are in effect. So a first definition shows what it drops of `of_file`, the check in the
+/// controller's file.
 pub(super) fn of_service(
     name: &ServiceName,
     before: &Definition,
     after: &Definition,
     of_file: Option<&Check>,
 ) -> Vec<String> {
-    let [before, after] = [before, after].map(|definition| lines(definition, effective(name, definition, of_file)));
+    let before = lines(before, effective(name, before, of_file));
+    let after = lines(after, effective(name, after, of_file));
     compare(&before, &after)
 }
 
 pub(super) fn of_drains(before: &Definitions, after: &Definitions) -> Vec<String> {
-    let [before, after] =
-        [before, after].map(|all| Vec::from_iter(all.drained.keys().map(|at| Line::plain(format!("drain {at}")))));
-    compare(&before, &after)
+    compare(&drain_lines(before), &drain_lines(after))
+}
+
+fn drain_lines(definitions: &Definitions) -> Vec<Line> {
+    definitions
+        .drained
+        .keys()
+        .map(|at| Line::plain(format!("drain {at}")))
+        .collect()
 }
 
 fn compare(before: &[Line], after: &[Line]) -> Vec<String> {
@@ -60,14 +69,16 @@ fn compare(before: &[Line], after: &[Line]) -> Vec<String> {
     removed.chain(added).collect()
 }
 
-/// Leaves out the keys that have their defaults.
+/// Describes a definition as lines. Keys that have their default value are left out.
 fn lines(definition: &Definition, check: Option<Check>) -> Vec<Line> {
     let mut lines: Vec<_> = definition
         .addresses
         .iter()
         .map(|at| Line::plain(format!("server {at}")))
         .collect();
-    lines.extend(definition.primary.then(|| Line::plain("primary".to_owned())));
+    if definition.primary {
+        lines.push(Line::plain("primary".to_owned()));
+    }
     lines.extend(definition.backups.iter().map(|at| Line::plain(format!("backup {at}"))));
     let Some(Check {
         method,
@@ -88,17 +99,15 @@ fn lines(definition: &Definition, check: Option<Check>) -> Vec<Line> {
         Method::Http { url, tls } => {
             lines.push(Line::url("url", &url));
             if let Some(tls) = tls {
-                keys.extend(
-                    tls.stored_ca
-                        .iter()
-                        .map(|der| format!("ca = sha256:{:x}", Sha256::digest(der))),
-                );
-                keys.extend((tls.ca.is_none() && tls.stored_ca.is_empty()).then(|| "insecure = true".to_owned()));
-                keys.extend(
-                    tls.ca
-                        .filter(|_| tls.stored_ca.is_empty())
-                        .map(|file| format!("ca = {}", file.display())),
-                );
+                for der in &tls.stored_ca {
+                    keys.push(format!("ca = sha256:{:x}", Sha256::digest(der)));
+                }
+                if tls.stored_ca.is_empty() {
+                    match tls.ca {
+                        Some(file) => keys.push(format!("ca = {}", file.display())),
+                        None => keys.push("insecure = true".to_owned()),
+                    }
+                }
                 keys.extend(tls.identity.map(|(file, _)| format!("cert = {}", file.display())));
             }
         }
@@ -106,9 +115,13 @@ fn lines(definition: &Definition, check: Option<Check>) -> Vec<Line> {
     lines.extend(liveness_url.map(|url| Line::url("liveness_url", &url)));
     keys.extend(server_name.map(|name| format!("server_name = {name}")));
     for (key, seconds) in [("interval_s", interval.as_secs()), ("timeout_s", timeout.as_secs())] {
-        keys.extend((seconds != 1).then(|| format!("{key} = {seconds}")));
+        if seconds != 1 {
+            keys.push(format!("{key} = {seconds}"));
+        }
     }
-    keys.extend(resets.then(|| "on_failure = reset".to_owned()));
+    if resets {
+        keys.push("on_failure = reset".to_owned());
+    }
     lines.extend(keys.into_iter().map(|key| Line::plain(format!("check.{key}"))));
     lines
 }

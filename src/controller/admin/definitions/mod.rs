@@ -1,4 +1,5 @@
-//! Changes the stored services, on the leader: edit, review, commit, publish. `domain::services::definitions` has the rules.
+//! Changes the stored services, on the leader. A request is applied to a copy, reviewed, committed, and then published
+//! in the list. `domain::services::definitions` has the rules.
 
 mod difference;
 mod request;
@@ -39,11 +40,12 @@ pub(crate) fn read(state: &ClusterState) -> Result<DefineServiceResponse, AdminE
     })
 }
 
-pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result<DefineServiceResponse, AdminError> {
+/// Carries out a change of the definitions, or only reviews it for a dry run.
+pub(crate) async fn serve(changes: &MembershipChanges, request: Request) -> Result<DefineServiceResponse, AdminError> {
     let node = changes.leader.node();
     // Two changes at once would each count on what the other takes away. Commands that wait repeat a dry run,
     // which must not hold up the others.
-    let turn = if asked.dry_run {
+    let turn = if request.dry_run {
         None
     } else {
         Some(changes.turns.take_brief().await?)
@@ -53,7 +55,7 @@ pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result
     node.read(|state| state.require_level(FeatureLevel::EIGHT))?;
     let before = node.read(|state| state.definitions.clone());
     let survey = Survey::of(&changes.sessions).await;
-    let next = asked.edit.apply(&before, &survey.overview, node.clock_ms())?;
+    let next = request.edit.apply(&before, &survey.overview, node.clock_ms())?;
     node.read(|state| state.require_level(next.level()))?;
     let mut response = DefineServiceResponse {
         changed: next != *before,
@@ -61,18 +63,18 @@ pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result
         ..DefineServiceResponse::default()
     };
     let files = services::configured(&survey.answers);
-    let followed = match &asked.edit {
+    let files_to_publish = match &request.edit {
         Edit::Unset(name) if response.changed => node.read(|state| after_unset(state, name, &files)),
         Edit::Unset(_) => files.clone(),
         _ => Configured::new(),
     };
     if response.changed {
-        next.records(&node.read(membership), &followed, None)
+        next.records(&node.read(membership), &files_to_publish, None)
             .map_err(too_large)?;
     }
     let review = Review {
         survey: &survey,
-        asked: &asked,
+        asked: &request,
         files: &files,
         before: &before,
         next: &next,
@@ -86,22 +88,23 @@ pub(crate) async fn serve(changes: &MembershipChanges, asked: Request) -> Result
             return Err(AdminError::ChangeInProgress);
         }
         changes.leader.propose(Change::Define(Arc::new(next.clone()))).await?;
-        if let Edit::Set(name, _) = &asked.edit
+        if let Edit::Set(name, _) = &request.edit
             && next.services[name].primary
         {
             let _ = timeout(ANNOUNCEMENT_TIMEOUT, until_announced(&changes.sessions, name)).await;
         }
     }
-    // Also without a change: an earlier request may have ended between the two entries.
-    services::publish(changes, &turn, &followed).await?;
+    // This also runs without a change, because an earlier request may have ended between the two entries.
+    services::publish(changes, &turn, &files_to_publish).await?;
     // This comes last, so that routers get the new servers and never those of a file.
-    if let Some(name) = asked.edit.created(&before) {
+    if let Some(name) = request.edit.created(&before) {
         services::retire_in_turn(changes, &turn, name.clone(), true).await?;
     }
     Ok(response)
 }
 
-/// The files of all members. The record of one that is down loses the service, or its stored addresses would pass for its own.
+/// The files of all members, as they count after `unset`. For a member that is down, its record stands in for its file.
+/// The service is removed from that record, or its stored addresses would pass for the file's own.
 fn after_unset(state: &ClusterState, name: &ServiceName, files: &Configured) -> Configured {
     let mut all = files.clone();
     for id in members(state) {
@@ -111,15 +114,17 @@ fn after_unset(state: &ClusterState, name: &ServiceName, files: &Configured) -> 
     all
 }
 
-/// A router that got the addresses first would spread writes over them.
+/// Waits until all controllers tell their routers that the service has a primary. A router that got the addresses first
+/// would spread writes over them.
 async fn until_announced(sessions: &Sessions, name: &ServiceName) {
     loop {
         let answers = sessions.ask_all(count_request()).await;
         let mut verdicts = answers
             .into_values()
             .filter_map(|answer| answer?.applications?.verdicts);
-        if verdicts.all(|own| {
-            own.services
+        if verdicts.all(|verdicts_of_member| {
+            verdicts_of_member
+                .services
                 .iter()
                 .any(|service| service.name == name.as_str() && service.primary)
         }) {
@@ -131,11 +136,14 @@ async fn until_announced(sessions: &Sessions, name: &ServiceName) {
 
 /// The definitions without what only admins may read.
 pub(crate) fn for_viewers(state: &ClusterState) -> Vec<Definition> {
-    let mut all = encode(&state.definitions).services;
-    for check in all.iter_mut().filter_map(|definition| definition.check.as_mut()) {
+    let mut definitions = encode(&state.definitions).services;
+    for check in definitions
+        .iter_mut()
+        .filter_map(|definition| definition.check.as_mut())
+    {
         check.url = without_query(&check.url);
         check.liveness_url = check.liveness_url.as_deref().map(without_query);
         check.ca.clear();
     }
-    all
+    definitions
 }

@@ -1,4 +1,5 @@
-//! An operator's request about definitions: parsed, described for the audit trail, and applied. Pure.
+//! An operator's request to change a stored service. This file parses the request, describes it for the audit trail,
+//! and applies it to the definitions. It does no I/O.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -45,7 +46,8 @@ pub(super) struct Given {
     check: Option<StoredCheck>,
     no_check: bool,
     primary: Option<bool>,
-    /// The addresses from which the caller has computed its own; empty if it replaces them all.
+    /// The addresses from which the caller has computed its new addresses. It is empty if the caller replaces all
+    /// addresses.
     based_on: Vec<Address>,
     backups: Vec<Address>,
     no_backup: bool,
@@ -62,7 +64,7 @@ pub(super) fn too_large(excess: impl Display) -> AdminError {
     )
 }
 
-/// A query may hold a token.
+/// Hides the query of a URL, which may hold a token.
 pub(super) fn without_query(url: &str) -> String {
     url.split_once('?')
         .map_or_else(|| url.to_owned(), |(before, _)| format!("{before}?(hidden)"))
@@ -108,7 +110,7 @@ fn parse_set(set: SetService) -> Result<Edit, AdminError> {
 }
 
 impl Request {
-    /// `None` if the request only reads.
+    /// Returns `None` if the request only reads.
     pub(crate) fn parse(wire: DefineServiceRequest) -> Result<Option<Self>, AdminError> {
         let edit = match wire.change {
             None => return Ok(None),
@@ -147,24 +149,33 @@ impl Request {
 }
 
 impl Given {
+    /// The request as the arguments of the command that would make it.
     fn words(&self) -> String {
         let mut words: Vec<_> = self.addresses.iter().map(Address::to_string).collect();
-        words.extend(
-            self.check
-                .as_ref()
-                .map(|check| format!("--check {}", excerpt(&without_query(&check.url), SHOWN_CHARS_MAX))),
-        );
-        words.extend(self.no_check.then(|| "--no-check".to_owned()));
-        words.extend(
-            self.primary
-                .map(|primary| if primary { "--primary" } else { "--no-primary" }.to_owned()),
-        );
+        if let Some(check) = &self.check {
+            words.push(format!(
+                "--check {}",
+                excerpt(&without_query(&check.url), SHOWN_CHARS_MAX)
+            ));
+        }
+        if self.no_check {
+            words.push("--no-check".to_owned());
+        }
+        match self.primary {
+            Some(true) => words.push("--primary".to_owned()),
+            Some(false) => words.push("--no-primary".to_owned()),
+            None => {}
+        }
         words.extend(self.backups.iter().map(|address| format!("--backup {address}")));
-        words.extend(self.no_backup.then(|| "--no-backup".to_owned()));
+        if self.no_backup {
+            words.push("--no-backup".to_owned());
+        }
         words.join(" ")
     }
 
-    fn addresses_over(&self, mut stored: Vec<Address>) -> Vec<Address> {
+    /// Returns the new addresses. With `based_on`, only the caller's additions and removals are applied, so that a
+    /// concurrent change of the `stored` addresses is kept.
+    fn merge_addresses(&self, mut stored: Vec<Address>) -> Vec<Address> {
         if self.based_on.is_empty() && !self.addresses.is_empty() {
             return self.addresses.clone();
         }
@@ -177,10 +188,10 @@ impl Given {
         stored
     }
 
-    fn over(self, before: Definition) -> Result<Definition, AdminError> {
+    fn apply_to(self, before: Definition) -> Result<Definition, AdminError> {
         let primary = self.primary.unwrap_or(before.primary);
-        let mut addresses = self.addresses_over(before.addresses);
-        let replaces_backups = self.no_backup || !primary || !self.backups.is_empty() && self.based_on.is_empty();
+        let mut addresses = self.merge_addresses(before.addresses);
+        let replaces_backups = self.no_backup || !primary || (!self.backups.is_empty() && self.based_on.is_empty());
         let mut backups = if replaces_backups {
             BTreeSet::new()
         } else {
@@ -207,7 +218,11 @@ impl Given {
         }
         Ok(Definition {
             addresses,
-            check: self.check.or(before.check).filter(|_| !self.no_check),
+            check: if self.no_check {
+                None
+            } else {
+                self.check.or(before.check)
+            },
             primary,
             backups,
         })
@@ -223,7 +238,7 @@ impl Edit {
         }
     }
 
-    /// The definitions afterwards.
+    /// Returns the definitions after this edit.
     pub(super) fn apply(
         &self,
         before: &Definitions,
@@ -244,14 +259,16 @@ impl Edit {
                         SHOWN,
                     ));
                 }
-                next = before.with(name, Some(given.clone().over(current)?));
+                next = before.with(name, Some(given.clone().apply_to(current)?));
             }
             Self::Unset(name) => next = before.with(name, None),
             Self::Drain(address) => {
                 require_definitions(address, before, overview)?;
                 next.drained.entry(address.clone()).or_insert(now_ms);
             }
-            Self::Undrain(address) if before.has_address(address) => drop(next.drained.remove(address)),
+            Self::Undrain(address) if before.has_address(address) => {
+                next.drained.remove(address);
+            }
             Self::Undrain(address) => require_definitions(address, before, overview)?,
         }
         match next
@@ -268,13 +285,13 @@ impl Edit {
     }
 }
 
-/// A drain covers every service with the address, so each needs a definition.
-fn require_definitions(address: &Address, all: &Definitions, overview: &Overview) -> Result<(), AdminError> {
+/// A drain covers every service that has the address, so each of those services needs a stored definition.
+fn require_definitions(address: &Address, definitions: &Definitions, overview: &Overview) -> Result<(), AdminError> {
     for name in overview
         .services
         .iter()
         .map(|service| &service.name)
-        .filter(|name| !all.services.contains_key(name))
+        .filter(|name| !definitions.services.contains_key(name))
     {
         let addresses = overview.of_files(name).addresses;
         if addresses.contains(address) {
@@ -286,9 +303,10 @@ fn require_definitions(address: &Address, all: &Definitions, overview: &Overview
             return Err(invalid(reason, "that changes nothing for clients"));
         }
     }
-    all.has_address(address)
-        .then_some(())
-        .ok_or_else(|| invalid(format!("no service has the address {address}"), SHOWN))
+    if !definitions.has_address(address) {
+        return Err(invalid(format!("no service has the address {address}"), SHOWN));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -308,7 +326,7 @@ mod tests {
                 based_on: list(read),
                 ..Given::default()
             };
-            assert_eq!(set.addresses_over(list(stored)), list(expected));
+            assert_eq!(set.merge_addresses(list(stored)), list(expected));
         }
     }
 }

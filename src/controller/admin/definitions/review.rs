@@ -23,7 +23,7 @@ use pilothouse_rpc::readiness::ReadinessFacts;
 pub(super) struct Review<'a> {
     pub(super) survey: &'a Survey<'a>,
     pub(super) asked: &'a Request,
-    /// Of the members that respond.
+    /// The services in the files of the members that respond.
     pub(super) files: &'a Configured,
     pub(super) before: &'a Definitions,
     pub(super) next: &'a Definitions,
@@ -33,7 +33,7 @@ impl Review<'_> {
     /// Adds the differences, trials and warnings to the response.
     pub(super) async fn run(&self, response: &mut DefineServiceResponse) -> Result<(), AdminError> {
         match &self.asked.edit {
-            // Also without a change: commands that wait for a server ask this way.
+            // These two cases also run without a change, because commands that wait for a server ask this way.
             Edit::Undrain(address) => self.undrain(address, response).await,
             Edit::Drain(address) if self.asked.recheck.is_some() => self.drain(address, response).await?,
             _ if !response.changed => {}
@@ -87,7 +87,9 @@ impl Review<'_> {
         let mut with_tcp_check = BTreeSet::new();
         for (name, tried) in self.try_services(address).await {
             response.trials.extend(tried.trials);
-            with_tcp_check.extend(tried.has_tcp_check.then(|| name.to_string()));
+            if tried.has_tcp_check {
+                with_tcp_check.insert(name.to_string());
+            }
         }
         if let Some(policy) = self.asked.ready_for {
             let now_ms = self.node().clock_ms();
@@ -114,7 +116,8 @@ impl Review<'_> {
         if self.is_retired(name) {
             response.differences = difference::of_service(name, &self.before.services[name], &of_files, None);
             return Ok(());
-        } else if of_files.addresses.is_empty() {
+        }
+        if of_files.addresses.is_empty() {
             let reason = format!(
                 "the service {name} would have no servers without its definition, because no controller's file has it"
             );
@@ -188,6 +191,7 @@ impl Review<'_> {
         Ok(())
     }
 
+    /// Warnings about what a definition does beside the obvious.
     fn side_effects(&self, name: &ServiceName, definition: &Definition, file_has_check: bool) -> Vec<String> {
         let mut warnings: Vec<_> = definition.addresses.iter().filter_map(several_servers).collect();
         let before = self.before.services.get(name);
@@ -210,7 +214,9 @@ impl Review<'_> {
                 "the service {name} has no health check, so a dead server is noticed only when a client fails; add at least --check tcp"
             ));
         }
-        if let Some(old) = self.survey.overview.outdated.as_ref().filter(|_| definition.primary) {
+        if let Some(old) = &self.survey.overview.outdated
+            && definition.primary
+        {
             warnings.push(format!(
                 "routers before 0.7 cannot follow a primary: upgrade {}, among them {}",
                 counted(old.count, "router"),
@@ -220,7 +226,8 @@ impl Review<'_> {
         warnings
     }
 
-    /// In a file, an address belongs to that file's controller. A stored one belongs to the controller with its host.
+    /// Warns about addresses that lose their controller. In a file, an address belongs to that file's controller. A
+    /// stored address belongs to the controller that advertises its host.
     fn lost_controllers(&self, name: &ServiceName, definition: &Definition) -> Vec<String> {
         let members = self.node().read(membership);
         let mut warnings = Vec::new();
@@ -244,7 +251,7 @@ impl Review<'_> {
         warnings
     }
 
-    /// Only warns if the operator accepts the risk.
+    /// Fails with the risk. If the operator accepts the risk, it only adds a warning.
     fn refuse(
         &self,
         name: &ServiceName,
@@ -283,15 +290,13 @@ impl Review<'_> {
     }
 
     fn addresses_in_files(&self, name: &ServiceName) -> Vec<Address> {
-        let own = self
-            .files
-            .values()
-            .flat_map(|file| file.iter())
-            .filter(|(service, _)| *service == name);
-        own.flat_map(|(_, addresses)| addresses.to_vec())
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .collect()
+        let mut addresses = BTreeSet::new();
+        for (service, of_service) in self.files.values().flat_map(|file| file.iter()) {
+            if service == name {
+                addresses.extend(of_service.iter().cloned());
+            }
+        }
+        addresses.into_iter().collect()
     }
 
     fn is_retired(&self, name: &ServiceName) -> bool {

@@ -2,9 +2,9 @@
 
 use super::{MembershipChange, Turn};
 use crate::cluster::leader::LIVE_WITHIN;
+use crate::cluster::maintenance::membership;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::{CAUGHT_UP_LAG_ENTRIES_MAX, Refusal};
-use pilothouse_domain::state::ClusterState;
 use pilothouse_rpc::errors::AdminError;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -17,7 +17,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 
 impl MembershipChange<'_> {
-    /// Waits for these learners without the turn, so that a dead one blocks no other change, and then takes it again.
+    /// Waits until these learners have caught up, and then takes the turn again. It waits without the turn, so that a
+    /// dead learner blocks no other change.
     pub(super) async fn await_learners(&self, ids: &[ControllerId], turn: &mut Option<Turn>) -> Result<(), AdminError> {
         for id in ids {
             *turn = None;
@@ -36,7 +37,7 @@ impl MembershipChange<'_> {
     /// Waits until the member responds to the leader and lags by no more than a promotion allows.
     pub(super) async fn await_caught_up(&self, id: ControllerId) -> Result<(), AdminError> {
         let mut deadline = Instant::now() + CATCH_UP_WITHIN;
-        let mut reached = (None, None);
+        let mut last_progress = (None, None);
         let mut report_at = Instant::now();
         loop {
             let raft = self.node().status();
@@ -49,13 +50,7 @@ impl MembershipChange<'_> {
             if lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_ENTRIES_MAX) {
                 return Ok(());
             }
-            let member = |state: &ClusterState| {
-                state
-                    .membership
-                    .as_ref()
-                    .is_some_and(|applied| applied.membership.member(id).is_some())
-            };
-            if !self.node().read(member) {
+            if self.node().read(membership).member(id).is_none() {
                 return Err(Refusal::NotAMember { id }.into());
             }
             let transfer = self.node().links().transfers().to(id);
@@ -64,9 +59,11 @@ impl MembershipChange<'_> {
                 .get(&id)
                 .and_then(|progress| progress.matched)
                 .map(|matched| matched.index);
-            let reaches = (matched, transfer.map(|transfer| transfer.received_bytes));
-            if reaches != reached {
-                (deadline, reached) = (Instant::now() + CATCH_UP_WITHIN, reaches);
+            let progress = (matched, transfer.map(|transfer| transfer.received_bytes));
+            if progress != last_progress {
+                // Any progress starts the wait again.
+                deadline = Instant::now() + CATCH_UP_WITHIN;
+                last_progress = progress;
             }
             if Instant::now() >= deadline {
                 return Err(Refusal::NotCaughtUp { id, lag_entries: lag }.into());
@@ -87,8 +84,8 @@ impl MembershipChange<'_> {
     }
 }
 
-/// The error for a learner that was added but did not catch up; it stays a member.
-pub(super) fn added_but(id: ControllerId, why: AdminError) -> AdminError {
+/// The error for a learner that was added but did not catch up. The learner stays a member.
+pub(super) fn added_but_behind(id: ControllerId, why: AdminError) -> AdminError {
     match why {
         AdminError::Refused(why @ Refusal::NotCaughtUp { .. }) => AdminError::StepFailed {
             step: format!("controller {id} was added; waiting until it has caught up"),

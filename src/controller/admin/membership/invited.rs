@@ -20,12 +20,13 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 const REPORTED_AFTER: Duration = Duration::from_secs(15);
 
 /// Runs until the controller stops.
-pub(crate) async fn follow(changes: MembershipChanges, events: Events) {
-    tokio::join!(admit(&changes), promotion::follow(&changes, &events));
+pub(crate) async fn admit_and_promote(changes: MembershipChanges, events: Events) {
+    tokio::join!(admit(&changes), promotion::promote_invited_learners(&changes, &events));
 }
 
 async fn admit(changes: &MembershipChanges) {
     let node = changes.leader.node();
+    // For each controller that cannot be added, this holds when to report that, or `None` once it was reported.
     let mut report_at: BTreeMap<ControllerId, Option<Instant>> = BTreeMap::new();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
@@ -34,14 +35,18 @@ async fn admit(changes: &MembershipChanges) {
         }
         let now_ms = node.clock_ms();
         let used: Vec<_> = node.read(|state| {
-            let open = state.open_invitations(now_ms).map(|(_, one)| one);
-            open.filter(|one| one.used_by.is_some()).cloned().collect()
+            let open = state.open_invitations(now_ms).map(|(_, invitation)| invitation);
+            open.filter(|invitation| invitation.used_by.is_some())
+                .cloned()
+                .collect()
         });
-        report_at.retain(|id, _| used.iter().any(|one| one.controller == *id));
+        report_at.retain(|id, _| used.iter().any(|invitation| invitation.controller == *id));
         for invitation in &used {
-            let (id, added) = (invitation.controller, add(changes, invitation).await);
+            let id = invitation.controller;
+            let added = add(changes, invitation).await;
             let due = report_at.entry(id).or_insert(Some(Instant::now() + REPORTED_AFTER));
-            if added.is_ok() || due.take_if(|at| *at <= Instant::now()).is_some() {
+            let is_overdue = added.is_err() && due.take_if(|at| *at <= Instant::now()).is_some();
+            if added.is_ok() || is_overdue {
                 if let Err(error) = &added {
                     tracing::warn!(%error, "cannot add an invited controller; trying until its invitation ends");
                 }
@@ -66,7 +71,7 @@ async fn add(changes: &MembershipChanges, invitation: &Invitation) -> Result<(),
         });
     }
     let turn = changes.turns.take_own()?;
-    changes.make(&turn, Request::Add(member)).await?;
+    changes.change_in_turn(&turn, Request::Add(member)).await?;
     services::publish_newcomer(changes, &turn, invitation.controller).await;
     Ok(())
 }

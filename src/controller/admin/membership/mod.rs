@@ -1,5 +1,5 @@
-//! Changes of membership, on the leader: reads the state of the cluster, plans the change, runs its steps, and reports
-//! progress. `domain::membership` decides what is allowed; Raft executes the steps.
+//! Changes the membership, on the leader. It reads the state of the cluster, plans the change, runs its steps, and
+//! reports the progress. `domain::membership_change` decides what is allowed, and Raft executes the steps.
 
 mod catching_up;
 pub(crate) mod invited;
@@ -22,7 +22,7 @@ use tracing::{Instrument as _, Span};
 pub(crate) use self::progress::pass_on;
 pub(crate) use self::turns::{Turn, Turns};
 
-use self::catching_up::added_but;
+use self::catching_up::added_but_behind;
 use self::progress::{ProgressReporter, Report, describe};
 use crate::cluster::endorsing::ListSigner;
 use crate::cluster::host_guard::keeps_checks;
@@ -35,7 +35,6 @@ use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership_change::{Current, Plan, Refusal, Request, plan};
 use pilothouse_domain::services::judgement::Drain;
-use pilothouse_domain::state::ClusterState;
 use pilothouse_proto::admin;
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::change::RequestedChange;
@@ -57,11 +56,11 @@ pub(crate) struct MembershipChanges {
 }
 
 impl MembershipChanges {
-    /// Starts one change, on the leader. It continues if the operator disconnects: half a change is worse than either
-    /// end.
+    /// Starts one change, on the leader. The change continues if the operator disconnects, because half a change is
+    /// worse than either end.
     pub(crate) async fn start(
         &self,
-        asked: RequestedChange,
+        requested: RequestedChange,
         wire: admin::ChangeRequest,
         origin: Origin,
         report: Report,
@@ -71,17 +70,23 @@ impl MembershipChanges {
         let Ok(turn) = self.turns.take().await else {
             return self
                 .audit
-                .run(origin, Action::of(&asked), async { Err(AdminError::ChangeInProgress) })
+                .run(origin, Action::of(&requested), async {
+                    Err(AdminError::ChangeInProgress)
+                })
                 .await;
         };
-        let span = change_span(&asked);
-        let change = self.clone().run(turn, term, asked, wire, origin, report);
+        let span = change_span(&requested);
+        let change = self.clone().run(turn, term, requested, wire, origin, report);
         self.tasks.spawn("membership change", change.instrument(span));
         Ok(())
     }
 
     /// The steps of a change, and what it does to the failure tolerance.
-    pub(crate) async fn plan(&self, asked: RequestedChange, may_strand: bool) -> Result<admin::ChangePlan, AdminError> {
+    pub(crate) async fn plan(
+        &self,
+        requested: RequestedChange,
+        may_strand: bool,
+    ) -> Result<admin::ChangePlan, AdminError> {
         let change = MembershipChange {
             changes: self,
             reporter: ProgressReporter(mpsc::channel(1).0),
@@ -89,14 +94,15 @@ impl MembershipChanges {
             voters_min: 0,
             may_strand,
         };
-        if let RequestedChange::Change(Request::Demote(id)) = asked
+        if let RequestedChange::Change(Request::Demote(id)) = requested
             && let Some(plan) = promotion::plan_to_cancel(&self.leader, id)
         {
             return Ok(plan);
         }
-        let span = change_span(&asked);
-        let (request, plan) = change.prepare(asked).instrument(span).await?;
-        let (now, present) = (self.leader.node().read(membership), self.leader.present());
+        let span = change_span(&requested);
+        let (request, plan) = change.prepare(requested).instrument(span).await?;
+        let now = self.leader.node().read(membership);
+        let present = self.leader.present();
         Ok(admin::ChangePlan {
             steps: plan
                 .steps
@@ -112,8 +118,8 @@ impl MembershipChanges {
         })
     }
 
-    /// Makes a change of one entry, without reports.
-    pub(crate) async fn make(&self, _: &Turn, request: Request) -> Result<(), AdminError> {
+    /// Makes a change of one entry, without reporting any progress. The caller holds the turn.
+    pub(crate) async fn change_in_turn(&self, _: &Turn, request: Request) -> Result<(), AdminError> {
         let change = MembershipChange {
             changes: self,
             reporter: ProgressReporter(mpsc::channel(1).0),
@@ -130,7 +136,7 @@ impl MembershipChanges {
         self,
         turn: Turn,
         term: u64,
-        asked: RequestedChange,
+        requested: RequestedChange,
         wire: admin::ChangeRequest,
         origin: Origin,
         report: Report,
@@ -143,9 +149,10 @@ impl MembershipChanges {
             voters_min: wire.voters_min as usize,
             may_strand: wire.accept_stranded_routers,
         };
-        let (mut turn, action) = (Some(turn), Action::of(&asked));
-        let end = match change.make(asked, term, &origin, &mut turn).await {
-            Ok(End::Done(member)) => Ok(change.done(member).await),
+        let mut turn = Some(turn);
+        let action = Action::of(&requested);
+        let end = match change.carry_out(requested, term, &origin, &mut turn).await {
+            Ok(End::Done(member)) => Ok(change.final_progress(member).await),
             // Leadership has moved to a controller that does the rest.
             Ok(End::HandedOver(leader)) => {
                 drop(turn);
@@ -158,6 +165,7 @@ impl MembershipChanges {
         reporter.end(end).await;
     }
 
+    /// Forwards the change to the new leader, and passes its progress on.
     async fn continue_on(
         &self,
         leader: ControllerId,
@@ -176,11 +184,11 @@ impl MembershipChanges {
     }
 }
 
-fn change_span(asked: &RequestedChange) -> Span {
-    let change = match asked {
+fn change_span(requested: &RequestedChange) -> Span {
+    let change = match requested {
         // A drain and a new controller cause this request too.
         RequestedChange::Change(Request::SetServices(_)) => "bring the listed servers and drains up to date".to_owned(),
-        _ => Action::of(asked).words,
+        _ => Action::of(requested).words,
     };
     tracing::debug_span!("membership", change)
 }
@@ -199,17 +207,24 @@ fn log_plan(planned: &Result<Plan, Refusal>, live: &BTreeSet<ControllerId>) {
     }
 }
 
+/// How a change ends on this controller.
 enum End {
+    /// The change is complete, and concerned this member.
     Done(ControllerId),
+    /// This controller is the new leader, and does the rest.
     HandedOver(ControllerId),
 }
 
+/// One running change.
 struct MembershipChange<'a> {
     changes: &'a MembershipChanges,
     reporter: ProgressReporter,
+    /// Whether the operator asked to wait for a learner, or for a controller that moves.
     wait: bool,
-    /// A replacement sets it, because another one may have counted on the same new voter.
+    /// The fewest voters that must remain. A replacement sets it, because another replacement may have counted on the
+    /// same new voter.
     voters_min: usize,
+    /// Whether the operator accepts that routers may be stranded.
     may_strand: bool,
 }
 
@@ -218,21 +233,21 @@ impl MembershipChange<'_> {
         self.changes.leader.node()
     }
 
-    /// Releases `turn` as soon as nothing is left to change.
-    async fn make(
+    /// Carries the change out, and releases `turn` as soon as nothing is left to change.
+    async fn carry_out(
         &self,
-        asked: RequestedChange,
+        requested: RequestedChange,
         term: u64,
         origin: &Origin,
         turn: &mut Option<Turn>,
     ) -> Result<End, AdminError> {
-        if let RequestedChange::Change(Request::Demote(id)) = asked
+        if let RequestedChange::Change(Request::Demote(id)) = requested
             && promotion::cancel(&self.changes.leader, id).await?
         {
             return Ok(End::Done(id));
         }
         let deadline = Instant::now() + LEADER_WITHIN;
-        let request = match self.prepare_and_run(asked, origin, turn).await {
+        let request = match self.prepare_and_run(requested, origin, turn).await {
             Ok((request, None)) => request,
             Ok((_, Some(next))) => return Ok(End::HandedOver(next)),
             // Nothing was changed, so the next leader can make the whole change.
@@ -253,13 +268,17 @@ impl MembershipChange<'_> {
                 .await;
         }
         let id = subject(&request).ok_or(AdminError::NotMember)?;
-        if let (Request::Add(_) | Request::Promote(_), Some(turn)) = (&request, &turn) {
+        if matches!(request, Request::Add(_) | Request::Promote(_))
+            && let Some(turn) = turn
+        {
             services::publish_newcomer(self.changes, turn, id).await;
         }
         if self.wait && matches!(request, Request::Add(_)) {
             *turn = None;
             self.reporter.report(format!("controller {id} is a learner now")).await;
-            self.await_caught_up(id).await.map_err(|why| added_but(id, why))?;
+            self.await_caught_up(id)
+                .await
+                .map_err(|why| added_but_behind(id, why))?;
         }
         Ok(End::Done(id))
     }
@@ -267,15 +286,17 @@ impl MembershipChange<'_> {
     /// Returns the request, and the new leader if the first step has handed leadership over.
     async fn prepare_and_run(
         &self,
-        asked: RequestedChange,
+        requested: RequestedChange,
         origin: &Origin,
         turn: &mut Option<Turn>,
     ) -> Result<(Request, Option<ControllerId>), AdminError> {
-        if let (RequestedChange::Change(request), true) = (&asked, self.wait) {
+        if self.wait
+            && let RequestedChange::Change(request) = &requested
+        {
             self.await_learners(&promoted(request), turn).await?;
         }
-        let action = Action::of(&asked);
-        let (request, _) = self.prepare(asked).await?;
+        let action = Action::of(&requested);
+        let (request, _) = self.prepare(requested).await?;
         // A change has several steps, and this controller may not live to see the last.
         self.changes.audit.record(origin, action, "started".into()).await;
         if let Request::Remove(leaving) = request {
@@ -289,16 +310,16 @@ impl MembershipChange<'_> {
         {
             self.run_steps(self.plan(&Request::SetServices(records))?).await?;
         }
-        // Planned again, because a member may have failed while this one waited for its disk.
+        // The change is planned again, because a member may have failed while this controller waited for its disk.
         let next = self.run_steps(self.plan(&request)?).await?;
         Ok((request, next))
     }
 
-    /// Everything before the first step. It changes nothing.
-    async fn prepare(&self, asked: RequestedChange) -> Result<(Request, Plan), AdminError> {
+    /// Checks the request, and plans it. This changes nothing.
+    async fn prepare(&self, requested: RequestedChange) -> Result<(Request, Plan), AdminError> {
         self.changes.leader.confirm().await?;
         self.changes.leader.await_first_answers().await;
-        let request = match asked {
+        let request = match requested {
             RequestedChange::Add { peer } => {
                 self.reporter
                     .report(format!("identifying the controller at {peer}"))
@@ -326,22 +347,18 @@ impl MembershipChange<'_> {
         {
             check_links(&self.changes.leader, after, leaving)?;
         }
-        if let (Request::Remove(id), false) = (&request, self.may_strand) {
+        if let Request::Remove(id) = &request
+            && !self.may_strand
+        {
             check_reach(&self.changes.sessions, *id, Drain::Address, None, None).await?;
             keeps_checks(&self.changes.sessions, *id).await?;
         }
         Ok((request, plan))
     }
 
-    async fn done(&self, member: ControllerId) -> admin::ChangeProgress {
+    async fn final_progress(&self, member: ControllerId) -> admin::ChangeProgress {
         // A voter that has just moved, or begun to vote, counts once it has responded.
-        let is_voter = |state: &ClusterState| {
-            state
-                .membership
-                .as_ref()
-                .is_some_and(|applied| applied.membership.voters().contains(&member))
-        };
-        if self.node().read(is_voter) {
+        if self.node().read(membership).voters().contains(&member) {
             let counts = self
                 .node()
                 .await_status(|raft| raft.caught_up(LIVE_WITHIN).any(|id| id == member));
@@ -398,6 +415,7 @@ impl MembershipChange<'_> {
     }
 }
 
+/// The learners that a request promotes.
 fn promoted(request: &Request) -> Vec<ControllerId> {
     match request {
         Request::Promote(id) => vec![*id],
@@ -406,6 +424,7 @@ fn promoted(request: &Request) -> Vec<ControllerId> {
     }
 }
 
+/// The member that a request is about.
 fn subject(request: &Request) -> Option<ControllerId> {
     match request {
         Request::Add(member) => Some(member.id),

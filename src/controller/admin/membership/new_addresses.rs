@@ -1,4 +1,5 @@
-//! A second opinion on the new addresses of the leader, which reaches itself even at `localhost`.
+//! Has other members confirm the leader's own new addresses. The leader cannot confirm them itself, because it reaches
+//! itself even at `localhost`.
 
 use crate::cluster::dialing::{self, Unreached};
 use crate::cluster::leader::LIVE_WITHIN;
@@ -14,11 +15,13 @@ pub(super) async fn execute(node: &Node, step: &Step, last: LogPosition) -> Resu
     let Step::ConfirmAddresses { id, peer, services, .. } = step else {
         return Ok(position);
     };
-    let each: Vec<_> = peer.iter().chain(services).map(std::slice::from_ref).collect();
-    let others = raft
-        .live(LIVE_WITHIN)
-        .filter(|other| raft.id == Some(*id) && other != id);
-    let opinions = join_all(others.map(|other| dialing::check(node, other, *id, &each))).await;
+    if raft.id != Some(*id) {
+        return Ok(position);
+    }
+    // Each address is a group of its own, so all of them must accept a connection.
+    let groups: Vec<_> = peer.iter().chain(services).map(std::slice::from_ref).collect();
+    let others = raft.live(LIVE_WITHIN).filter(|other| other != id);
+    let opinions = join_all(others.map(|other| dialing::check(node, other, *id, &groups))).await;
     let is_confirmed = opinions.iter().any(Result::is_ok);
     for opinion in opinions {
         if let Err(Unreached::Failed { from, at, reason, .. }) = opinion

@@ -5,7 +5,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::membership_change::Refusal;
 use pilothouse_domain::state::ClusterState;
-use pilothouse_raft::{Node, PeerError, PeerRecord};
+use pilothouse_raft::{Node, PeerRecord};
 use pilothouse_rpc::errors::AdminError;
 
 /// How to add a controller again that was in a cluster.
@@ -16,50 +16,45 @@ const REJOIN_HINT: &str = "stop it, run `pilothouse controller reset` on its hos
 
 /// The record of the blank controller at an address, with an id that was never used.
 pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, AdminError> {
-    let refuse = |reason: String, hint: &str| AdminError::NotAddable {
-        peer: peer.to_string(),
-        reason,
-        hint: hint.into(),
-    };
-
-    let absent = |why: PeerError| {
-        refuse(
+    let record = node.identify(peer, None).await.map_err(|why| {
+        not_addable(
+            peer,
             why.to_string(),
             "start the controller there with `join = true`, and name its peer port (listen.peer)",
         )
-    };
-    let record = node.identify(peer, None).await.map_err(absent)?;
+    })?;
     let known = node.read(|state| {
         let applied = state.membership.as_ref()?;
         applied
             .membership
             .members()
-            .find(|m| m.incarnation == record.incarnation)
-            .map(|m| m.id)
+            .find(|member| member.incarnation == record.incarnation)
+            .map(|member| member.id)
     });
     if let Some(id) = known {
         return Err(Refusal::AlreadyMember { id }.into());
     }
-    let taken = taken_before(node, &record);
-    let taken = taken.map_err(|reason| refuse(reason, REJOIN_HINT))?;
+    let taken = taken_before(node, &record).map_err(|reason| not_addable(peer, reason, REJOIN_HINT))?;
     if !record.joins {
-        return Err(refuse(
+        return Err(not_addable(
+            peer,
             "it is not configured to join a cluster".into(),
             "set join = true in its configuration",
         ));
     }
     let build = record.announcement(record.id.unwrap_or_else(|| node.read(ClusterState::next_id)));
     let fits = node.read(|state| state.judge_build(&build));
-    fits.map_err(|why| refuse(why.to_string(), &why.hint()))?;
-    same_timing(node, &record).map_err(|reason| refuse(reason, "give every controller the same [raft] settings"))?;
+    fits.map_err(|why| not_addable(peer, why.to_string(), &why.hint()))?;
+    check_timing(node, &record)
+        .map_err(|reason| not_addable(peer, reason, "give every controller the same [raft] settings"))?;
     for advertised in &record.peer {
-        let same = node.identify(advertised, record.id).await.map_err(|why| {
+        let responder = node.identify(advertised, record.id).await.map_err(|why| {
             let reason = format!("it advertises {advertised}, where no controller responds ({why})");
-            refuse(reason, "correct advertise.peer")
+            not_addable(peer, reason, "correct advertise.peer")
         })?;
-        if same.incarnation != record.incarnation {
-            let reason = format!("it advertises {advertised}, where {} listens", same.name);
-            return Err(refuse(reason, "correct advertise.peer"));
+        if responder.incarnation != record.incarnation {
+            let reason = format!("it advertises {advertised}, where {} listens", responder.name);
+            return Err(not_addable(peer, reason, "correct advertise.peer"));
         }
     }
     // A certificate is valid for one id, so a controller that has one keeps that id. The plan rejects an id that
@@ -68,24 +63,31 @@ pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, A
     Ok(record.member(id))
 }
 
-/// The id from an earlier attempt to add this controller, which failed after the controller had stored the id
-/// durably. It may even have entries of a leader that could not commit; Raft overwrites those. A former member cannot
-/// return, because its id is used.
+fn not_addable(peer: &Endpoint, reason: String, hint: &str) -> AdminError {
+    AdminError::NotAddable {
+        peer: peer.to_string(),
+        reason,
+        hint: hint.into(),
+    }
+}
+
+/// Returns the id from an earlier attempt to add this controller, which failed after the controller had stored that id.
+/// The controller may even have entries of a leader that could not commit, and Raft overwrites those. A former member
+/// cannot return, because its id is used.
 fn taken_before(node: &Node, record: &PeerRecord) -> Result<Option<ControllerId>, String> {
     let Some((cluster, epoch)) = record.cluster else {
         return Ok(None);
     };
-    let unused = |id: &ControllerId| node.read(|state| !state.used_ids.contains(id));
-    let ours = node.me().cluster == Some((cluster, epoch));
-    match record.id.filter(unused) {
-        Some(id) if ours => Ok(Some(id)),
+    let is_of_this_cluster = node.me().cluster == Some((cluster, epoch));
+    match record.id {
+        Some(id) if is_of_this_cluster && !node.read(|state| state.used_ids.contains(&id)) => Ok(Some(id)),
         _ => Err(format!("it already belongs to cluster {cluster}")),
     }
 }
 
 /// Rejects a controller whose Raft timing differs from the leader's: a follower with a shorter lease would depose a
 /// working leader. Older builds do not report their timing.
-fn same_timing(node: &Node, record: &PeerRecord) -> Result<(), String> {
+fn check_timing(node: &Node, record: &PeerRecord) -> Result<(), String> {
     let own = node.settings().timing().announced();
     match record.timing {
         Some(theirs) if theirs != own => Err(format!("it runs with {theirs}, the leader with {own}")),

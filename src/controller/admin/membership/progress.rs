@@ -1,7 +1,5 @@
 //! What an operator sees of a running change: its steps in words, their failures, and the stream that carries them.
 
-use std::collections::BTreeSet;
-
 use tokio::sync::mpsc;
 
 use crate::cluster::leader::forwarded;
@@ -48,7 +46,7 @@ pub(crate) async fn pass_on<M>(
     loop {
         let next = tokio::select! {
             next = stream.next() => next,
-            // The leader notices it because this stream ends.
+            // The operator has disconnected. The leader notices that because this stream ends.
             () = report.closed() => return,
         };
         match next {
@@ -66,12 +64,15 @@ pub(crate) async fn pass_on<M>(
     }
 }
 
+/// A step in words. `absent` is the leaving controller, if it does not respond.
 pub(super) fn describe(step: &Step, absent: Option<ControllerId>) -> String {
-    let ids = |ids: &BTreeSet<ControllerId>| ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     match step {
         Step::HandOver { to } => format!("handing leadership to controller {to}"),
         Step::AddLearner(member) => format!("adding {} as learner {}", member.name, member.id),
-        Step::SetVoters(voters) => format!("changing the voters to {}", ids(voters)),
+        Step::SetVoters(voters) => {
+            let ids: Vec<_> = voters.iter().map(ToString::to_string).collect();
+            format!("changing the voters to {}", ids.join(", "))
+        }
         Step::AwaitApplied(id) if Some(*id) == absent => {
             format!("controller {id} does not respond; it learns of this when it returns")
         }

@@ -1,4 +1,5 @@
-//! Promotes invited learners, but only if the cluster then survives no less than before. Runs on the leader.
+//! Promotes invited learners, but only if the cluster then survives at least the failures that it survived before. This
+//! runs on the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +28,7 @@ use pilothouse_rpc::errors::AdminError;
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// How long the voters must stay the same before a promotion, so that it does not come between the steps of an operator.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
-/// Pause after a learner was found unfit: each look opens connections between all members.
+/// The pause after a learner was found unfit. It is longer because each check opens connections between all members.
 const AGAIN_AFTER: Duration = Duration::from_secs(2);
 
 /// Why a learner that has caught up is not promoted.
@@ -42,9 +43,10 @@ enum Obstacle {
 }
 
 /// Runs until the controller stops.
-pub(super) async fn follow(changes: &MembershipChanges, events: &Events) {
+pub(super) async fn promote_invited_learners(changes: &MembershipChanges, events: &Events) {
     let node = changes.leader.node();
-    let (mut voters, mut since) = (BTreeSet::new(), Instant::now());
+    let mut voters = BTreeSet::new();
+    let mut since = Instant::now();
     let mut waiting = BTreeMap::new();
     loop {
         tokio::time::sleep(if waiting.is_empty() { CHECK_EVERY } else { AGAIN_AFTER }).await;
@@ -68,13 +70,15 @@ pub(super) async fn follow(changes: &MembershipChanges, events: &Events) {
     }
 }
 
-/// Returns the learners that are unfit.
+/// Promotes the invited learners that are fit, and returns those that are unfit.
 async fn promote(changes: &MembershipChanges, voters: &BTreeSet<ControllerId>) -> BTreeMap<ControllerId, Obstacle> {
     let node = changes.leader.node();
-    let (raft, members) = (node.status(), node.read(membership));
+    let raft = node.status();
+    let members = node.read(membership);
     let mut learners = node.read(ClusterState::invited_learners);
     learners.retain(|id| raft.caught_up(LIVE_WITHIN).any(|near| near == *id));
-    let (mut fit, mut unfit) = (Vec::new(), BTreeMap::new());
+    let mut fit = Vec::new();
+    let mut unfit = BTreeMap::new();
     if promoted(voters.len(), &learners).is_empty() {
         return unfit;
     }
@@ -86,26 +90,31 @@ async fn promote(changes: &MembershipChanges, voters: &BTreeSet<ControllerId>) -
                 fit.push(learner.id);
                 fellows.push(learner);
             }
-            Err(obstacle) => _ = unfit.insert(learner.id, obstacle),
+            Err(obstacle) => {
+                unfit.insert(learner.id, obstacle);
+            }
         }
     }
-    let made = async {
-        let turn = changes.turns.take_own()?;
-        // An operator may have come between.
-        node.read(|state| fit.retain(|id| state.promotion_of(*id).is_some() && !state.drained.contains(id)));
-        let request = match *promoted(node.read(membership).voters().len(), &fit) {
-            [one] => Request::Promote(one),
-            [one, other] => Request::PromoteAll(one, [other].into()),
-            _ => return Ok(None),
-        };
-        changes.make(&turn, request.clone()).await.map(|()| Some(request))
-    };
-    match made.await {
-        Ok(Some(request)) => record(changes, &RequestedChange::Change(request), &Ok(())).await,
-        Ok(None) => {}
-        Err::<_, AdminError>(error) => tracing::debug!(%error, "cannot promote an invited controller yet"),
+    if let Err(error) = promote_fit_learners(changes, fit).await {
+        tracing::debug!(%error, "cannot promote an invited controller yet");
     }
     unfit
+}
+
+async fn promote_fit_learners(changes: &MembershipChanges, mut fit: Vec<ControllerId>) -> Result<(), AdminError> {
+    let node = changes.leader.node();
+    let turn = changes.turns.take_own()?;
+    // An operator may have drained or demoted a learner while it was examined.
+    node.read(|state| fit.retain(|id| state.promotion_of(*id).is_some() && !state.drained.contains(id)));
+    let request = match *promoted(node.read(membership).voters().len(), &fit) {
+        [learner] => Request::Promote(learner),
+        [first, second] => Request::PromoteAll(first, [second].into()),
+        _ => return Ok(()),
+    };
+    changes.change_in_turn(&turn, request.clone()).await?;
+    drop(turn);
+    record(changes, &RequestedChange::Change(request), &Ok(())).await;
+    Ok(())
 }
 
 /// Enters a change that an invitation has caused into the audit trail.
@@ -122,24 +131,26 @@ async fn examine(node: &Node, learner: &Member, fellows: &[&Member]) -> Result<(
     let pairs = fellows
         .iter()
         .flat_map(|fellow| [(*fellow, learner), (learner, *fellow)]);
-    let check = async |(from, to): (&Member, &Member)| dialing::check(node, from.id, to.id, &[&to.peer]).await;
-    try_join_all(pairs.map(check)).await?;
+    try_join_all(pairs.map(async |(from, to)| dialing::check(node, from.id, to.id, &[&to.peer]).await)).await?;
     for at in &learner.peer {
         if let Ok(record) = node.identify(at, Some(learner.id)).await {
             let shortage = disk_space::shortage(false, record.free_bytes.map(|free| (learner.id, free)));
-            return shortage.map_or(Ok(()), |short| Err(Obstacle::NoRoom(short.free_mib)));
+            return match shortage {
+                Some(short) => Err(Obstacle::NoRoom(short.free_mib)),
+                None => Ok(()),
+            };
         }
     }
     Err(Unreached::Unknown(learner.id).into())
 }
 
-fn pending(leader: &Leader, id: ControllerId) -> Option<TokenId> {
+fn pending_invitation(leader: &Leader, id: ControllerId) -> Option<TokenId> {
     leader.node().read(|state| state.promotion_of(id))
 }
 
 /// What `cluster demote` does to a learner that waits for its promotion; `None` for any other member.
 pub(super) fn plan_to_cancel(leader: &Leader, id: ControllerId) -> Option<ChangePlan> {
-    pending(leader, id)?;
+    pending_invitation(leader, id)?;
     let unchanged = tolerance(leader.node(), &leader.node().read(membership), &leader.present());
     Some(ChangePlan {
         steps: vec![format!("ending the wait of controller {id} for its promotion")],
@@ -149,9 +160,9 @@ pub(super) fn plan_to_cancel(leader: &Leader, id: ControllerId) -> Option<Change
     })
 }
 
-/// Carries that out. Returns whether the learner was waiting.
+/// Ends a learner's wait for its promotion. Returns whether the learner was waiting.
 pub(super) async fn cancel(leader: &Leader, id: ControllerId) -> Result<bool, AdminError> {
-    match pending(leader, id) {
+    match pending_invitation(leader, id) {
         Some(invitation) => revoke_token(leader, invitation).await.map(|_| true),
         None => Ok(false),
     }

@@ -28,7 +28,8 @@ use pilothouse_proto::relay::SessionsResponse;
 use pilothouse_rpc::convert::services::from_wire;
 use pilothouse_rpc::errors::AdminError;
 
-/// Changes of one member's services. Each is a new list for all routers, which a member that lies must not cause at will.
+/// The rate at which one member's services may change. Each change is a new list for all routers, which a lying member
+/// must not cause at will.
 const CHANGES: Rate = Rate {
     burst: 8,
     every_ms: 60_000,
@@ -42,7 +43,7 @@ const BELOW_LEVEL: &str = "run `pilothouse cluster upgrade finalize` once all co
 
 const TOO_LARGE: &str = "shorten [services] of the controllers, or the stored services";
 
-/// Follows the members' configurations.
+/// Copies the services from the members' configurations into the membership.
 pub(crate) struct ServiceCopier {
     events: Events,
     began: Instant,
@@ -58,7 +59,7 @@ impl ServiceCopier {
         }
     }
 
-    /// Publishes what the members have answered, and reports what it holds back.
+    /// Publishes the services that the members have reported, and raises a condition if it holds any back.
     pub(crate) async fn copy(
         &mut self,
         changes: &MembershipChanges,
@@ -70,28 +71,32 @@ impl ServiceCopier {
             // A new cluster has no level until its leader has written one.
             let has_level = node.read(|state| state.level.is_some());
             let is_wanted = has_level && configured.values().any(|services| !services.is_empty());
-            return self.report(is_wanted.then(|| ("they need feature level 7".to_owned(), BELOW_LEVEL)));
+            let problem = is_wanted.then(|| ("they need feature level 7".to_owned(), BELOW_LEVEL));
+            self.report(problem);
+            return;
         }
         let current = node.read(ClusterState::services);
         let records = node.read(|state| state.definitions.records(&membership(state), &configured, None));
         let (next, held_back) = records.clone().unwrap_or_else(|_| (current.clone(), BTreeSet::new()));
         let now_ms = millis(self.began.elapsed());
         self.changes.retain(|id, _| answers.contains_key(id));
+        // A member's rate limit is charged only once its change is published.
         let mut charged = self.changes.clone();
         configured.retain(|id, _| {
             next.of(*id) == current.of(*id) || charged.entry(*id).or_default().take(CHANGES, now_ms).is_ok()
         });
-        let mut problem = (!held_back.is_empty()).then(|| {
+        let mut problem = None;
+        if !held_back.is_empty() {
             let names: Vec<_> = held_back.iter().map(ServiceName::as_str).collect();
-            (
+            problem = Some((
                 format!("no address would be left for {}", names.join(", ")),
                 LAST_ADDRESS,
-            )
-        });
+            ));
+        }
         if let Err(why) = records {
             problem = Some((format!("a file together with the stored services has {why}"), TOO_LARGE));
         }
-        // Without a change, it must not take the turn of an operator.
+        // If nothing changes, this must not take the turn from an operator.
         if node.read(|state| wanted(state, &configured)) != current {
             let copied = async { publish(changes, &changes.turns.take_own()?, &configured).await };
             match copied.await {
@@ -118,7 +123,8 @@ fn has_services(state: &ClusterState) -> bool {
     state.require_level(FeatureLevel::SEVEN).is_ok()
 }
 
-/// Files that do not fit beside the definitions are not followed.
+/// Returns the services that the membership should have. Files that do not fit beside the stored definitions are
+/// ignored.
 pub(crate) fn wanted(state: &ClusterState, configured: &Configured) -> Services {
     let membership = membership(state);
     let records = state.definitions.records(&membership, configured, None);
@@ -149,7 +155,7 @@ pub(super) async fn keep_drained(
         .collect())
 }
 
-/// The records in which the other members list the stored addresses of `leaving`; `None` if they do already.
+/// Returns the records in which the other members list the stored addresses of `leaving`, or `None` if they already do.
 pub(super) fn before_removal(state: &ClusterState, leaving: ControllerId) -> Option<Services> {
     let (next, _) = state
         .definitions
@@ -169,16 +175,17 @@ pub(crate) async fn publish(
     turn: &Turn,
     configured: &Configured,
 ) -> Result<(), AdminError> {
-    let next = changes
-        .leader
-        .node()
-        .read(|state| Some(wanted(state, configured)).filter(|next| has_services(state) && *next != state.services()));
+    let node = changes.leader.node();
+    let next = node.read(|state| {
+        let next = wanted(state, configured);
+        (has_services(state) && next != state.services()).then_some(next)
+    });
     let Some(next) = next else { return Ok(()) };
-    let before = changes.leader.node().read(ClusterState::services);
-    changes.make(turn, Request::SetServices(next.clone())).await?;
+    let before = node.read(ClusterState::services);
+    changes.change_in_turn(turn, Request::SetServices(next.clone())).await?;
     for id in configured.keys().filter(|id| next.of(**id) != before.of(**id)) {
         let origin = Origin::here(format!("the configuration of controller {id}"));
-        let action = setting(*id, &next.of(*id));
+        let action = set_services_action(*id, &next.of(*id));
         // The servers may come from stored services as well as from that controller's file.
         let message = format!("the cluster has {}", action.words);
         changes
@@ -189,7 +196,7 @@ pub(crate) async fn publish(
     Ok(())
 }
 
-fn setting(id: ControllerId, services: &ServiceAddresses) -> Action {
+fn set_services_action(id: ControllerId, services: &ServiceAddresses) -> Action {
     let mut pairs = Vec::new();
     for (name, addresses) in services.iter() {
         pairs.extend(addresses.iter().map(|address| format!("{name}={address}")));
@@ -206,13 +213,15 @@ pub(crate) async fn publish_newcomer(changes: &MembershipChanges, turn: &Turn, i
     }
 }
 
-/// Ends a service, or takes that back. The cluster need not know it: routers may keep one that a recovery has lost.
+/// Retires a service, or with `lift` undoes that. The cluster need not know the service, because routers may keep one
+/// that a recovery has lost.
 pub(crate) async fn retire(
     changes: &MembershipChanges,
     name: ServiceName,
     lift: bool,
 ) -> Result<RetireServiceResponse, AdminError> {
-    let (turn, node) = (changes.turns.take().await?, changes.leader.node());
+    let turn = changes.turns.take().await?;
+    let node = changes.leader.node();
     changes.leader.confirm().await?;
     changes.leader.await_first_answers().await;
     node.read(|state| state.require_level(FeatureLevel::SEVEN))?;
@@ -234,7 +243,7 @@ pub(crate) async fn retire_in_turn(
     };
     if changed {
         changes
-            .make(turn, Request::SetServices(current.with_retired(retired)))
+            .change_in_turn(turn, Request::SetServices(current.with_retired(retired)))
             .await?;
     }
     Ok(RetireServiceResponse { changed })

@@ -32,13 +32,12 @@ impl MembershipChange<'_> {
             let what = describe(step, absent);
             self.reporter.report(what.clone()).await;
             let is_unchanged = precondition == plan.precondition;
-            let failure = |why| match why {
-                ChangeError::NotLeader { .. } if is_unchanged => AdminError::NoLeader,
-                why => failed(&what, &why),
-            };
             match step {
                 Step::HandOver { to } => {
-                    self.node().transfer_leadership(*to).await.map_err(failure)?;
+                    self.node()
+                        .transfer_leadership(*to)
+                        .await
+                        .map_err(|why| step_error(&what, is_unchanged, &why))?;
                     return Ok(Some(*to));
                 }
                 Step::NotifyRemoved(member) => {
@@ -58,7 +57,7 @@ impl MembershipChange<'_> {
                                 step: what.clone(),
                                 reason: BOTH_MUST_SIGN.to_owned(),
                             },
-                            why => failure(why),
+                            why => step_error(&what, is_unchanged, &why),
                         })?;
                     }
                     if needs_saved_list(step) {
@@ -69,28 +68,30 @@ impl MembershipChange<'_> {
                         })?;
                     }
                     let done = self.execute(step, precondition).await;
-                    precondition = done.map_err(failure)?;
+                    precondition = done.map_err(|why| step_error(&what, is_unchanged, &why))?;
                 }
             }
         }
         Ok(None)
     }
 
-    /// The step from two voters to one commits without the leaving voter, but its list needs that voter's signature. An
-    /// unchanged membership needs both, and so shows first that the leaving voter can still write and sign.
+    /// Returns the step that must succeed before a change from two voters to one. That change commits without the
+    /// leaving voter, but its list needs that voter's signature. An unchanged membership needs both voters, and so
+    /// shows first that the leaving voter can still write and sign.
     fn trial_before(&self, step: &Step) -> Option<Step> {
         let voters = self.node().read(membership).voters();
         let leaves_one = matches!(step, Step::SetVoters(next) if next.len() == 1);
         (leaves_one && voters.len() == 2 && self.changes.endorsing.endorses()).then_some(Step::SetVoters(voters))
     }
 
-    /// Repeats the confirmation of new addresses while the operator waits for it.
+    /// Executes a step. A confirmation of new addresses is repeated for as long as the operator waits for it.
     async fn execute(&self, step: &Step, precondition: LogPosition) -> Result<LogPosition, ChangeError> {
         let deadline = Instant::now() + MOVED_WITHIN;
-        let waits = || self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
         loop {
-            match new_addresses::execute(self.node(), step, precondition).await {
-                Err(ChangeError::Unconfirmed { id, at, reason }) if waits() && self.node().status().leads() => {
+            let result = new_addresses::execute(self.node(), step, precondition).await;
+            let operator_waits = self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
+            match result {
+                Err(ChangeError::Unconfirmed { id, at, reason }) if operator_waits && self.node().status().leads() => {
                     self.reporter
                         .report(format!("waiting for controller {id} to listen at {at}: {reason}"))
                         .await;
@@ -113,6 +114,13 @@ impl MembershipChange<'_> {
     }
 }
 
+/// If the leadership is lost before anything has changed, the next leader can make the whole change.
+fn step_error(step: &str, is_unchanged: bool, why: &ChangeError) -> AdminError {
+    match why {
+        ChangeError::NotLeader { .. } if is_unchanged => AdminError::NoLeader,
+        _ => failed(step, why),
+    }
+}
 /// Whether the signatures of the current list cannot be collected any more after this step. Routers need them to follow
 /// a cluster that shrinks to one voter.
 fn needs_saved_list(step: &Step) -> bool {

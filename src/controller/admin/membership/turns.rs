@@ -13,7 +13,9 @@ const OWN_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Clones share the turn.
 #[derive(Clone, Default)]
 pub(crate) struct Turns {
+    /// Every change holds this lock, and none waits for it.
     changing: Arc<Mutex<()>>,
+    /// A short change holds this lock too, so that an operator's change can wait for its end.
     own: Arc<Mutex<()>>,
 }
 
@@ -24,25 +26,27 @@ pub(crate) struct Turn {
 }
 
 impl Turns {
-    /// For an operator, who waits for a change of the leader itself, but not for that of another operator.
+    /// Takes the turn for an operator, who waits for a change of the leader itself, but not for that of another
+    /// operator.
     pub(crate) async fn take(&self) -> Result<Turn, AdminError> {
         let _after_own = tokio::time::timeout(OWN_CHANGE_TIMEOUT, self.own.lock()).await;
-        self.with(None)
+        self.try_take(None)
     }
 
-    /// For an operator's change that ends within seconds. Others wait for it, as for one of the leader.
+    /// Takes the turn for an operator's change that ends within seconds. Other operators wait for it, as they do for a
+    /// change of the leader.
     pub(crate) async fn take_brief(&self) -> Result<Turn, AdminError> {
         let own = tokio::time::timeout(OWN_CHANGE_TIMEOUT, self.own.clone().lock_owned()).await;
-        self.with(Some(own.map_err(|_| AdminError::ChangeInProgress)?))
+        self.try_take(Some(own.map_err(|_| AdminError::ChangeInProgress)?))
     }
 
-    /// For a change that no operator asked for. The caller tries again later.
+    /// Takes the turn for a change that no operator asked for. It does not wait, so the caller tries again later.
     pub(crate) fn take_own(&self) -> Result<Turn, AdminError> {
         let own = self.own.clone().try_lock_owned();
-        self.with(Some(own.map_err(|_| AdminError::ChangeInProgress)?))
+        self.try_take(Some(own.map_err(|_| AdminError::ChangeInProgress)?))
     }
 
-    fn with(&self, own: Option<OwnedMutexGuard<()>>) -> Result<Turn, AdminError> {
+    fn try_take(&self, own: Option<OwnedMutexGuard<()>>) -> Result<Turn, AdminError> {
         let changing = self.changing.clone().try_lock_owned();
         Ok(Turn {
             _changing: changing.map_err(|_| AdminError::ChangeInProgress)?,

@@ -1,6 +1,10 @@
-//! The service for operators. Every controller accepts their requests: the leader serves them, and the others forward
-//! them to its admin port. Reads are answered from here if the leader does not respond.
+//! The gRPC service for operators. Every controller accepts their requests. The leader serves them, and the other
+//! controllers forward them to its admin port. A read is answered from here if the leader does not respond.
+//!
+//! Most handlers define two closures. `there` makes the same call on another controller, and `here` serves it on this
+//! one. A function of `routing` then runs one of them.
 
+mod actions;
 mod progress;
 mod requests;
 mod routing;
@@ -16,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, async_trait};
 
 use self::progress::messages;
-use self::requests::{checked, filtered_page, invalid, page, retirement, router_ids};
+use self::requests::{checked_filter, filtered_page, invalid, page, retirement, router_ids};
 use self::routing::{hops, origin};
 use super::backup::Snapshots;
 use super::cluster_status::ClusterStatus;
@@ -35,7 +39,6 @@ use crate::health::inspection::Inspector;
 use crate::routers::enrolment::Enroller;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
-use pilothouse_domain::text::excerpt;
 use pilothouse_ops::log_filter;
 use pilothouse_proto::admin::admin_server::Admin;
 use pilothouse_proto::admin::{
@@ -54,7 +57,6 @@ use pilothouse_proto::router::Diagnosis;
 use pilothouse_rpc::client::AdminClient;
 use pilothouse_rpc::convert::{InvalidRequest, change};
 use pilothouse_rpc::errors::AdminError;
-use pilothouse_rpc::session::TEXT_CHARS_MAX;
 
 /// Largest request in bytes.
 pub(crate) const ADMIN_REQUEST_BYTES_MAX: usize = 64 * 1024;
@@ -82,10 +84,6 @@ pub(crate) struct AdminService {
     pub(crate) snapshots: Snapshots,
     pub(crate) audit: Audit,
     pub(crate) tasks: Tasks,
-}
-
-fn about_router(name: &'static str, verb: &str, router: &RouterId) -> Action {
-    Action::new(name, format!("router {router}"), format!("{verb} router {router}"))
 }
 
 #[async_trait]
@@ -131,11 +129,11 @@ impl Admin for AdminService {
     }
 
     async fn transfer(&self, request: Request<TransferRequest>) -> Result<Response<TransferResponse>, Status> {
-        let (origin, to) = (origin(&request), ControllerId::new(request.into_inner().to));
-        let whom = to.map_or_else(|| "another controller".to_owned(), |to| format!("controller {to}"));
-        let action = Action::new("transfer_leadership", &whom, format!("hand leadership to {whom}"));
+        let origin = origin(&request);
+        let to = ControllerId::new(request.into_inner().to);
+        let action = actions::transfer(to);
         let there = move |mut leader: AdminClient| async move { leader.transfer(to).await };
-        let here = move |this: Self| async move { decisions::transfer(&this.leader, to).await.map(Some) };
+        let here = move |service: Self| async move { decisions::transfer(&service.leader, to).await.map(Some) };
         let leader = self
             .decide(origin, action, there, here)
             .await?
@@ -147,24 +145,23 @@ impl Admin for AdminService {
         &self,
         request: Request<ListRoutersRequest>,
     ) -> Result<Response<ListRoutersResponse>, Status> {
-        let (hops, request) = (hops(&request), request.into_inner());
+        let hops = hops(&request);
+        let request = request.into_inner();
         let page = page(request.clone())?;
-        let ask = |mut leader: AdminClient| async move { leader.list_routers(request).await };
-        self.show(hops, ask, |view| self.fleet.page(page, view)).await
+        let there = |mut leader: AdminClient| async move { leader.list_routers(request).await };
+        self.read_with_view(hops, there, |view| self.fleet.page(page, view))
+            .await
     }
 
     async fn forget_router(
         &self,
         request: Request<ForgetRouterRequest>,
     ) -> Result<Response<ForgetRouterResponse>, Status> {
-        let (origin, ForgetRouterRequest { id, ban }) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let ForgetRouterRequest { id, ban } = request.into_inner();
         let router = RouterId::new(id).map_err(InvalidRequest::from)?;
-        let (name, verb) = if ban {
-            ("ban_router", "ban")
-        } else {
-            ("forget_router", "forget")
-        };
-        let (action, asked) = (about_router(name, verb, &router), router.clone());
+        let action = actions::forget_router(&router, ban);
+        let asked = router.clone();
         let there = move |mut leader: AdminClient| async move {
             if ban {
                 leader.ban(&asked).await
@@ -172,7 +169,7 @@ impl Admin for AdminService {
                 leader.forget(&asked).await
             }
         };
-        let here = move |this: Self| async move { decisions::forget(&this.leader, router, ban).await };
+        let here = move |service: Self| async move { decisions::forget(&service.leader, router, ban).await };
         Ok(Response::new(ForgetRouterResponse {
             existed: self.decide(origin, action, there, here).await?,
         }))
@@ -182,28 +179,26 @@ impl Admin for AdminService {
         &self,
         request: Request<AllowRouterRequest>,
     ) -> Result<Response<AllowRouterResponse>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let request = request.into_inner();
         let router = RouterId::new(request.id).map_err(InvalidRequest::from)?;
-        let (action, asked) = (about_router("allow_router", "lift the ban of", &router), router.clone());
+        let action = actions::allow_router(&router);
+        let asked = router.clone();
         let there = move |mut leader: AdminClient| async move { leader.allow(&asked).await };
-        let here = move |this: Self| async move { decisions::allow(&this.leader, router).await };
+        let here = move |service: Self| async move { decisions::allow(&service.leader, router).await };
         Ok(Response::new(AllowRouterResponse {
             existed: self.decide(origin, action, there, here).await?,
         }))
     }
 
     async fn ban_admin(&self, request: Request<BanAdminRequest>) -> Result<Response<BanAdminResponse>, Status> {
-        let (origin, BanAdminRequest { id, lift }) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let BanAdminRequest { id, lift } = request.into_inner();
         let admin = AdminId::new(id).map_err(InvalidRequest::from)?;
-        let (name, verb) = if lift {
-            ("allow_admin", "lift the ban of")
-        } else {
-            ("ban_admin", "ban")
-        };
-        let action = Action::new(name, format!("admin {admin}"), format!("{verb} admin {admin}"));
+        let action = actions::ban_admin(&admin, lift);
         let asked = admin.clone();
         let there = move |mut leader: AdminClient| async move { leader.ban_admin(&asked, lift).await };
-        let here = move |this: Self| async move { decisions::ban_admin(&this.leader, admin, lift).await };
+        let here = move |service: Self| async move { decisions::ban_admin(&service.leader, admin, lift).await };
         Ok(Response::new(BanAdminResponse {
             changed: self.decide(origin, action, there, here).await?,
         }))
@@ -213,23 +208,19 @@ impl Admin for AdminService {
         &self,
         request: Request<CreateTokenRequest>,
     ) -> Result<Response<CreateTokenResponse>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
-        let subject = match request.uses {
-            0 => format!("{} {}", request.role, request.id),
-            uses => format!("{uses} routers {}*", request.prefix),
-        };
-        let name = request.invite.as_ref().map_or("create_token", |_| "invite");
-        let action = Action::new(name, &subject, format!("create a join token for {subject}"));
+        let origin = origin(&request);
+        let request = request.into_inner();
+        let action = actions::create_token(&request);
         let asked = request.clone();
         let there = move |mut leader: AdminClient| async move { leader.create_token(asked).await };
-        let here = move |this: Self| async move { this.enroller.create_token(request).await };
+        let here = move |service: Self| async move { service.enroller.create_token(request).await };
         Ok(Response::new(self.decide(origin, action, there, here).await?))
     }
 
     async fn reset_time(&self, request: Request<ResetTimeRequest>) -> Result<Response<ResetTimeResponse>, Status> {
         let action = Action::new("reset_time", "cluster", "reset the replicated time");
         let there = move |mut leader: AdminClient| async move { leader.reset_time().await };
-        let here = |this: Self| async move { decisions::reset_time(&this.leader).await };
+        let here = |service: Self| async move { decisions::reset_time(&service.leader).await };
         Ok(Response::new(self.decide(origin(&request), action, there, here).await?))
     }
 
@@ -242,21 +233,19 @@ impl Admin for AdminService {
             .iter()
             .map(ToString::to_string)
             .collect();
-        let action = Action::new(
-            "reset_trust",
-            "routers",
-            format!("reset the trust of {}", names.join(", ")),
-        );
-        let (node, publisher) = (self.leader.node().clone(), self.sessions.publisher().clone());
+        let action = actions::reset_trust(&names);
+        let node = self.leader.node().clone();
+        let publisher = self.sessions.publisher().clone();
         let reset = async move { Ok(trust_resets::everywhere(&node, &publisher, names).await) };
         Ok(Response::new(self.audit.run(origin, action, reset).await?))
     }
 
     async fn upgrade(&self, request: Request<UpgradeRequest>) -> Result<Response<UpgradeResponse>, Status> {
-        let (hops, request) = (hops(&request), request.into_inner());
-        let ask = |mut leader: AdminClient| async move { leader.upgrade(request).await };
+        let hops = hops(&request);
+        let request = request.into_inner();
+        let there = |mut leader: AdminClient| async move { leader.upgrade(request).await };
         // The leader's build may not know this request. What this controller knows is then as good.
-        match self.read(hops, UPGRADE_SHOW_WITHIN, ask).await? {
+        match self.read(hops, UPGRADE_SHOW_WITHIN, there).await? {
             Some(report) => Ok(Response::new(report)),
             None => Ok(Response::new(self.upgrade.report(request).await)),
         }
@@ -273,55 +262,51 @@ impl Admin for AdminService {
         &self,
         request: Request<FindRoutersRequest>,
     ) -> Result<Response<ListRoutersResponse>, Status> {
-        let (hops, request) = (hops(&request), request.into_inner());
+        let hops = hops(&request);
+        let request = request.into_inner();
         let page = filtered_page(request.clone())?;
-        let ask = |mut leader: AdminClient| async move { leader.find_routers(request).await };
-        self.show(hops, ask, |view| self.fleet.page(page, view)).await
+        let there = |mut leader: AdminClient| async move { leader.find_routers(request).await };
+        self.read_with_view(hops, there, |view| self.fleet.page(page, view))
+            .await
     }
 
     async fn summarize_routers(&self, request: Request<RouterFilter>) -> Result<Response<RouterSummary>, Status> {
-        let (hops, filter) = (hops(&request), checked(request.get_ref().clone())?);
-        let ask = |mut leader: AdminClient| async move { leader.summarize_routers(request.into_inner()).await };
-        self.show(hops, ask, |view| self.fleet.summary(filter, view)).await
+        let hops = hops(&request);
+        let filter = checked_filter(request.get_ref().clone())?;
+        let there = |mut leader: AdminClient| async move { leader.summarize_routers(request.into_inner()).await };
+        self.read_with_view(hops, there, |view| self.fleet.summary(filter, view))
+            .await
     }
 
     async fn forget_routers(
         &self,
         request: Request<ForgetRoutersRequest>,
     ) -> Result<Response<ForgetRoutersResponse>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
-        let (ids, ban) = (&request.ids, request.ban);
-        let routers = router_ids(ids)?;
-        let (name, verb) = if ban {
-            ("ban_routers", "ban")
-        } else {
-            ("forget_routers", "forget")
-        };
-        let action = Action::new(
-            name,
-            "routers",
-            format!("{verb} {} routers ({})", ids.len(), ids.join(", ")),
-        );
+        let origin = origin(&request);
+        let request = request.into_inner();
+        let ban = request.ban;
+        let routers = router_ids(&request.ids)?;
+        let action = actions::forget_routers(&request.ids, ban);
         let there = move |mut leader: AdminClient| async move { Ok(leader.forget_routers(request).await?.existed) };
-        let here = move |this: Self| async move { decisions::forget_all(&this.leader, routers, ban).await };
+        let here = move |service: Self| async move { decisions::forget_all(&service.leader, routers, ban).await };
         Ok(Response::new(ForgetRoutersResponse {
             existed: self.decide(origin, action, there, here).await?,
         }))
     }
 
     async fn diagnose_router(&self, request: Request<DiagnoseRouterRequest>) -> Result<Response<Diagnosis>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
-        let (controller, router) = (
-            request.controller,
-            RouterId::new(&request.id).map_err(InvalidRequest::from)?,
-        );
+        let origin = origin(&request);
+        let request = request.into_inner();
+        let controller = request.controller;
+        let router = RouterId::new(&request.id).map_err(InvalidRequest::from)?;
         let there = |mut member: AdminClient| async move { member.diagnose_router(request).await };
-        self.at(controller, &origin, there, self.inspector.diagnose(&router))
+        self.on_controller(controller, &origin, there, self.inspector.diagnose(&router))
             .await
     }
 
     async fn plan_change(&self, request: Request<ChangeRequest>) -> Result<Response<ChangePlan>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let request = request.into_inner();
         let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
         let there = |_, mut leader: AdminClient| {
             let request = request.clone();
@@ -336,22 +321,18 @@ impl Admin for AdminService {
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<ChangePlan>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let request = request.into_inner();
         let id = change::controller(request.controller)?;
-        let (name, verb) = if request.lift {
-            ("undrain_controller", "undrain")
-        } else {
-            ("drain_controller", "drain")
-        };
-        let action = Action::new(name, format!("controller {id}"), format!("{verb} controller {id}"));
-        let drain = move |this: Self| async move {
+        let action = actions::drain(id, request.lift);
+        let drain = move |service: Self| async move {
             if request.dry_run {
-                return maintenance::drain(&this.leader, &this.sessions, id, request).await;
+                return maintenance::drain(&service.leader, &service.sessions, id, request).await;
             }
             // Two drains at once would each count on the other's controller.
-            let turn = this.membership.turns.take().await?;
-            let plan = maintenance::drain(&this.leader, &this.sessions, id, request).await?;
-            services::publish(&this.membership, &turn, &[].into()).await?;
+            let turn = service.membership.turns.take().await?;
+            let plan = maintenance::drain(&service.leader, &service.sessions, id, request).await?;
+            services::publish(&service.membership, &turn, &[].into()).await?;
             Ok(plan)
         };
         let there = move |mut leader: AdminClient| async move { leader.drain(request).await };
@@ -367,11 +348,12 @@ impl Admin for AdminService {
         &self,
         request: Request<RetireServiceRequest>,
     ) -> Result<Response<RetireServiceResponse>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let request = request.into_inner();
         let (name, action) = retirement(&request)?;
         let lift = request.lift;
         let there = move |mut leader: AdminClient| async move { leader.retire_service(request).await };
-        let here = move |this: Self| async move { services::retire(&this.membership, name, lift).await };
+        let here = move |service: Self| async move { services::retire(&service.membership, name, lift).await };
         Ok(Response::new(self.decide(origin, action, there, here).await?))
     }
 
@@ -412,16 +394,15 @@ impl Admin for AdminService {
         &self,
         request: Request<MoveSessionsRequest>,
     ) -> Result<Response<MoveSessionsResponse>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
-        let (to, count, sessions) = (change::controller(request.to)?, request.sessions, self.sessions.clone());
-        let action = Action::new(
-            "move_sessions",
-            "routers",
-            format!("move {count} sessions to controller {to}"),
-        );
+        let origin = origin(&request);
+        let request = request.into_inner();
+        let to = change::controller(request.to)?;
+        let count = request.sessions;
+        let sessions = self.sessions.clone();
+        let action = actions::move_sessions(count, to);
         let there = |mut member: AdminClient| async move { member.move_sessions(request).await };
         let here = async move { maintenance::move_sessions(&sessions, to, count).await };
-        self.at(
+        self.on_controller(
             request.from,
             &origin,
             there,
@@ -431,32 +412,34 @@ impl Admin for AdminService {
     }
 
     async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Result<Response<ListTokensResponse>, Status> {
-        let ask = |mut leader: AdminClient| async move { leader.list_tokens(ListTokensRequest {}).await };
+        let there = |mut leader: AdminClient| async move { leader.list_tokens(ListTokensRequest {}).await };
         let here = |view| async {
             ListTokensResponse {
                 tokens: self.enroller.tokens(),
                 view: Some(view),
             }
         };
-        self.show(hops(&request), ask, here).await
+        self.read_with_view(hops(&request), there, here).await
     }
 
     async fn revoke_token(
         &self,
         request: Request<RevokeTokenRequest>,
     ) -> Result<Response<RevokeTokenResponse>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let request = request.into_inner();
         let id = request.id.parse().map_err(|why| invalid("the token id", why))?;
         let action = Action::new("revoke_token", format!("token {id}"), format!("revoke token {id}"));
         let there = move |mut leader: AdminClient| async move { leader.revoke_token(request).await };
-        let here = move |this: Self| async move { decisions::revoke_token(&this.leader, id).await };
+        let here = move |service: Self| async move { decisions::revoke_token(&service.leader, id).await };
         Ok(Response::new(self.decide(origin, action, there, here).await?))
     }
 
     async fn inspect(&self, request: Request<InspectRequest>) -> Result<Response<Inspection>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let request = request.into_inner();
         let there = |mut member: AdminClient| async move { member.inspect(request).await };
-        self.at(request.controller, &origin, there, async {
+        self.on_controller(request.controller, &origin, there, async {
             Ok(self.inspector.inspect(request).await)
         })
         .await
@@ -475,19 +458,16 @@ impl Admin for AdminService {
         &self,
         request: Request<SetLogFilterRequest>,
     ) -> Result<Response<SetLogFilterResponse>, Status> {
-        let (origin, SetLogFilterRequest { controller, filter }) = (origin(&request), request.get_ref().clone());
-        let action = Action::new(
-            "set_log_filter",
-            "log",
-            format!("set the log filter to {}", excerpt(&filter, TEXT_CHARS_MAX)),
-        );
+        let origin = origin(&request);
+        let SetLogFilterRequest { controller, filter } = request.get_ref().clone();
+        let action = actions::set_log_filter(&filter);
         let there = |mut member: AdminClient| async move { member.set_log_filter(request.into_inner()).await };
         let here = async move {
             Ok(SetLogFilterResponse {
                 before: log_filter::replace(&filter).map_err(|why| invalid("the filter", why))?,
             })
         };
-        self.at(controller, &origin, there, self.audit.run(origin.clone(), action, here))
+        self.on_controller(controller, &origin, there, self.audit.run(origin.clone(), action, here))
             .await
     }
 }

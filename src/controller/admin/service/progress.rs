@@ -1,4 +1,4 @@
-//! The requests that take long, and stream their progress.
+//! Serves the requests that take long and stream their progress, which are membership changes and upgrades.
 
 use super::super::membership::pass_on;
 use super::requests::invalid;
@@ -28,11 +28,13 @@ impl AdminService {
         &self,
         request: Request<ChangeRequest>,
     ) -> Result<Response<Messages<ChangeProgress>>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let request = request.into_inner();
         let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
         let (report, progress) = mpsc::channel(PROGRESS_MAX);
         let there = |leader, mut client: AdminClient| {
-            let (request, report) = (request.clone(), report.clone());
+            let request = request.clone();
+            let report = report.clone();
             async move {
                 let stream = client.change(request).await?;
                 self.tasks.spawn("forwarded change", pass_on(leader, stream, report));
@@ -53,7 +55,8 @@ impl AdminService {
         &self,
         request: Request<FinalizeUpgradeRequest>,
     ) -> Result<Response<Messages<UpgradeProgress>>, Status> {
-        let (origin, request) = (origin(&request), request.into_inner());
+        let origin = origin(&request);
+        let request = request.into_inner();
         let (report, progress) = mpsc::channel(PROGRESS_MAX);
         let there = |leader, mut client: AdminClient| {
             let report = report.clone();

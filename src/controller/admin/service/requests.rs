@@ -1,4 +1,4 @@
-//! Checks the requests of operators that select routers: pages, filters and lists of ids.
+//! Checks those requests of operators that select routers by a page, a filter or a list of ids.
 
 use tonic::Status;
 
@@ -16,30 +16,30 @@ use pilothouse_rpc::fleet::RouterState;
 const ROUTERS_PER_PAGE_MAX: usize = 500;
 
 pub(super) fn page(request: ListRoutersRequest) -> Result<RouterPage, InvalidRequest> {
-    let id = |text: String| {
-        if text.is_empty() {
-            Ok(None)
-        } else {
-            RouterId::new(text).map(Some)
-        }
-    };
     let limit = match usize::try_from(request.limit).unwrap_or(ROUTERS_PER_PAGE_MAX) {
         0 => ROUTERS_PER_PAGE_MAX,
         limit => limit.min(ROUTERS_PER_PAGE_MAX),
     };
     Ok(RouterPage {
-        after: id(request.after)?,
+        after: optional_id(request.after)?,
         limit,
-        only: id(request.only)?,
+        only: optional_id(request.only)?,
         filter: RouterFilter::default(),
     })
+}
+
+fn optional_id(text: String) -> Result<Option<RouterId>, InvalidRequest> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(RouterId::new(text)?))
 }
 
 pub(super) fn filtered_page(request: FindRoutersRequest) -> Result<RouterPage, Status> {
     let FindRoutersRequest { filter, after, limit } = request;
     let only = String::new();
     Ok(RouterPage {
-        filter: checked(filter.unwrap_or_default())?,
+        filter: checked_filter(filter.unwrap_or_default())?,
         ..page(ListRoutersRequest { after, limit, only })?
     })
 }
@@ -54,7 +54,7 @@ pub(super) fn router_ids(ids: &[String]) -> Result<Vec<RouterId>, Status> {
     Ok(routers.map_err(InvalidRequest::from)?)
 }
 
-pub(super) fn checked(filter: RouterFilter) -> Result<RouterFilter, AdminError> {
+pub(super) fn checked_filter(filter: RouterFilter) -> Result<RouterFilter, AdminError> {
     if filter
         .drain
         .as_ref()

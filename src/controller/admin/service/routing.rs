@@ -1,4 +1,5 @@
-//! Where a request of an operator is served: here, on the leader, or on the controller that it names.
+//! Decides where an operator's request is served. That is here, on the leader, or on the controller that the request
+//! names.
 
 use std::time::Duration;
 
@@ -29,28 +30,32 @@ use pilothouse_rpc::status::refusal;
 
 /// How often the request was forwarded. A missing or malformed number means that it was not forwarded.
 pub(super) fn hops<T>(request: &Request<T>) -> u32 {
-    text(request, HOPS_METADATA)
+    metadata_text(request, HOPS_METADATA)
         .and_then(|hops| hops.parse().ok())
         .unwrap_or(0)
 }
 
-fn text<'r, T>(request: &'r Request<T>, name: &str) -> Option<&'r str> {
+fn metadata_text<'r, T>(request: &'r Request<T>, name: &str) -> Option<&'r str> {
     request.metadata().get(name).and_then(|value| value.to_str().ok())
 }
 
 /// The operator who sent the request. Controllers that forward a request state the operator. Over plain text, every
 /// caller may state one.
 pub(super) fn origin<T>(request: &Request<T>) -> Origin {
-    let (caller, hops) = (caller(request.extensions()), hops(request));
-    let trusted = matches!(caller, Caller::Plain) || matches!(caller.role(), Some(Role::Controller(_)));
-    let said = |name| text(request, name).filter(|_| trusted && hops > 0);
-    let operator = said(OPERATOR_METADATA).map_or_else(|| caller.to_string(), |name| excerpt(name, TEXT_CHARS_MAX));
-    Origin {
+    let caller = caller(request.extensions());
+    let hops = hops(request);
+    let is_trusted = matches!(caller, Caller::Plain) || matches!(caller.role(), Some(Role::Controller(_)));
+    let mut origin = Origin {
         hops,
-        operator,
-        caller: caller.to_string(),
-        through: said(THROUGH_METADATA).and_then(|id| id.parse().ok()),
+        ..Origin::here(caller.to_string())
+    };
+    if is_trusted && hops > 0 {
+        if let Some(operator) = metadata_text(request, OPERATOR_METADATA) {
+            origin.operator = excerpt(operator, TEXT_CHARS_MAX);
+        }
+        origin.through = metadata_text(request, THROUGH_METADATA).and_then(|id| id.parse().ok());
     }
+    origin
 }
 
 /// The error of a leader for a request that its build may not know.
@@ -79,7 +84,7 @@ impl AdminService {
     /// The service with its message size limit. It refuses requests that are meant for another cluster.
     pub(crate) fn server(self) -> InterceptedService<AdminServer<Self>, impl Interceptor + Clone> {
         let node = self.leader.node().clone();
-        let check = move |request: Request<()>| match (text(&request, CLUSTER_METADATA), node.me().cluster) {
+        let check = move |request: Request<()>| match (metadata_text(&request, CLUSTER_METADATA), node.me().cluster) {
             (Some(meant), Some((own, _))) if meant != own.to_string() => Err(other_cluster(own)),
             _ => Ok(request),
         };
@@ -87,8 +92,8 @@ impl AdminService {
         InterceptedService::new(server, check)
     }
 
-    /// Serves a request `here` if this controller leads, or else forwards it. If that leader refuses because it
-    /// hands over, or cannot be dialled, the next one gets the request.
+    /// Serves a request `here` if this controller leads, or else forwards it with `there`. If the leader refuses
+    /// because it is handing over, or cannot be dialled, the next leader gets the request.
     pub(super) async fn on_leader<'a, T>(
         &self,
         origin: &Origin,
@@ -107,15 +112,14 @@ impl AdminService {
                 }),
                 ServedBy::Itself => here().await,
             };
-            if !(is_unsent || outcome.as_ref().is_err_and(found_no_leader))
-                || self.leader.elected_after(term, deadline).await.is_none()
-            {
+            let may_repeat = is_unsent || outcome.as_ref().is_err_and(found_no_leader);
+            if !may_repeat || self.leader.elected_after(term, deadline).await.is_none() {
                 return Ok(outcome?);
             }
         }
     }
 
-    /// Serves an operator's decision on the leader, where it is recorded, or forwards it.
+    /// Serves an operator's decision on the leader, which records it in the audit trail.
     pub(super) async fn decide<T, There, Here>(
         &self,
         origin: Origin,
@@ -137,28 +141,29 @@ impl AdminService {
     }
 
     /// Serves a read on the leader, or else here, with a statement of how current the response is.
-    pub(super) async fn show<T, There: Future<Output = Result<T, ClientError>>, Here: Future<Output = T>>(
+    pub(super) async fn read_with_view<T, There: Future<Output = Result<T, ClientError>>, Here: Future<Output = T>>(
         &self,
         hops: u32,
         there: impl FnOnce(AdminClient) -> There,
         here: impl FnOnce(admin::View) -> Here,
     ) -> Result<Response<T>, Status> {
-        let view = || View::of(&self.status.serving);
-        // A deposed leader learns by this which controller leads.
-        let led = if let Location::Here = self.leader.locate() {
-            Some(view().await)
-        } else {
-            None
-        };
+        // If this controller takes itself for the leader, it confirms that first. A deposed leader so learns who leads.
+        let mut view = None;
+        if let Location::Here = self.leader.locate() {
+            view = Some(View::of(&self.status.serving).await);
+        }
         if let Some(answer) = self.read(hops, SHOW_WITHIN, there).await? {
             return Ok(Response::new(answer));
         }
-        let view = if let Some(view) = led { view } else { view().await };
+        let view = match view {
+            Some(view) => view,
+            None => View::of(&self.status.serving).await,
+        };
         Ok(Response::new(here(view.wire).await))
     }
 
     /// Serves a request on the controller that it names.
-    pub(super) async fn at<T, There: Future<Output = Result<T, ClientError>>>(
+    pub(super) async fn on_controller<T, There: Future<Output = Result<T, ClientError>>>(
         &self,
         controller: u64,
         origin: &Origin,
@@ -184,7 +189,8 @@ impl AdminService {
         Ok(Response::new(answer?))
     }
 
-    /// Replaces certificate files, always here: a controller that forwarded this could keep the key in it.
+    /// Replaces certificate files. This is never forwarded, because a controller that forwarded it could keep the key
+    /// in it.
     pub(super) async fn install(
         &self,
         origin: Origin,
@@ -215,7 +221,7 @@ impl AdminService {
             .await
     }
 
-    /// A response of the leader to a read; `None` if this controller leads, or has to respond instead.
+    /// Returns the leader's response to a read. Returns `None` if this controller leads, or has to respond instead.
     pub(super) async fn read<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         hops: u32,

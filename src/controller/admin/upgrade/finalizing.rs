@@ -1,5 +1,5 @@
-//! Raises the feature level on the leader. Waits until nothing blocks the upgrade, compares every member's state at one
-//! log position, then writes the level as a log entry, which is checked again when it is applied.
+//! Raises the feature level, on the leader. It waits until nothing blocks the upgrade, and compares every member's
+//! state at one log position. Then it writes the level as a log entry, which is checked again when it is applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +27,8 @@ const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// hash on every member.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
 
-/// Sends progress to the operator. If the operator disconnects, the wait ends: a level cannot be lowered again, and
-/// must not rise unexpectedly later. A step that began after the wait is completed.
+/// Sends progress to the operator. If the operator disconnects, the wait ends, because a level cannot be lowered again,
+/// and must not rise unexpectedly later. A step that began after the wait is completed.
 type Report = mpsc::Sender<Result<admin::UpgradeProgress, AdminError>>;
 
 /// The audit entry for raising the level; `None` stands for the newest possible one.
@@ -130,33 +130,31 @@ impl Upgrade {
         let mut reported: Option<(Vec<Blocker>, Instant)> = None;
         loop {
             let seen = self.observations().await;
-            let (level, mut left) = self.node().read(|state| {
+            let (level, mut blocking) = self.node().read(|state| {
                 let level = FeatureLevel::new(request.level).unwrap_or_else(|| newest(state, &seen));
-                let done = state.level >= Some(level);
-                (
-                    level,
-                    if done {
-                        Vec::new()
-                    } else {
-                        blockers(state, level, &seen)
-                    },
-                )
+                if state.level >= Some(level) {
+                    return (level, Vec::new());
+                }
+                (level, blockers(state, level, &seen))
             });
-            left.retain(|blocker| !matches!(blocker, Blocker::NotCompared { .. }));
-            let waits = request.wait && !left.iter().any(differs);
-            if left.is_empty() {
+            blocking.retain(|blocker| !matches!(blocker, Blocker::NotCompared { .. }));
+            let waits = request.wait && !blocking.iter().any(differs);
+            if blocking.is_empty() {
                 return Ok(level);
             }
             if !waits || Instant::now() >= deadline {
-                return Err(AdminError::UpgradeBlocked { level, blockers: left });
+                return Err(AdminError::UpgradeBlocked {
+                    level,
+                    blockers: blocking,
+                });
             }
             if reported
                 .as_ref()
-                .is_none_or(|(blockers, at)| *blockers != left || at.elapsed() >= REPORT_EVERY)
+                .is_none_or(|(blockers, at)| *blockers != blocking || at.elapsed() >= REPORT_EVERY)
             {
-                let blockers = left.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+                let blockers = blocking.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
                 send_progress(report, format!("waiting: {blockers}")).await;
-                reported = Some((left, Instant::now()));
+                reported = Some((blocking, Instant::now()));
             }
             if !self.node().status().leads() {
                 return Err(AdminError::NoLeader);
@@ -169,10 +167,8 @@ impl Upgrade {
     /// or removed between the last check and the raise. The comparison itself blocks no other change, because a slow
     /// member can make it long. Repeating the call is safe.
     pub(super) async fn raise_level(&self, level: FeatureLevel) -> Result<FeatureLevel, AdminError> {
-        if let Some(current) = self
-            .node()
-            .read(|state| state.level)
-            .filter(|current| *current >= level)
+        if let Some(current) = self.node().read(|state| state.level)
+            && current >= level
         {
             return Ok(current);
         }
@@ -182,17 +178,21 @@ impl Upgrade {
             .await?;
         // All members hash at the same time.
         let until = Instant::now() + pilothouse_raft::STATE_HASH_TIMEOUT;
-        let unhashed = || AdminError::StepFailed {
-            step: "comparing the states".into(),
-            reason: "this controller could not hash its own state in time".into(),
+        let Some(own) = self.node().checkpoint_at(position).await else {
+            return Err(AdminError::StepFailed {
+                step: "comparing the states".into(),
+                reason: "this controller could not hash its own state in time".into(),
+            });
         };
-        let own = self.node().checkpoint_at(position).await.ok_or_else(unhashed)?;
         let compared = self.observations_at(own, until).await;
         let _turn = self.turns.take().await?;
         let seen = self.with_current_builds(compared).await;
-        let left = self.node().read(|state| blockers(state, level, &seen));
-        if !left.is_empty() {
-            return Err(AdminError::UpgradeBlocked { level, blockers: left });
+        let blocking = self.node().read(|state| blockers(state, level, &seen));
+        if !blocking.is_empty() {
+            return Err(AdminError::UpgradeBlocked {
+                level,
+                blockers: blocking,
+            });
         }
         match self.leader.propose(Change::Raise(level)).await? {
             (position, Outcome::Raised(level)) => {

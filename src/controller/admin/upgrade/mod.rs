@@ -1,4 +1,4 @@
-//! The feature level on a controller: observes the builds and states of all members, and raises the level.
+//! Observes the builds and the states of all members, and raises the feature level.
 //!
 //! `domain::upgrade` decides whether a level may be raised; this module asks the members.
 //!
@@ -15,6 +15,7 @@ pub mod watching;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use pilothouse_domain::state::LogPosition;
 use tokio::time::Instant;
 
 use self::watching::{Soak, SoakIntervals};
@@ -70,78 +71,77 @@ impl Upgrade {
 
     /// Observes every member, but compares the hashes at one position and waits for members that have none there yet.
     pub(crate) async fn observations_at(&self, own: Checkpoint, until: Instant) -> Observations {
-        let theirs = |id| async move {
-            let asking = async {
-                loop {
-                    let hashes = peers::checkpoints(self.node(), id, HASHES_WITHIN).await;
-                    if let Some(hash) = hashes.ok().and_then(|hashes| hashes.at(own.position).copied()) {
-                        return hash;
-                    }
-                    tokio::time::sleep(HASHES_EVERY).await;
-                }
-            };
-            let hash = tokio::time::timeout_at(until, asking).await.ok()?;
-            Some(Checkpoints::from_iter([hash]))
-        };
-        self.observe(&Checkpoints::from_iter([own]), theirs).await
+        self.observe(&Checkpoints::from_iter([own]), |id| async move {
+            let checkpoint = tokio::time::timeout_at(until, self.await_checkpoint(id, own.position))
+                .await
+                .ok()?;
+            Some(Checkpoints::from_iter([checkpoint]))
+        })
+        .await
     }
 
+    /// Asks a member until it has a hash at this position. The caller sets the deadline.
+    async fn await_checkpoint(&self, id: ControllerId, position: LogPosition) -> Checkpoint {
+        loop {
+            if let Ok(checkpoints) = peers::checkpoints(self.node(), id, HASHES_WITHIN).await
+                && let Some(checkpoint) = checkpoints.at(position)
+            {
+                return *checkpoint;
+            }
+            tokio::time::sleep(HASHES_EVERY).await;
+        }
+    }
+
+    /// `hashes` fetches the checkpoints of another member.
     async fn observe<F>(&self, own: &Checkpoints, hashes: impl Fn(ControllerId) -> F + Sync) -> Observations
     where
         F: Future<Output = Option<Checkpoints>> + Send,
     {
-        let observe_member = |member: Member| {
-            let hashes = hashes(member.id);
-            async move {
-                let runs = self.runs(&member).await;
-                if self.is_me(&member) {
-                    let index = self
-                        .node()
-                        .read(|state| state.applied.map_or(0, |applied| applied.index));
-                    return (
-                        member.id,
-                        MemberObservation {
-                            runs,
-                            agreement: Agreement::Equal { index },
-                        },
-                    );
-                }
-                // A member that does not respond under its own identity has no hashes either.
-                let theirs = if runs.is_some() { hashes.await } else { None };
-                let agreement = theirs.map_or(Agreement::Unknown, |theirs| compare(own, &theirs));
-                (member.id, MemberObservation { runs, agreement })
-            }
-        };
-        join_all(self.node().read(members).into_iter().map(observe_member))
-            .await
-            .into_iter()
-            .collect()
+        let members = self.node().read(members);
+        let observations = join_all(
+            members
+                .iter()
+                .map(|member| self.observe_member(member, own, hashes(member.id))),
+        )
+        .await;
+        members.iter().map(|member| member.id).zip(observations).collect()
     }
 
-    /// Updates the builds in earlier observations: a member may have returned to an older build since.
+    async fn observe_member(
+        &self,
+        member: &Member,
+        own: &Checkpoints,
+        hashes: impl Future<Output = Option<Checkpoints>>,
+    ) -> MemberObservation {
+        let runs = self.build_of(member).await;
+        if self.is_me(member) {
+            let index = self
+                .node()
+                .read(|state| state.applied.map_or(0, |applied| applied.index));
+            return MemberObservation {
+                runs,
+                agreement: Agreement::Equal { index },
+            };
+        }
+        // A member that does not respond under its own identity has no hashes either.
+        let theirs = if runs.is_some() { hashes.await } else { None };
+        let agreement = theirs.map_or(Agreement::Unknown, |theirs| compare(own, &theirs));
+        MemberObservation { runs, agreement }
+    }
+
+    /// Updates the builds in earlier observations, because a member may have returned to an older build since.
     async fn with_current_builds(&self, seen: Observations) -> Observations {
-        let again = |member: Member| {
-            let observation = seen.get(&member.id);
-            async move {
-                let agreement = observation?.agreement;
-                Some((
-                    member.id,
-                    MemberObservation {
-                        runs: self.runs(&member).await,
-                        agreement,
-                    },
-                ))
-            }
-        };
-        join_all(self.node().read(members).into_iter().map(again))
-            .await
-            .into_iter()
-            .flatten()
-            .collect()
+        let members = self.node().read(members);
+        let updates = members.iter().map(async |member| {
+            let agreement = seen.get(&member.id)?.agreement;
+            let runs = self.build_of(member).await;
+            Some((member.id, MemberObservation { runs, agreement }))
+        });
+        join_all(updates).await.into_iter().flatten().collect()
     }
 
     /// The build that a member runs; `None` if it does not respond.
-    async fn runs(&self, member: &Member) -> Option<Announcement> {
+    async fn build_of(&self, member: &Member) -> Option<Announcement> {
         if self.is_me(member) {
             self.node().announcement()
         } else {

@@ -1,5 +1,5 @@
-//! What operators see of an upgrade: builds, blockers, and, for a plan, its effect on routers and whether every member
-//! can write the new level.
+//! Builds the report on an upgrade, with the members' builds and whatever blocks the upgrade. A plan also shows the
+//! effect on routers, and whether every member can write the new level.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,6 @@ use crate::cluster::view::View;
 use crate::transport::peers;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::membership::Member;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::upgrade::{RouterEffect, blockers, newest, router_effect};
@@ -32,7 +31,6 @@ impl Upgrade {
         // application of entries.
         let state = self.node().read(ClusterState::clone);
         let level = FeatureLevel::new(request.level).unwrap_or_else(|| newest(&state, &seen));
-        let build = |member: &Member| wire::build(member, state.announcements.get(&member.id), seen.get(&member.id));
         let done = state.level >= Some(level);
         let blocking = if done {
             Vec::new()
@@ -49,7 +47,10 @@ impl Upgrade {
             target: level.get(),
             answered_by: self.node().me().id.map_or(0, ControllerId::get),
             leader: view.leader.map_or(0, ControllerId::get),
-            builds: members(&state).iter().map(build).collect(),
+            builds: members(&state)
+                .iter()
+                .map(|member| wire::build(member, state.announcements.get(&member.id), seen.get(&member.id)))
+                .collect(),
             blockers: blocking.iter().map(wire::blocker).collect(),
             router_builds: router_builds(&state),
             soak_ms: self.soak.needed_ms(),
@@ -60,63 +61,62 @@ impl Upgrade {
     }
 
     async fn plan_of(&self, state: &ClusterState, level: FeatureLevel) -> admin::UpgradePlan {
-        let (now, then) = (state.protocols(), state.protocols_at(level));
-        let mut plan = affected(state, now, then);
-        let me = self.node().me().id;
-        let try_on = |id: ControllerId| async move {
-            let answer = if Some(id) == me {
-                Ok(self.try_level(level).await)
-            } else {
-                let request = TryLevelRequest {
-                    header: None,
-                    level: level.get(),
-                };
-                peers::ask(self.node(), id, request, TRIAL_WITHIN).await
-            };
-            match answer {
-                Ok(answer) => admin::Trial {
-                    id: id.get(),
-                    bytes: answer.bytes,
-                    failure: answer.failure,
-                },
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    let failure = "its version does not support upgrades yet".to_owned();
-                    admin::Trial {
-                        id: id.get(),
-                        bytes: 0,
-                        failure,
-                    }
-                }
-                Err(status) => admin::Trial {
-                    id: id.get(),
-                    bytes: 0,
-                    failure: status.message().to_owned(),
-                },
-            }
-        };
-        plan.trials = join_all(members(state).into_iter().map(|member| try_on(member.id))).await;
+        let mut plan = affected(state, state.protocols(), state.protocols_at(level));
+        plan.trials = join_all(members(state).iter().map(|member| self.trial_on(member.id, level))).await;
         plan
+    }
+
+    /// Has a member write its state at `level`, and read it back.
+    async fn trial_on(&self, id: ControllerId, level: FeatureLevel) -> admin::Trial {
+        let answer = if Some(id) == self.node().me().id {
+            Ok(self.try_level(level).await)
+        } else {
+            let request = TryLevelRequest {
+                header: None,
+                level: level.get(),
+            };
+            peers::ask(self.node(), id, request, TRIAL_WITHIN).await
+        };
+        let mut trial = admin::Trial {
+            id: id.get(),
+            ..admin::Trial::default()
+        };
+        match answer {
+            Ok(answer) => {
+                trial.bytes = answer.bytes;
+                trial.failure = answer.failure;
+            }
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                trial.failure = "its version does not support upgrades yet".to_owned()
+            }
+            Err(status) => trial.failure = status.message().to_owned(),
+        }
+        trial
     }
 }
 
 fn router_builds(state: &ClusterState) -> Vec<admin::RouterBuilds> {
     let mut counts: BTreeMap<(&str, u32, u32), u64> = BTreeMap::new();
     for record in state.routers.iter() {
-        let (version, speaks) = (record.software_version, record.protocols);
-        *counts
-            .entry((version, speaks.min().get(), speaks.max().get()))
-            .or_default() += 1;
+        let key = (
+            record.software_version,
+            record.protocols.min().get(),
+            record.protocols.max().get(),
+        );
+        *counts.entry(key).or_default() += 1;
     }
-    let kind = |((version, protocol_min, protocol_max), count): ((&str, u32, u32), u64)| admin::RouterBuilds {
-        software_version: version.to_owned(),
-        protocol_min,
-        protocol_max,
-        count,
-    };
-    let mut kinds: Vec<_> = counts.into_iter().map(kind).collect();
-    kinds.sort_by_key(|kind| std::cmp::Reverse(kind.count));
-    kinds.truncate(ROUTER_BUILDS_MAX);
-    kinds
+    let mut builds = Vec::new();
+    for ((version, protocol_min, protocol_max), count) in counts {
+        builds.push(admin::RouterBuilds {
+            software_version: version.to_owned(),
+            protocol_min,
+            protocol_max,
+            count,
+        });
+    }
+    builds.sort_by_key(|build| std::cmp::Reverse(build.count));
+    builds.truncate(ROUTER_BUILDS_MAX);
+    builds
 }
 
 /// The effect on the registered routers if the cluster serves other protocols.

@@ -1,5 +1,5 @@
-//! Regular checks of a leader: whether all members have the same state, and whether an upgrade can be finalized
-//! automatically. Writes continue meanwhile; problems are reported as events.
+//! The leader checks regularly whether all members have the same state, and whether an upgrade can be finalized
+//! automatically. Writes continue meanwhile, and problems are reported as events.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,8 +51,8 @@ impl Default for SoakIntervals {
     }
 }
 
-/// How long a level has been possible without interruption, as observed by this leader. The time is not replicated: a
-/// new leader starts at zero, which only lengthens the soak.
+/// The soak time, which is how long a level has been possible without interruption, as this leader has observed it. It
+/// is not replicated. A new leader starts at zero, which only lengthens the soak.
 #[derive(Debug)]
 pub(crate) struct Soak {
     needed: Option<Duration>,
@@ -86,7 +86,10 @@ impl Soak {
         let mut possible = self.possible.lock();
         let since = match *possible {
             Some((soaking, since)) if soaking == level => since,
-            _ => possible.insert((level, now)).1,
+            _ => {
+                *possible = Some((level, now));
+                now
+            }
         };
         self.needed
             .is_some_and(|needed| now.saturating_duration_since(since) >= needed)
@@ -112,12 +115,16 @@ fn differing(
     before: &BTreeMap<ControllerId, u64>,
     observations: &BTreeMap<ControllerId, MemberObservation>,
 ) -> BTreeMap<ControllerId, u64> {
-    let differs = |(id, observation): (&ControllerId, &MemberObservation)| match observation.agreement {
-        Agreement::Differs { index } => Some((*id, index)),
-        Agreement::Unknown => before.get(id).map(|index| (*id, *index)),
-        Agreement::Equal { .. } => None,
-    };
-    observations.iter().filter_map(differs).collect()
+    let mut differing = BTreeMap::new();
+    for (id, observation) in observations {
+        let index = match observation.agreement {
+            Agreement::Differs { index } => Some(index),
+            Agreement::Unknown => before.get(id).copied(),
+            Agreement::Equal { .. } => None,
+        };
+        differing.extend(index.map(|index| (*id, index)));
+    }
+    differing
 }
 
 /// Failed attempts of a leader to raise the level automatically. Each costs a log entry and a hash on every member.
@@ -143,60 +150,57 @@ impl RaiseAttempts {
 
 impl Upgrade {
     /// Runs the checks for as long as this controller runs; they do something only on the leader.
-    pub(crate) async fn follow(self: Arc<Self>) {
-        let mut seen = LeaderChecks::default();
+    pub(crate) async fn check_regularly(self: Arc<Self>) {
+        let mut checks = LeaderChecks::default();
         loop {
             tokio::time::sleep(self.intervals.look_every).await;
             self.metrics.feature_level(self.node().read(|state| state.level));
             if self.node().status().leads() {
-                self.check(&mut seen).await;
+                self.check(&mut checks).await;
             } else {
                 self.soak.reset();
-                self.stop_leading(&mut seen);
+                self.stop_leading(&mut checks);
             }
         }
     }
 
-    async fn check(&self, seen: &mut LeaderChecks) {
+    async fn check(&self, checks: &mut LeaderChecks) {
         let observations = self.observations().await;
-        let (current, level, left) = self.node().read(|state| {
+        let (current, level, blocking) = self.node().read(|state| {
             let level = newest(state, &observations);
             (state.level, level, blockers(state, level, &observations))
         });
-        self.report_differing(seen, differing(&seen.differing, &observations));
+        self.report_differing(checks, differing(&checks.differing, &observations));
         self.metrics.newest_level(level);
         if current >= Some(level) {
             self.soak.reset();
-            return self.report_unblocked(seen);
+            return self.report_unblocked(checks);
         }
         // Members that were not compared yet are compared when the level is raised.
-        let left: Vec<_> = left
-            .into_iter()
-            .filter(|found| !matches!(found, Blocker::NotCompared { .. }))
-            .collect();
-        let left = if left.is_empty() {
-            self.soaking(level, seen).await
+        let mut blocking = blocking;
+        blocking.retain(|blocker| !matches!(blocker, Blocker::NotCompared { .. }));
+        if blocking.is_empty() {
+            blocking = self.raise_if_soaked(level, checks).await;
         } else {
             self.soak.reset();
-            left
-        };
-        if left.is_empty() {
-            return self.report_unblocked(seen);
         }
-        let since = *seen.blocked_since.get_or_insert_with(Instant::now);
+        if blocking.is_empty() {
+            return self.report_unblocked(checks);
+        }
+        let since = *checks.blocked_since.get_or_insert_with(Instant::now);
         if since.elapsed() >= self.intervals.blocked_patience {
-            self.report_blocked(level, &left);
+            self.report_blocked(level, &blocking);
         }
     }
 
     /// Called while nothing is known to block the level. Raises it once it has soaked long enough, and returns what
     /// blocked that attempt.
-    async fn soaking(&self, level: FeatureLevel, seen: &mut LeaderChecks) -> Vec<Blocker> {
+    async fn raise_if_soaked(&self, level: FeatureLevel, checks: &mut LeaderChecks) -> Vec<Blocker> {
         if !self.soak.advance(level, Instant::now()) {
             return Vec::new();
         }
-        if !seen.raising.is_due(Instant::now()) {
-            return seen.raising.left.clone();
+        if !checks.raising.is_due(Instant::now()) {
+            return checks.raising.left.clone();
         }
         tracing::info!(
             level = level.get(),
@@ -210,7 +214,7 @@ impl Upgrade {
             self.audit
                 .record(&origin, raise_action(Some(level)), "done".into())
                 .await;
-            seen.raising = RaiseAttempts::default();
+            checks.raising = RaiseAttempts::default();
             return Vec::new();
         };
         tracing::warn!(%error, "could not finalize the upgrade automatically; will try again");
@@ -219,37 +223,37 @@ impl Upgrade {
         } else {
             Vec::new()
         };
-        seen.raising.failed(left, Instant::now(), self.node().random());
-        seen.raising.left.clone()
+        checks.raising.failed(left, Instant::now(), self.node().random());
+        checks.raising.left.clone()
     }
 
-    fn report_differing(&self, seen: &mut LeaderChecks, differing: BTreeMap<ControllerId, u64>) {
+    fn report_differing(&self, checks: &mut LeaderChecks, differing: BTreeMap<ControllerId, u64>) {
         self.metrics.states_differ(differing.len());
         for (controller, index) in &differing {
-            if !seen.differing.contains_key(controller) {
+            if !checks.differing.contains_key(controller) {
                 self.events.raise(Event::StateDiffers {
                     controller: *controller,
                     index: *index,
                 });
             }
         }
-        for controller in seen.differing.keys().filter(|was| !differing.contains_key(was)) {
+        for controller in checks.differing.keys().filter(|was| !differing.contains_key(was)) {
             self.events
                 .resolve(Kind::StateDiffers, &Subject::Controller(controller.to_string()));
         }
-        seen.differing = differing;
+        checks.differing = differing;
     }
 
     /// Resolves the conditions that this controller reported as leader; the new leader runs its own checks.
-    fn stop_leading(&self, seen: &mut LeaderChecks) {
+    fn stop_leading(&self, checks: &mut LeaderChecks) {
         self.metrics.reset_newest_level();
-        self.report_unblocked(seen);
-        self.report_differing(seen, BTreeMap::new());
-        seen.raising = RaiseAttempts::default();
+        self.report_unblocked(checks);
+        self.report_differing(checks, BTreeMap::new());
+        checks.raising = RaiseAttempts::default();
     }
 
-    fn report_unblocked(&self, seen: &mut LeaderChecks) {
-        seen.blocked_since = None;
+    fn report_unblocked(&self, checks: &mut LeaderChecks) {
+        checks.blocked_since = None;
         self.events.resolve(Kind::UpgradeBlocked, &Subject::Itself);
     }
 

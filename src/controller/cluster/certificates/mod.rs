@@ -1,4 +1,5 @@
-//! Certificates over time: the grace of routers, what the cluster notes of them, and this controller's own files.
+//! What a controller does about certificates while it runs. It judges the certificates of routers, notes them in the
+//! cluster, tells routers of new trust anchors, and replaces its own certificate files.
 
 mod notes;
 
@@ -21,10 +22,10 @@ use pilothouse_proto::router;
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::certificates;
 use pilothouse_rpc::errors::AdminError;
-use pilothouse_tls::rotation::Statement;
-use pilothouse_tls::{CredentialStore, ListenerKind, Security, Stream};
+use pilothouse_tls::{ListenerKind, Security, Stream};
 
-/// Clones share everything. It is also the gate of the router port, where it sees each router's certificate.
+/// Clones share everything. This is also the [`Gate`] of the router port, because that is where each router's
+/// certificate is seen.
 #[derive(Clone)]
 pub(crate) struct Certificates {
     node: Node,
@@ -44,46 +45,58 @@ impl Certificates {
         }
     }
 
+    /// The current time, grace and issuers, by which a router's certificate is judged.
     pub(crate) fn policy(&self) -> Policy {
         let mut policy = Policy::default();
-        (policy.now_s, policy.grace_s) = (self.node.clock_ms() / 1_000, self.config.grace.as_secs());
+        policy.now_s = self.node.clock_ms() / 1_000;
+        policy.grace_s = self.config.grace.as_secs();
         if let Some(store) = self.security.store() {
             store.current().name_router_issuers(&mut policy);
         }
         policy
     }
 
-    /// What heartbeats tell routers; `None` over plain text.
+    /// What each heartbeat tells routers about the time, the trust anchors and the issuer. Returns `None` over plain
+    /// text.
     pub(crate) fn upkeep(&self) -> Option<router::Upkeep> {
-        let own = self.security.store()?.current();
+        let credentials = self.security.store()?.current();
         Some(router::Upkeep {
             time_s: self.node.clock_ms() / 1_000,
-            anchors: own.offered_anchors(),
-            issuer_s: own.router_issuer_s(),
+            anchors: credentials.offered_anchors(),
+            issuer_s: credentials.router_issuer_s(),
         })
     }
 
-    /// The statement of anchors for routers; empty if there is none.
+    /// The signed statement of trust anchors that routers get. It is empty if there is none.
     pub(crate) fn statement(&self) -> Vec<u8> {
-        let own = self.security.store().map(CredentialStore::current);
-        let own = own.filter(|own| own.offered_anchors() > 0);
-        own.and_then(|own| own.statement().map(Statement::to_bytes))
-            .unwrap_or_default()
+        let Some(store) = self.security.store() else {
+            return Vec::new();
+        };
+        let credentials = store.current();
+        match credentials.statement() {
+            Some(statement) if credentials.offered_anchors() > 0 => statement.to_bytes(),
+            _ => Vec::new(),
+        }
     }
 
-    /// Replaces the files that the request has, and describes those in use afterwards.
+    /// Replaces this controller's certificate files with those in the request, and describes the files in use
+    /// afterwards. An empty request only describes them.
     pub(crate) async fn install(
         self,
         request: InstallCertificatesRequest,
     ) -> Result<InstalledCertificates, AdminError> {
-        let reason = match self.security.store().cloned() {
-            None => "it uses plain text",
-            Some(_) if self.config.is_read_only && request != InstallCertificatesRequest::default() => {
-                "certificates.read_only is set, so another tool manages its files"
-            }
-            Some(store) => return blocking(move || certificates::install(&store, request)).await,
+        let Some(store) = self.security.store().cloned() else {
+            return Err(AdminError::NotInstalled {
+                reason: "it uses plain text".into(),
+            });
         };
-        Err(AdminError::NotInstalled { reason: reason.into() })
+        let replaces_files = request != InstallCertificatesRequest::default();
+        if self.config.is_read_only && replaces_files {
+            return Err(AdminError::NotInstalled {
+                reason: "certificates.read_only is set, so another tool manages its files".into(),
+            });
+        }
+        blocking(move || certificates::install(&store, request)).await
     }
 }
 
@@ -101,9 +114,11 @@ impl Gate for Certificates {
             .await
     }
 
+    /// Makes the TLS handshake, and notes the certificate that a router has shown.
     async fn open(&self, io: TcpStream) -> io::Result<(Stream, Caller)> {
         crate::transport::accept::check_present(&self.security, &io)?;
-        let (stream, caller, certificate) = self.security.accept_router(io, !self.config.grace.is_zero()).await?;
+        let accepts_lapsed = !self.config.grace.is_zero();
+        let (stream, caller, certificate) = self.security.accept_router(io, accepts_lapsed).await?;
         if let Some(Role::Router(router)) = caller.role() {
             self.notes
                 .observe(router, RouterNotes::new(certificate, Upkeep::Unknown, 0));

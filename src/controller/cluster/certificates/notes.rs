@@ -1,5 +1,5 @@
-//! Observations of routers on their way into the replicated state. Each controller keeps its own until they are
-//! applied, and the leader collects them with the question that it asks all members every second.
+//! Observations of routers on their way into the replicated state. Each controller keeps its own observations until
+//! they are applied. The leader collects them with the request that it sends to all members every second.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -40,17 +40,17 @@ impl PendingNotes {
 
     pub(crate) fn observe(&self, router: &RouterId, mut observed: RouterNotes) {
         // The bare key of an unsaved certificate only fills a gap. It must not erase the time of an enrolment.
-        if self
+        let has_certificate = self
             .node
             .read(|state| state.routers.get(router)?.notes.certificate)
-            .is_some()
-        {
+            .is_some();
+        if has_certificate {
             observed.certificate.take_if(|shown| shown.made_s == 0);
         }
-        if self
+        let is_useless = self
             .node
-            .read(|state| !state.takes_notes() || is_news(state, router, observed) == Some(false))
-        {
+            .read(|state| !state.takes_notes() || is_news(state, router, observed) == Some(false));
+        if is_useless {
             return;
         }
         let mut routers = self.routers.lock();
@@ -60,16 +60,22 @@ impl PendingNotes {
         }
     }
 
-    /// The next observations to write. Forgets those that are applied.
+    /// Returns the next observations to write, and forgets those that are applied.
     pub(crate) fn next(&self) -> BTreeMap<String, store::RouterNotes> {
-        let (mut next, mut routers) = (BTreeMap::new(), self.routers.lock());
+        let mut next = BTreeMap::new();
+        let mut routers = self.routers.lock();
         routers.retain(|router, (observed, at)| {
             if next.len() == NOTES_PER_ENTRY_MAX {
                 return true;
             }
-            let is_news = self.node.read(|state| is_news(state, router, *observed));
-            next.extend((is_news == Some(true)).then(|| (router.to_string(), encode_notes(observed))));
-            is_news.unwrap_or_else(|| at.elapsed() < REGISTERS_WITHIN)
+            match self.node.read(|state| is_news(state, router, *observed)) {
+                Some(true) => {
+                    next.insert(router.to_string(), encode_notes(observed));
+                    true
+                }
+                Some(false) => false,
+                None => at.elapsed() < REGISTERS_WITHIN,
+            }
         });
         next
     }
@@ -78,9 +84,9 @@ impl PendingNotes {
 /// Writes what the members have observed, on the leader. After a failure they report it again.
 pub(crate) async fn write_notes(leader: &Leader, answers: &BTreeMap<ControllerId, Option<SessionsResponse>>) {
     for answer in answers.values().flatten() {
-        let all = answer.notes.iter().take(NOTES_PER_ENTRY_MAX);
-        let mut notes: BTreeMap<_, _> = all
-            .filter_map(|(id, one)| Some((id.parse().ok()?, decode_notes(one))))
+        let reported = answer.notes.iter().take(NOTES_PER_ENTRY_MAX);
+        let mut notes: BTreeMap<_, _> = reported
+            .filter_map(|(id, notes)| Some((id.parse().ok()?, decode_notes(notes))))
             .collect();
         leader.node().read(|state| {
             notes.retain(|router, observed| state.takes_notes() && is_news(state, router, *observed) == Some(true));
@@ -88,7 +94,8 @@ pub(crate) async fn write_notes(leader: &Leader, answers: &BTreeMap<ControllerId
         if !notes.is_empty()
             && let Err(error) = leader.propose(Change::NoteRouters(notes)).await
         {
-            return tracing::debug!(%error, "cannot write notes on routers yet");
+            tracing::debug!(%error, "cannot write notes on routers yet");
+            return;
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Exchanges endorsements: each controller sends its own to every other one, and receives those that the other has
-//! gathered.
+//! Exchanges endorsements. Each controller sends its own endorsement to every other controller, and receives all those
+//! that the other has gathered.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,23 +23,26 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// How often endorsements are exchanged while nothing changes, so that renewed certificates spread even if a message
 /// was lost.
 const EXCHANGE_EVERY: Duration = Duration::from_secs(600);
-/// Pause between two exchanges while another controller lacks this one's endorsement of the published list: it is down,
-/// or does not trust a new issuer yet.
+/// The pause between two exchanges while another controller lacks this controller's endorsement of the published list.
+/// That controller is down, or does not trust a new issuer yet.
 const NOT_TAKEN: Backoff = Backoff {
     base: Duration::from_secs(1),
     cap: Duration::from_secs(60),
 };
-/// How long the endorsements of a new list are not tested for expiry. They were just verified, and the sessions need the CPU.
+/// How long the endorsements of a new list are not tested for expiry. They were just verified, and the sessions need
+/// the CPU.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-/// Most lists that lead to the newest one.
+/// The most lists in a bridge. A bridge is the lists that lead a router from a bigger cluster to one with a sole voter.
 const BRIDGE_MAX: usize = 2;
 
 impl ListSigner {
     /// Exchanges endorsements whenever there are new ones, and again until there are enough.
-    pub(crate) async fn follow_exchange(self: Arc<Self>) {
+    pub(crate) async fn keep_exchanging(self: Arc<Self>) {
         let Some(store) = self.store.clone() else { return };
         let mut changes = self.changes.subscribe();
-        let (mut sent, mut attempt, mut taken) = (None, 0_u32, false);
+        let mut sent = None;
+        let mut attempt = 0_u32;
+        let mut all_have_it = false;
         let mut last_list = None;
         let mut derived_at = Instant::now();
         loop {
@@ -51,16 +54,18 @@ impl ListSigner {
                 derived_at = Instant::now();
             }
             if own != sent {
-                (sent, attempt, taken) = (own, 0, false);
+                sent = own;
+                attempt = 0;
+                all_have_it = false;
             }
             let published = self.is_published();
             if published && derived_at.elapsed() >= FRESH_FOR {
                 self.gathered.lock().expire(&store);
             }
-            let pause = if !self.endorses() || taken && published {
+            let pause = if !self.endorses() || (all_have_it && published) {
                 EXCHANGE_EVERY
             } else {
-                taken = self.exchange(&store).await;
+                all_have_it = self.exchange(&store).await;
                 let backoff = if published { NOT_TAKEN } else { Backoff::PEER };
                 delay(backoff, attempt, self.node.random())
             };
@@ -68,7 +73,9 @@ impl ListSigner {
                 changed = changes.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(pause) => {
                     attempt = attempt.saturating_add(1);
-                    taken &= pause < EXCHANGE_EVERY;
+                    if pause >= EXCHANGE_EVERY {
+                        all_have_it = false;
+                    }
                 }
             }
         }
@@ -100,24 +107,37 @@ impl ListSigner {
         let request = EndorseRequest {
             header: None,
             list,
-            own: own.clone(),
+            own,
             bridge: self.bridge(),
         };
-        let asked =
-            others.into_iter().map(
-                async |id| match peers::ask(&self.node, id, request.clone(), ANSWER_WITHIN).await {
-                    Ok(answer) => {
-                        let taken = own.as_ref().is_none_or(|own| answer.endorsements.contains(own));
-                        self.take_endorsements(store, digest, answer);
-                        taken
-                    }
-                    Err(why) => {
-                        tracing::debug!(controller = %id, why = why.message(), "could not exchange signatures");
-                        false
-                    }
-                },
-            );
-        join_all(asked).await.into_iter().all(|taken| taken)
+        let answers = join_all(
+            others
+                .into_iter()
+                .map(|id| self.exchange_with(id, store, digest, &request)),
+        )
+        .await;
+        answers.into_iter().all(|has_it| has_it)
+    }
+
+    /// Returns whether that controller has this controller's endorsement now.
+    async fn exchange_with(
+        &self,
+        id: ControllerId,
+        store: &CredentialStore,
+        digest: Digest,
+        request: &EndorseRequest,
+    ) -> bool {
+        match peers::ask(&self.node, id, request.clone(), ANSWER_WITHIN).await {
+            Ok(answer) => {
+                let has_it = request.own.as_ref().is_none_or(|own| answer.endorsements.contains(own));
+                self.take_endorsements(store, digest, answer);
+                has_it
+            }
+            Err(why) => {
+                tracing::debug!(controller = %id, why = why.message(), "could not exchange signatures");
+                false
+            }
+        }
     }
 
     /// The lists that lead routers from a bigger cluster to the newest list, if that has only one voter.
@@ -148,14 +168,14 @@ impl ListSigner {
             .as_ref()
             .and_then(|digest| digest_from_wire(digest).ok().flatten());
         if listed == Some(digest) {
-            // Without a sender, because the response may be older than what its sender has sent since.
+            // No sender is passed on, because the response may be older than what its sender has sent since.
             self.take(store, digest, None, answer.endorsements.iter());
         }
     }
 
-    /// A controller that missed how the cluster shrank to one voter gets the lists in between from the others. It takes
-    /// them even before it has applied them: else it would sign as the voter that it once was, and serve that list to
-    /// routers that know better.
+    /// A controller that missed how the cluster shrank to one voter gets the lists in between from the others. It
+    /// publishes them even before it has applied them. Otherwise it would sign as the voter that it once was, and serve
+    /// that list to routers that know better.
     fn take_bridge(&self, store: &CredentialStore, bridge: &[EndorsedList]) {
         if (1..=BRIDGE_MAX).contains(&bridge.len()) {
             // A lying member can sign a list of its own alone.
@@ -193,6 +213,7 @@ impl ListSigner {
         }
     }
 
+    /// Accepts endorsements of the list with this digest. `sender` is the controller that sent its own endorsement.
     pub(super) fn take<'a>(
         &self,
         store: &CredentialStore,
@@ -202,7 +223,7 @@ impl ListSigner {
     ) {
         let endorsements = endorsements.filter_map(endorsement_from_wire);
         if self.gathered.lock().take_for(list, sender, endorsements, store) {
-            self.gathered_more();
+            self.notify_new_endorsement();
         }
     }
 }

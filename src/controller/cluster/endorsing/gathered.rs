@@ -41,7 +41,7 @@ pub(super) struct EndorsementSet {
     /// The latest endorsement of each controller for a list that this one has not applied yet. Only the signer itself
     /// can put one here, and its signature is verified once the list is known.
     early: BTreeMap<ControllerId, (Digest, Endorsement)>,
-    /// Content of the file.
+    /// The content of the file in which the published list is saved.
     saved: Vec<u8>,
 }
 
@@ -88,8 +88,8 @@ impl EndorsementSet {
         true
     }
 
-    /// Accepts a valid endorsement of the derived list, and returns whether it did. An existing one is replaced only by
-    /// another from its signer itself, as after a change of its certificate: a forwarded one may be older.
+    /// Accepts a valid endorsement of the derived list, and returns whether it did. Only its signer can replace an
+    /// existing endorsement, as after a change of its certificate. A forwarded endorsement may be older.
     pub(super) fn take(
         &mut self,
         sender: Option<ControllerId>,
@@ -105,11 +105,11 @@ impl EndorsementSet {
         for (controller, why) in rejected {
             tracing::warn!(%controller, %why, "rejected a signature of the controller list");
         }
-        let good = signers.contains(&endorsement.controller);
-        if good {
+        let is_valid = signers.contains(&endorsement.controller);
+        if is_valid {
             self.endorsements.insert(endorsement.controller, endorsement);
         }
-        good
+        is_valid
     }
 
     /// Accepts what was sent as endorsements of `list`, and returns whether any was new. If another list was derived
@@ -121,8 +121,14 @@ impl EndorsementSet {
         endorsements: impl Iterator<Item = Endorsement>,
         store: &CredentialStore,
     ) -> bool {
-        let is_derived = self.derived.as_ref().is_some_and(|derived| derived.digest == list);
-        is_derived && endorsements.filter(|one| self.take(sender, one.clone(), store)).count() > 0
+        if self.derived.as_ref().is_none_or(|derived| derived.digest != list) {
+            return false;
+        }
+        let mut has_news = false;
+        for endorsement in endorsements {
+            has_news |= self.take(sender, endorsement, store);
+        }
+        has_news
     }
 
     /// Keeps a controller's endorsement of a list that is not applied here yet.
@@ -136,8 +142,8 @@ impl EndorsementSet {
     /// Drops the endorsements whose certificates have expired.
     pub(super) fn expire(&mut self, store: &CredentialStore) {
         let Some(derived) = &self.derived else { return };
-        let (good, _) = store.signers(&derived.bytes, &self.endorsements());
-        self.endorsements.retain(|signer, _| good.contains(signer));
+        let (valid_signers, _) = store.signers(&derived.bytes, &self.endorsements());
+        self.endorsements.retain(|signer, _| valid_signers.contains(signer));
     }
 }
 

@@ -52,8 +52,8 @@ impl ListSigner {
         self.publish_endorsed(store, &lists, Rank::Single);
     }
 
-    /// Publishes the lists that lead to the newest one. Each is ranked after the one before it; the first with a rank
-    /// below `least` ends this.
+    /// Publishes a sequence of lists that leads to the newest list. Each list is ranked after the one before it. The
+    /// first list with a rank below `least` ends the sequence.
     pub(super) fn publish_endorsed(&self, store: &CredentialStore, lists: &[EndorsedList], least: Rank) {
         let _turn = self.publishing.lock();
         for (list, mut endorsements) in lists.iter().filter_map(from_wire) {
@@ -86,7 +86,8 @@ impl ListSigner {
         if self.gathered.lock().is_saved(&payload) {
             return;
         }
-        let (file, written) = (self.file.clone(), payload.clone());
+        let file = self.file.clone();
+        let written = payload.clone();
         match blocking(move || file.save(&written)).await {
             Ok(()) => {
                 self.gathered.lock().saved(payload);

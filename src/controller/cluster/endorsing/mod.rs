@@ -1,5 +1,6 @@
-//! Endorsed publication: a controller signs the list that it derived from its own applied log, exchanges signatures
-//! with the other controllers, and publishes a list once a majority of its voters has signed it.
+//! Signs and publishes the controller list. A controller signs the list that it derived from its own applied log,
+//! exchanges signatures with the other controllers, and publishes a list once a majority of its voters has signed it. A
+//! signature with its certificate chain is an "endorsement".
 //!
 //! ```text
 //! applied -> signed -> exchanged -> enough signatures -> published -> saved
@@ -44,7 +45,8 @@ pub(crate) struct ListSigner {
     store: Option<CredentialStore>,
     file: SideFile,
     gathered: Mutex<EndorsementSet>,
-    /// Held from the comparison with the published list until the next one replaces it: lists also come from peers.
+    /// This lock is held from the comparison with the published list until the next list replaces it, because lists
+    /// also come from peers.
     publishing: Mutex<()>,
     /// Increases whenever an endorsement was collected.
     changes: watch::Sender<u64>,
@@ -58,9 +60,9 @@ impl ListSigner {
         serving: Serving,
         publisher: Arc<ListPublisher>,
         events: Events,
-        (store, file): (Option<CredentialStore>, SideFile),
+        store: Option<CredentialStore>,
+        file: SideFile,
     ) -> Self {
-        let (changes, saved) = (watch::Sender::new(0), watch::Sender::new(None));
         let node = serving.node().clone();
         Self {
             node,
@@ -71,31 +73,31 @@ impl ListSigner {
             file,
             gathered: Mutex::default(),
             publishing: Mutex::default(),
-            changes,
-            saved,
+            changes: watch::Sender::new(0),
+            saved: watch::Sender::new(None),
         }
     }
 
-    fn gathered_more(&self) {
+    fn notify_new_endorsement(&self) {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Signs the derived list with the certificate in use, unless that was done.
+    /// Signs the derived list with the certificate in use, unless that was already done.
     fn sign(&self, store: &CredentialStore, me: ControllerId) {
-        let material = store.current();
+        let credentials = store.current();
         let mut gathered = self.gathered.lock();
         let Some(derived) = gathered.derived() else { return };
         let signed = gathered
             .of(me)
-            .is_some_and(|own| own.chain.iter().map(Vec::as_slice).eq(material.chain_below_root()));
+            .is_some_and(|own| own.chain.iter().map(Vec::as_slice).eq(credentials.chain_below_root()));
         // Other controllers reject signatures of an expired certificate. Its expiry is an event of its own.
-        if signed || material.leaf().not_after <= unix_now() {
+        if signed || credentials.leaf().not_after <= unix_now() {
             return;
         }
-        match material.endorse(&derived.bytes) {
+        match credentials.endorse(&derived.bytes) {
             Ok(endorsement) => {
                 if gathered.take(Some(me), endorsement, store) {
-                    self.gathered_more();
+                    self.notify_new_endorsement();
                 }
             }
             Err(why) => tracing::error!(%why, "cannot sign the controller list"),
@@ -113,6 +115,7 @@ struct EndorserState {
 }
 
 impl EndorserState {
+    /// Whether the list of this version has waited for its signatures for too long. A new version starts the wait.
     fn waits_long(&mut self, version: ListVersion) -> bool {
         match self.waiting {
             Some((waiting, since)) if waiting == version => since.elapsed() >= PATIENCE,
@@ -133,18 +136,18 @@ impl EndorserState {
 }
 
 impl ListSigner {
-    /// Publishes each applied list once it is endorsed. The latest one wins.
-    pub(crate) async fn follow(self: Arc<Self>) {
+    /// Publishes each applied list once it has enough signatures. A newer list replaces one that still waits.
+    pub(crate) async fn publish_applied_lists(self: Arc<Self>) {
         self.restore().await;
         let mut lists = self.node.lists();
         let mut changes = self.changes.subscribe();
-        let mut followed = EndorserState::default();
+        let mut state = EndorserState::default();
         loop {
             changes.borrow_and_update();
             let list = lists.borrow_and_update().clone();
             if let ListState::Known(list) = &*list {
                 self.publisher.committed(list);
-                self.applied(list, &mut followed).await;
+                self.on_applied_list(list, &mut state).await;
             }
             tokio::select! {
                 changed = lists.changed() => if changed.is_err() { return },
@@ -155,18 +158,20 @@ impl ListSigner {
     }
 
     /// Publishes an applied list. A controller serves only lists that contain it, or that are from before it was added.
-    async fn applied(&self, list: &ControllerList, followed: &mut EndorserState) {
+    async fn on_applied_list(&self, list: &ControllerList, state: &mut EndorserState) {
         let Some(me) = self.node.me().id else { return };
-        if followed.is_removed_by(list, me) {
-            return self.serving.remove();
+        if state.is_removed_by(list, me) {
+            self.serving.remove();
+            return;
         }
-        if self.publish(list, me, followed) {
+        if self.publish(list, me, state) {
             self.save().await;
         }
     }
 
-    /// Signs an applied list, and publishes it if it has enough signatures. Returns whether there are any to save.
-    fn publish(&self, list: &ControllerList, me: ControllerId, followed: &mut EndorserState) -> bool {
+    /// Signs an applied list, and publishes it if it has enough signatures. Returns whether there are signatures to
+    /// save.
+    fn publish(&self, list: &ControllerList, me: ControllerId, state: &mut EndorserState) -> bool {
         let _turn = self.publishing.lock();
         let Some(store) = self.store.as_ref().filter(|_| self.endorses()) else {
             self.publisher.publish(list, &[]);
@@ -187,7 +192,7 @@ impl ListSigner {
                 let endorsements = keeping::to_wire(saved).endorsements;
                 self.take(store, saved.held().digest, None, endorsements.iter());
             }
-            self.gathered_more();
+            self.notify_new_endorsement();
         }
         let held = published
             .as_ref()
@@ -196,10 +201,10 @@ impl ListSigner {
         if list.voters().contains(&me) || held.is_some_and(|(held, _)| held.voters().contains(&me)) {
             self.sign(store, me);
         }
-        let (signers, endorsements) = {
-            let gathered = self.gathered.lock();
-            (gathered.signers(), gathered.endorsements())
-        };
+        let gathered = self.gathered.lock();
+        let signers = gathered.signers();
+        let endorsements = gathered.endorsements();
+        drop(gathered);
         if is_enough(list, held, &signers) {
             return self.publisher.publish(list, &endorsements);
         }
@@ -210,7 +215,7 @@ impl ListSigner {
             reason = format!("it has {signed} of {needed} required signatures"),
             "holding the list back"
         );
-        if followed.waits_long(list.version()) {
+        if state.waits_long(list.version()) {
             let message = format!(
                 "version {} has {signed} of {needed} required signatures",
                 list.version()

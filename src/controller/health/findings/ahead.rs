@@ -6,9 +6,11 @@ use crate::list_publisher::ListPublisher;
 use crate::metrics::Metrics;
 use pilothouse_ops::events::Finding;
 
-/// How long routers may be ahead: another controller may publish a new list a little earlier than this one.
+/// How long routers may be ahead before that is reported. Another controller may publish a new list a little earlier
+/// than this one.
 const AHEAD_FOR: Duration = Duration::from_secs(30);
-/// How long routers may hold an older list with more signatures: some accept a sole voter's list as its successor.
+/// How long routers may hold an older list with more signatures before that is reported. Some of them accept a sole
+/// voter's list as its successor.
 const OUTRANKED_FOR: Duration = Duration::from_secs(2);
 
 /// Since when routers have been ahead, without interruption.
@@ -28,7 +30,10 @@ impl Ahead {
         if list.sole_voter().is_some() && highest < list.version() {
             return (since.elapsed() >= OUTRANKED_FOR).then_some(Finding::SecondVoterNeeded { routers });
         }
-        let committed = publisher.history().first().map_or(list.version(), |one| one.version);
+        let committed = publisher
+            .history()
+            .first()
+            .map_or(list.version(), |latest| latest.version);
         let found = Finding::RoutersAhead {
             routers,
             highest: highest.to_string(),

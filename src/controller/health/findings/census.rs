@@ -1,11 +1,12 @@
-//! One search through all registered routers: which are lost, which cannot return, and which to mark as gone. Pure.
+//! Searches all registered routers for those that are lost, those that cannot return, and those to mark as gone.
+//! Nothing here does I/O.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::all_sessions::those;
+use crate::cluster::all_sessions::count_routers_that;
 use crate::cluster::presence::{ClusterSessions, RouterPresence, last_seen};
 use pilothouse_domain::absence::{ContactWindow, LastSeen};
 use pilothouse_domain::certificates::grace::{Policy, Standing};
@@ -36,17 +37,17 @@ pub(super) struct Lost {
 }
 
 impl Census {
-    /// The routers whose stored time is missing or wrong, each with the right one.
+    /// The routers whose stored time of departure is missing or wrong, each with the right time.
     pub(super) fn marks(&self) -> Vec<(RouterId, u64)> {
-        let mark = |record: RouterRecord<'_>| {
+        let marks = self.registered.iter().filter_map(|record| {
             let since_ms = self.window.next_mark(self.last_seen(&record))?;
             Some((record.router.parse().ok()?, since_ms))
-        };
-        let marks = self.registered.iter().filter_map(mark);
+        });
         marks.take(MARKS_PER_SEARCH_MAX).collect()
     }
 
-    /// Names the most recent losses, because routers that left long ago would hide them.
+    /// Finds the lost routers. The examples are the most recent losses, which routers that left long ago would
+    /// otherwise hide.
     pub(super) fn lost(&self) -> Option<Lost> {
         let mut routers = 0;
         let mut ids = DefaultHasher::new();
@@ -75,7 +76,7 @@ impl Census {
 
     /// The routers that cannot connect with the certificates on their disks, or soon cannot.
     pub(super) fn ending(&self) -> Option<Finding> {
-        let (routers, examples) = those(&self.registered, |record| {
+        let (routers, examples) = count_routers_that(&self.registered, |record| {
             let is_unsaved = self.seen(record).is_some_and(RouterPresence::has_unsaved_certificate);
             let standing = self.policy.standing(record, self.is_connected(record) && !is_unsaved);
             !matches!(standing, None | Some((Standing::Valid | Standing::Renewable, _)))

@@ -6,11 +6,14 @@ use pilothouse_raft::Node;
 /// Problems with time. Only a leader knows all clocks, and only its time is replicated.
 pub(super) fn look(node: &Node) -> Vec<Finding> {
     let clocks = node.clocks();
-    let Some(own) = node.me().id.filter(|_| node.status().leads()) else {
+    let Some(own_id) = node.me().id else {
         return Vec::new();
     };
+    if !node.status().leads() {
+        return Vec::new();
+    }
     let off = clocks
-        .skewed(own)
+        .skewed(own_id)
         .into_iter()
         .map(|(controller, by_s)| Finding::ClockOff { controller, by_s });
     let ahead = clocks

@@ -28,6 +28,7 @@ impl Commits {
             .then_some(Finding::WritesStalled)
     }
 
+    /// Notes which entry is `waiting` for its commit now, and returns whether that entry has waited too long.
     fn is_stalled(&mut self, waiting: Option<u64>, now: Duration) -> bool {
         let same = self.0.filter(|before| Some(before.index) == waiting);
         self.0 = same.or(waiting.map(|index| Waiting { index, since: now }));

@@ -8,9 +8,9 @@ use pilothouse_ops::events::Finding;
 use pilothouse_raft::Node;
 use pilothouse_storage::SyncTimes;
 
-/// The shortest election timeout divided by this is the longest acceptable time of a typical sync, because an election
-/// takes several syncs, one after the other. With timeouts of 500 to 1,000 ms, one round was enough at 150 ms a sync,
-/// two at 250 ms, and at 400 ms no leader was elected.
+/// A typical sync may take at most the shortest election timeout divided by this, because an election takes several
+/// syncs, one after the other. With timeouts of 500 to 1,000 ms, an election needed one round at 150 ms for each sync,
+/// and two rounds at 250 ms. At 400 ms, no leader was elected.
 pub const ELECTION_PARTS: u64 = 5;
 
 /// Whether free space was low at the last check.
@@ -21,7 +21,8 @@ pub(super) struct Room {
 
 impl Room {
     pub(super) fn look(&mut self, node: &Node) -> Option<Finding> {
-        let (controller, free) = (node.me().id?, node.free_bytes()?);
+        let controller = node.me().id?;
+        let free = node.free_bytes()?;
         self.low = disk_space::is_low(self.low, free);
         self.low.then_some(Finding::DiskLow {
             controller,

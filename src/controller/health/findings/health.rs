@@ -28,9 +28,11 @@ struct HealthSample {
     /// This member is down, and one more failure would stop all changes.
     urgent: bool,
     behind: bool,
+    /// The member is receiving a snapshot.
     receives: bool,
 }
 
+/// What the checks so far have shown about one member.
 #[derive(Debug, Default)]
 struct MemberDebounces {
     down: Debounce,
@@ -41,13 +43,16 @@ struct MemberDebounces {
 
 impl MemberDebounces {
     fn look(&mut self, health: HealthSample, now: Duration, patience: &Patience) {
-        let bounds = |begins_after| DebounceDelays {
-            begins_after,
+        let down_delays = DebounceDelays {
+            begins_after: patience.member_down,
             ends_after: patience.steady,
         };
-        self.down.look(!health.up, now, bounds(patience.member_down));
-        self.behind
-            .look(health.up && health.behind, now, bounds(patience.member_behind));
+        self.down.look(!health.up, now, down_delays);
+        let behind_delays = DebounceDelays {
+            begins_after: patience.member_behind,
+            ends_after: patience.steady,
+        };
+        self.behind.look(health.up && health.behind, now, behind_delays);
         // While a member recovers, it is reported as it was.
         if !health.up {
             self.urgent = health.urgent;
@@ -77,29 +82,37 @@ pub(super) struct Health(BTreeMap<ControllerId, MemberDebounces>);
 impl Health {
     /// Resumes the conditions that this controller had reported before it restarted; they may have ended meanwhile.
     pub(super) fn resuming(reported: &[EventRecord]) -> Self {
-        let watched = |record: &EventRecord| {
-            let (id, down) = member_of(record)?;
+        let mut members = BTreeMap::new();
+        for record in reported {
+            let Some((id, is_down)) = member_of(record) else {
+                continue;
+            };
             let mut watched = MemberDebounces {
                 urgent: record.severity == Severity::Error,
                 ..MemberDebounces::default()
             };
-            *(if down { &mut watched.down } else { &mut watched.behind }) = Debounce::lasting();
-            Some((id, watched))
-        };
-        Self(reported.iter().filter_map(watched).collect())
+            if is_down {
+                watched.down = Debounce::lasting();
+            } else {
+                watched.behind = Debounce::lasting();
+            }
+            members.insert(id, watched);
+        }
+        Self(members)
     }
 
     pub(super) async fn look(&mut self, serving: &Serving, now: Duration, patience: &Patience) -> Vec<Finding> {
         let node = serving.node();
         let raft = node.status();
-        let seen = match raft.leads() {
-            // A controller that is cut off cannot tell which of the others are down.
-            true if serving.leader().leader.is_none() => return self.findings(),
-            true => see_members(node, &raft),
-            false => {
-                self.0.retain(|id, watched| watched.finding(*id).is_some());
-                ask_after(node, &self.0).await
-            }
+        // A leader that is cut off cannot tell which of the others are down.
+        if raft.leads() && serving.leader().leader.is_none() {
+            return self.findings();
+        }
+        let seen = if raft.leads() {
+            see_members(node, &raft)
+        } else {
+            self.0.retain(|id, watched| watched.finding(*id).is_some());
+            ask_after(node, &self.0).await
         };
         // Until it has caught up, a controller does not know the current members.
         if serving.stage() > Stage::CatchingUp {
@@ -141,22 +154,25 @@ fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, HealthSample)> 
         let Some(membership) = state.membership.as_ref().map(|applied| &applied.membership) else {
             return Vec::new();
         };
-        let all = membership.members().map(|member| member.id).collect();
-        let urgent = membership.failure_tolerance(&live) == 0 && membership.failure_tolerance(&all) > 0;
-        let others = all.into_iter().filter(|id| Some(*id) != raft.id);
+        let ids = membership.members().map(|member| member.id).collect();
+        let urgent = membership.failure_tolerance(&live) == 0 && membership.failure_tolerance(&ids) > 0;
+        let others = ids.into_iter().filter(|id| Some(*id) != raft.id);
         others
             .map(|id| (id, health(id, urgent && membership.role(id) == Role::Voter)))
             .collect()
     })
 }
 
-/// Some members, according to their responses to this controller, which does not lead.
-async fn ask_after(node: &Node, some: &BTreeMap<ControllerId, MemberDebounces>) -> Vec<(ControllerId, HealthSample)> {
-    let own = node.status().applied.map_or(0, |applied| applied.index);
-    join_all(some.iter().map(|(&id, watched)| async move {
+/// Asks the `members` themselves how they are. A controller that does not lead has no other way to know.
+async fn ask_after(
+    node: &Node,
+    members: &BTreeMap<ControllerId, MemberDebounces>,
+) -> Vec<(ControllerId, HealthSample)> {
+    let own_applied = node.status().applied.map_or(0, |applied| applied.index);
+    join_all(members.iter().map(|(&id, watched)| async move {
         let answer = peers::sessions(node, id, count_request(), GATHER_WITHIN).await;
         let applied = answer.as_ref().map_or(0, |answer| answer.applied_index);
-        let behind = own.saturating_sub(applied) > CAUGHT_UP_LAG_ENTRIES_MAX;
+        let behind = own_applied.saturating_sub(applied) > CAUGHT_UP_LAG_ENTRIES_MAX;
         (
             id,
             HealthSample {

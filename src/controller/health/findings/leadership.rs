@@ -32,17 +32,17 @@ impl Leadership {
         }
         let me = serving.node().me();
         let by = me.id.filter(|_| me.cluster.is_some() && !serving.is_removed())?;
-        // A leader counts as heard by itself while a majority responds to it.
+        // A leader names itself as the leader only while a majority responds to it.
         let missing = serving.leader().leader.is_none();
-        let bounds = DebounceDelays {
+        let delays = DebounceDelays {
             begins_after: patience.no_leader,
             ends_after: Duration::ZERO,
         };
-        let known = self.missing.lasts();
-        if !self.missing.look(missing, now, bounds) {
+        let was_reported = self.missing.lasts();
+        if !self.missing.look(missing, now, delays) {
             return None;
         }
-        if !known {
+        if !was_reported {
             let answers = sessions.ask_members(count_request()).await;
             self.silent = answers
                 .into_iter()

@@ -17,7 +17,8 @@ use pilothouse_raft::PINNED_BYTES_MAX;
 /// A backup is overdue after this many intervals.
 const BACKUPS_MISSED: u32 = 2;
 /// Most bytes that the files of the log should have beyond its entries. sled stops collecting garbage after one error,
-/// and reports it to no caller. Twice the largest log, whose space sled keeps for a while after a purge.
+/// and reports that to no caller. The limit is twice the largest log, because sled keeps a log's space for a while
+/// after a purge.
 const LOG_GARBAGE_BYTES_MAX: u64 = 2 * PINNED_BYTES_MAX;
 
 /// A name, the number in use, its limit, and the remedy.
@@ -28,7 +29,8 @@ pub(crate) fn usage(sessions: &Sessions) -> Vec<Usage> {
 }
 
 fn cluster_usage(sessions: &Sessions) -> [Usage; 6] {
-    let (node, publisher) = (sessions.serving.node(), &sessions.publisher);
+    let node = sessions.serving.node();
+    let publisher = &sessions.publisher;
     let list_bytes = publisher
         .newest()
         .map_or(0, |newest| newest.encoding(ProtocolRange::SUPPORTED.max()).bytes.len());
@@ -77,7 +79,8 @@ fn cluster_usage(sessions: &Sessions) -> [Usage; 6] {
 }
 
 fn own_usage(sessions: &Sessions) -> [Usage; 3] {
-    let (node, publisher) = (sessions.serving.node(), &sessions.publisher);
+    let node = sessions.serving.node();
+    let publisher = &sessions.publisher;
     [
         (
             "sessions",

@@ -11,11 +11,13 @@ use pilothouse_ops::events::Finding;
 use pilothouse_raft::Node;
 use pilothouse_raft::links::RoundTrip;
 
-/// A start or a burst of work keeps a small host busy for less than this.
+/// How long a link must be slow before it is reported. A start or a burst of work keeps a small host busy for less
+/// time.
 const SLOW_REPORTED_AFTER: Duration = Duration::from_secs(30);
 /// A link that is fast for this long must be slow for the whole time again before it is reported.
 const SLOW_FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
-/// A reported link must be fast for this long, so that a round trip near the limit is one condition.
+/// A reported link must be fast for this long, so that a round trip near the limit does not raise the condition again
+/// and again.
 const SLOW_RESOLVED_AFTER: Duration = Duration::from_secs(60);
 
 #[derive(Default)]

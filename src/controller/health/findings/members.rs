@@ -5,26 +5,25 @@ use pilothouse_ops::events::Finding;
 use pilothouse_raft::Node;
 use pilothouse_raft::links::Stranger;
 
+/// Finds logs that contradict each other. A member runs on an older copy of its directory, instead of the original or
+/// beside it, or the leader's log contradicts what this controller has committed.
 pub(super) fn histories(node: &Node) -> Vec<Finding> {
-    let kept_out = node
-        .rejected_members()
-        .into_iter()
-        .map(|member| match member.beside_original {
-            true => Finding::MemberTwice {
-                controller: member.controller,
-            },
-            false => Finding::MemberWentBack {
-                controller: member.controller,
-            },
-        });
-    kept_out
-        .chain(
-            node.conflicting_leader()
-                .map(|leader| Finding::ClusterWentBack { leader }),
-        )
-        .collect()
+    let mut found = Vec::new();
+    for member in node.rejected_members() {
+        let controller = member.controller;
+        if member.beside_original {
+            found.push(Finding::MemberTwice { controller });
+        } else {
+            found.push(Finding::MemberWentBack { controller });
+        }
+    }
+    if let Some(leader) = node.conflicting_leader() {
+        found.push(Finding::ClusterWentBack { leader });
+    }
+    found
 }
 
+/// Finds members at whose address a controller responds that has no data, or that belongs to another cluster.
 pub(super) fn strangers(node: &Node) -> Vec<Finding> {
     let mut found = Vec::new();
     for member in node.read(membership).members() {

@@ -1,7 +1,7 @@
-//! Conditions that this controller finds by checking its disk, its clock, its links, its leader and the other members.
+//! Finds conditions by checking this controller's disk, its clock, its links, its leader and the other members.
 //!
-//! Each source returns what it finds now. A condition that is no longer found is resolved. Changes in the cluster that
-//! do not last are reported as events on the way.
+//! Each submodule returns what it finds now. A condition that is no longer found is resolved. Changes in the cluster
+//! that do not last are reported as events on the way.
 
 mod ahead;
 mod census;
@@ -40,28 +40,26 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How long a condition must last before it is reported. Tests use shorter times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Patience {
-    /// A missing leader: longer than several elections, or a start of all controllers at once.
+    /// For a missing leader. It is longer than several elections, or than a start of all controllers at once.
     pub no_leader: Duration,
-    /// A member that does not respond: longer than a restart of its process or its machine usually takes.
+    /// For a member that does not respond. It is longer than a restart of its process or its machine usually takes.
     pub member_down: Duration,
-    /// A member that lags far behind.
+    /// For a member that lags far behind.
     pub member_behind: Duration,
     /// How long a member must be healthy before its condition ends, and before its priority counts.
     pub steady: Duration,
-    /// A router without a session: longer than a restart of its host usually takes.
+    /// For a router without a session. It is longer than a restart of its host usually takes.
     pub router_lost: Duration,
 }
 
 impl Default for Patience {
     fn default() -> Self {
-        let [no_leader, member_down, member_behind, steady, router_lost] =
-            [15, 60, 60, 10, 120].map(Duration::from_secs);
         Self {
-            no_leader,
-            member_down,
-            member_behind,
-            steady,
-            router_lost,
+            no_leader: Duration::from_secs(15),
+            member_down: Duration::from_secs(60),
+            member_behind: Duration::from_secs(60),
+            steady: Duration::from_secs(10),
+            router_lost: Duration::from_secs(120),
         }
     }
 }
@@ -82,21 +80,25 @@ pub(crate) struct Checks {
 
 impl Checks {
     /// Runs the checks until the controller stops.
-    pub(crate) async fn follow(self) {
-        let (node, publisher, began) = (self.serving.node(), self.sessions.publisher(), Instant::now());
+    pub(crate) async fn run_regularly(self) {
+        let node = self.serving.node();
+        let publisher = self.sessions.publisher();
+        let began = Instant::now();
         let mut leadership = leadership::Leadership::default();
         let mut health = health::Health::resuming(&self.reported);
-        let (mut publication, mut room) = (publication::LastPublication::default(), disk::Room::default());
+        let mut publication = publication::LastPublication::default();
+        let mut room = disk::Room::default();
         let mut limits = limits::NearLimits::default();
         let mut fleet = routers::FleetWatch::resuming(&self.reported);
         let mut way_back = way_back::WayBack::default();
         let mut slow_links = links::SlowLinks::default();
         let mut commits = commits::Commits::default();
-        let mut again = tokio::time::interval(CHECK_EVERY);
-        again.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut lasting, mut ahead) = (ActiveConditions::default(), ahead::Ahead::default());
+        let mut rounds = tokio::time::interval(CHECK_EVERY);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut lasting = ActiveConditions::default();
+        let mut ahead = ahead::Ahead::default();
         loop {
-            again.tick().await;
+            rounds.tick().await;
             let now = began.elapsed();
             let mut found = self.findings();
             found.extend(room.look(node));
@@ -113,12 +115,8 @@ impl Checks {
             found.extend(limits.look(&self.sessions));
             found.extend(fleet.look(&self.sessions, now, self.patience.router_lost).await);
             found.extend(way_back.look(&self.sessions, now).await);
-            if let Some(backup) = self
-                .sessions
-                .config
-                .backup
-                .as_ref()
-                .filter(|_| node.me().cluster.is_some())
+            if let Some(backup) = &self.sessions.config.backup
+                && node.me().cluster.is_some()
             {
                 found.extend(limits::overdue_backup(
                     self.metrics.backup_age().unwrap_or(now),
@@ -135,7 +133,8 @@ impl Checks {
 
     /// The findings that do not depend on earlier checks.
     fn findings(&self) -> Vec<Finding> {
-        let (node, mut found) = (self.serving.node(), Vec::new());
+        let node = self.serving.node();
+        let mut found = Vec::new();
         found.extend(descriptors::shortage());
         found.extend(backlog_shortage());
         found.extend(
@@ -152,7 +151,7 @@ impl Checks {
         found.extend(self.addresses.finding());
         let twins = self.sessions.publisher().twins().into_iter().map(String::from);
         found.extend(twins.map(|router| Finding::RouterTwice { router }));
-        // The members reject a removed controller, too, and it knows why.
+        // The members reject a removed controller too, which must not look like another epoch or a stranger.
         if !self.serving.is_removed() {
             found.extend(self.other_epochs.findings());
             found.extend(members::strangers(node));

@@ -29,14 +29,9 @@ impl LastPublication {
             return;
         };
         if self.version != Some(version) {
-            let is_news = |of| self.version.is_some_and(|seen| seen < of) && of <= version && node.status().leads();
-            for list in publisher.history().into_iter().rev() {
-                if is_news(list.version) && !list.changes.is_empty() {
-                    let (version, changes) = (list.version, list.changes);
-                    events.raise(Event::ServicesChanged { version, changes });
-                }
-            }
-            (self.reported, self.since) = (self.version.is_none(), now);
+            self.report_service_changes(node, publisher, events, version);
+            self.reported = self.version.is_none();
+            self.since = now;
             self.version = Some(version);
         }
         let late = now.saturating_sub(self.since) >= ACKNOWLEDGED_WITHIN;
@@ -57,10 +52,26 @@ impl LastPublication {
             self.reported = true;
         }
     }
+
+    /// Reports, on the leader, what the lists since the last check have changed about the services.
+    fn report_service_changes(&self, node: &Node, publisher: &ListPublisher, events: &Events, published: ListVersion) {
+        let Some(last_seen) = self.version else {
+            return;
+        };
+        for list in publisher.history().into_iter().rev() {
+            let is_new = last_seen < list.version && list.version <= published;
+            if is_new && node.status().leads() && !list.changes.is_empty() {
+                events.raise(Event::ServicesChanged {
+                    version: list.version,
+                    changes: list.changes,
+                });
+            }
+        }
+    }
 }
 
-/// The connected routers of all controllers, how many of them hold a list, and whether each controller has
-/// responded: one that is silent for a moment still has its routers.
+/// Returns the number of connected routers of all controllers, how many of them hold the list with this index, and
+/// whether every controller has responded. A controller that is silent for a moment still has its routers.
 async fn count_holders(node: &Node, publisher: &ListPublisher, index: u64) -> (u64, u64, bool) {
     let raft = node.status();
     let others = raft.live(LIVE_WITHIN).filter(|id| Some(*id) != raft.id);
@@ -72,8 +83,11 @@ async fn count_holders(node: &Node, publisher: &ListPublisher, index: u64) -> (u
             .map_or(0, |known| known.membership.members().count())
     });
     let complete = answers.iter().flatten().count() + 1 >= members;
-    let own = (publisher.session_count() as u64, publisher.holders(index));
-    let sum = |all: (u64, u64), (routers, holders)| (all.0 + routers, all.1 + holders);
-    let (routers, holders) = answers.into_iter().flatten().fold(own, sum);
+    let mut routers = publisher.session_count() as u64;
+    let mut holders = publisher.holders(index);
+    for (their_routers, their_holders) in answers.into_iter().flatten() {
+        routers += their_routers;
+        holders += their_holders;
+    }
     (routers, holders, complete)
 }

@@ -22,7 +22,7 @@ use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::{Event, EventRecord, Finding, Kind};
 use pilothouse_raft::Node;
 
-/// How often the sessions of all controllers are collected within the time after which a router is lost.
+/// How many searches run within the time after which a router counts as lost.
 const CHECKS_PER_PATIENCE: u32 = 3;
 
 /// The first router that registered since the last check, and the number of others. Clones share them.
@@ -48,16 +48,19 @@ impl Arrivals {
 /// The leader watches the fleet. A former leader continues until its findings end, so that they are not resolved early.
 #[derive(Debug, Default)]
 pub(super) struct FleetWatch {
+    /// When the first search ran.
     since: Option<Duration>,
+    /// When the next search is due.
     next: Duration,
-    /// When each router was last found connected, within the patience.
+    /// When each router was last found connected. A router is dropped from here once it counts as lost.
     connected: Arc<HashMap<String, Duration>>,
     /// The findings about single routers, which stay until a search can judge them.
     of_routers: Vec<Finding>,
     /// The hash of the ids of the lost routers.
     lost_ids: u64,
     of_capacity: Option<Finding>,
-    /// Writes the times of routers that are gone or back, so that a slow log delays no other check.
+    /// The task that stores since when routers are gone, or that they are back. It runs apart, so that a slow log
+    /// delays no other check.
     marking: Option<AbortOnDropHandle<()>>,
 }
 
@@ -75,16 +78,17 @@ impl FleetWatch {
         let is_due = now >= self.next && serving.leader().leader.is_some();
         if is_due {
             self.next = now + patience / CHECKS_PER_PATIENCE;
-            note_what_they_know(sessions);
+            note_known_members(sessions);
         }
         let has_findings = !self.of_routers.is_empty() || self.of_capacity.is_some();
-        if serving.is_removed() || !serving.node().status().leads() && !has_findings {
+        if serving.is_removed() || (!serving.node().status().leads() && !has_findings) {
             *self = Self {
                 next: self.next,
                 ..Self::default()
             };
-        } else if is_due || self.since.is_none() && serving.leader().leader.is_some() {
-            ((), self.of_capacity) = tokio::join!(self.search(sessions, now, patience), capacity(sessions));
+        } else if is_due || (self.since.is_none() && serving.leader().leader.is_some()) {
+            let ((), of_capacity) = tokio::join!(self.search(sessions, now, patience), capacity(sessions));
+            self.of_capacity = of_capacity;
         }
         self.of_routers.iter().chain(&self.of_capacity).cloned().collect()
     }
@@ -108,7 +112,7 @@ impl FleetWatch {
         };
         let may_mark = takes_marks && is_idle && node.status().leads();
         let may_judge = now >= *self.since.get_or_insert(now) + patience;
-        // There may be a million routers.
+        // The search runs off the worker threads, because there may be a million routers.
         let search = tokio::task::spawn_blocking(move || {
             let marks = may_mark.then(|| census.marks());
             let findings = may_judge.then(|| (census.lost(), census.ending()));
@@ -125,7 +129,10 @@ impl FleetWatch {
 
     /// While the same routers are lost, the examples stay: two that left together may swap places in each search.
     fn replace_findings(&mut self, lost: Option<Lost>, ending: Option<Finding>) {
-        let before = self.of_routers.drain(..).find(|one| one.kind() == Kind::RoutersLost);
+        let before = self
+            .of_routers
+            .drain(..)
+            .find(|finding| finding.kind() == Kind::RoutersLost);
         if let Some(lost) = lost {
             let unchanged = before.filter(|_| lost.ids == self.lost_ids);
             self.of_routers.push(unchanged.unwrap_or(lost.finding));
@@ -137,15 +144,16 @@ impl FleetWatch {
 
 /// Writes one entry after the other, so that other writes pass between them. The next search repeats what has failed.
 async fn write_marks(node: Node, marks: Vec<(RouterId, u64)>) {
-    for some in marks.chunks(REGISTRATIONS_PER_ENTRY_MAX) {
-        if let Err(error) = node.propose(Change::MarkGone(some.iter().cloned().collect())).await {
-            return tracing::debug!(%error, "cannot store yet which routers are gone");
+    for batch in marks.chunks(REGISTRATIONS_PER_ENTRY_MAX) {
+        if let Err(error) = node.propose(Change::MarkGone(batch.iter().cloned().collect())).await {
+            tracing::debug!(%error, "cannot store yet which routers are gone");
+            return;
         }
     }
 }
 
 /// Notes which of its own routers have heard of the newest member, so that a removal can name those that have not.
-fn note_what_they_know(sessions: &Sessions) {
+fn note_known_members(sessions: &Sessions) {
     let committed = sessions.serving.committed();
     let newest = sessions.serving.node().read(ClusterState::newest_controller);
     for session in sessions.publisher.sessions() {
@@ -156,6 +164,7 @@ fn note_what_they_know(sessions: &Sessions) {
     }
 }
 
+/// Finds whether the other controllers could take all sessions after the loss of one.
 async fn capacity(sessions: &Sessions) -> Option<Finding> {
     let drained = sessions.serving.node().read(|state| state.drained.clone());
     let serving = sessions

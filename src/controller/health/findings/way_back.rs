@@ -79,7 +79,7 @@ async fn others_in_service(sessions: &Sessions) -> BTreeSet<ControllerId> {
     serving
 }
 
-/// Since when routers have had only this controller, and since when other controllers have been serving. Pure.
+/// Since when routers have had only this controller, and since when other controllers have been serving.
 #[derive(Debug, Default)]
 struct Dependence {
     routers: BTreeMap<RouterId, Duration>,
@@ -127,7 +127,8 @@ fn long_lasting<'a, K: Ord + Clone + 'a>(
     lasting
 }
 
-/// A router leaves a foreign controller right after its refusal, so only ended sessions count.
+/// Finds routers of another cluster. Such a router leaves right after it has refused the list, so only ended sessions
+/// count.
 fn foreign_routers(publisher: &ListPublisher, cluster: ClusterId) -> Option<Finding> {
     let (ended, _) = publisher.departures("");
     let mut routers = Vec::new();

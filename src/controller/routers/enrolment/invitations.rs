@@ -1,4 +1,5 @@
-//! Creates invitations, and releases what opens their keys. `membership::invited` does the rest.
+//! Creates invitations for new controllers. When an invited host asks, it gets the opener, with which it decrypts the
+//! keys in its invitation. `membership::invited` then adds it to the cluster.
 
 use std::time::Duration;
 
@@ -24,14 +25,14 @@ use pilothouse_tls::Security;
 const REACHED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Why no controller can be invited at this address.
-fn taken(state: &ClusterState, peer: &Endpoint, now_ms: u64) -> Option<String> {
+fn why_taken(state: &ClusterState, peer: &Endpoint, now_ms: u64) -> Option<String> {
     let mut members = state.membership.iter().flat_map(|applied| applied.membership.members());
     if let Some(member) = members.find(|member| member.peer.iter().any(|at| shares_ports(at, peer))) {
         return Some(format!("controller {} has it: remove that one first", member.id));
     }
     let (id, _) = state
         .open_invitations(now_ms)
-        .find(|(_, one)| shares_ports(&one.peer, peer))?;
+        .find(|(_, invitation)| shares_ports(&invitation.peer, peer))?;
     Some(format!(
         "it is invited already: first run `pilothouse token revoke {id}`"
     ))
@@ -41,7 +42,8 @@ impl Enroller {
     /// Writes an invitation, on the leader. Returns the id of its controller, and when it expires.
     pub(super) async fn invite(
         &self,
-        (id, secret_sha256): (TokenId, [u8; 32]),
+        id: TokenId,
+        secret_sha256: [u8; 32],
         asked: &admin::Invite,
         ttl_ms: u64,
     ) -> Result<(ControllerId, u64), AdminError> {
@@ -60,7 +62,7 @@ impl Enroller {
         let mut invitation = self.node().read(|state| {
             state.require_level(FeatureLevel::SEVEN)?;
             let now_ms = state.time_ms.max(clock_ms);
-            match taken(state, &peer, now_ms) {
+            match why_taken(state, &peer, now_ms) {
                 Some(why) => Err(invalid("the address", why)),
                 None => Ok(Invitation::new(
                     state.next_id(),
@@ -122,8 +124,11 @@ impl Enroller {
     ) -> Result<(), EnrolmentError> {
         let judged = invitation.judge(redemption, self.node().clock_ms());
         judged.map_err(EnrolmentError::Refused)?;
-        let own = self.authority.trust.as_ref().and_then(|trust| trust.statement());
-        if own.zip(anchors).is_some_and(|(own, invited)| invited < own.number()) {
+        let current_anchors = self.authority.trust.as_ref().and_then(|trust| trust.statement());
+        if current_anchors
+            .zip(anchors)
+            .is_some_and(|(current_anchors, invited)| invited < current_anchors.number())
+        {
             return Err(EnrolmentError::OutdatedInvitation);
         }
         let reached = tokio::time::timeout(REACHED_WITHIN, reach(&invitation.peer, redemption.key_sha256)).await;
@@ -139,9 +144,11 @@ impl Enroller {
     }
 }
 
-/// The host has no key yet, so it sends the hash of its random number in plain text.
+/// Checks that the host that asks listens at the invited address. It has no key yet, so it sends the hash of its random
+/// number in plain text.
 async fn reach(peer: &Endpoint, host: [u8; 32]) -> Result<(), String> {
-    let (plain, mut sent) = (Security::Plain { off_loopback: true }, [0; 32]);
+    let plain = Security::Plain { off_loopback: true };
+    let mut sent = [0; 32];
     let mut dialed = plain.dial(&peer.plain()).await.map_err(|why| why.to_string())?;
     match dialed.stream.read_exact(&mut sent).await {
         Ok(_) if sent == host => Ok(()),

@@ -30,7 +30,6 @@ use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{RouterId, TokenId};
 use pilothouse_domain::principal::Role;
-use pilothouse_domain::rate_limit::RateLimited;
 use pilothouse_domain::token::{Redemption, RedemptionKind, TokenRefusal};
 use pilothouse_ops::events::{Event, Events};
 use pilothouse_proto::enrolment::enrolment_server::{Enrolment, EnrolmentServer};
@@ -82,7 +81,7 @@ pub(crate) struct Enroller {
 #[async_trait]
 impl Enrolment for Enroller {
     async fn trust(&self, _: Request<TrustRequest>) -> Result<Response<TrustResponse>, Status> {
-        // Routers count this response as the word of a member.
+        // Routers trust this response because it comes from a member.
         if self.serving.is_removed() {
             return Err(NotServing::NotMember.into());
         }
@@ -96,7 +95,7 @@ impl Enrolment for Enroller {
     }
 
     async fn enroll(&self, request: Request<EnrollRequest>) -> Result<Response<EnrollResponse>, Status> {
-        let application = checked(request.into_inner())?;
+        let application = validated_application(request.into_inner())?;
         let router = application.router.clone();
         let token = application.token;
         let answer = self.apply(application).await;
@@ -141,9 +140,9 @@ impl Enrolment for Enroller {
             (_, Some(Role::Router(router))) => (router.clone(), None),
             _ => return Err(EnrolmentError::NoTrust.into()),
         };
-        let request = sized(request.into_inner().request)?;
+        let request = check_size(request.into_inner().request)?;
         let answer = self.renewed(&router, lapsed, &request);
-        if answer.is_ok() || lapsed.is_none() && self.rate_limits.audits_refused_renewal(&router) {
+        if answer.is_ok() || (lapsed.is_none() && self.rate_limits.audits_refused_renewal(&router)) {
             let subject = format!("router {router}");
             let action = Action::new("renew_certificate", &subject, "renew its certificate");
             self.audit
@@ -169,8 +168,8 @@ impl Enroller {
         self.leader.node()
     }
 
-    /// The guard rejects banned routers according to this controller's state, which is current only while it has a
-    /// leader.
+    /// Issues a new certificate for a router that has one. Banned routers are rejected according to this controller's
+    /// state, which is current only while it has a leader.
     fn renewed(
         &self,
         router: &RouterId,
@@ -182,13 +181,10 @@ impl Enroller {
             return Err(NotServing::NotReady.into());
         }
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
-        let invalid = |reason| EnrolmentError::Invalid {
-            what: "the certificate request",
-            reason,
-        };
         // This comes first, so that a discarded disk does not use up the renewals of its successor.
         if let Some(lapsed) = lapsed {
-            let (key, policy) = (issuer.key_sha256(request).map_err(invalid)?, self.certificates.policy());
+            let key = issuer.key_sha256(request).map_err(invalid_request)?;
+            let policy = self.certificates.policy();
             self.node().read(|state| policy.renews(state, lapsed, key))?;
         }
         self.rate_limits
@@ -197,14 +193,15 @@ impl Enroller {
                 what: "this router had its certificate renewed too often",
                 retry_after_ms: why.retry_after_ms,
             })?;
-        issuer.key_sha256(request).map_err(invalid)?;
-        let at = self.certified_from(router);
+        issuer.key_sha256(request).map_err(invalid_request)?;
+        let start = self.certified_from(router);
         let certificate = issuer
-            .sign(request, router, at)
+            .sign(request, router, start)
             .map_err(|reason| EnrolmentError::NotSigned { reason })?;
         Ok(RenewResponse { certificate })
     }
 
+    /// Redeems the application's token, and issues the certificate.
     async fn apply(&self, application: Application) -> Result<EnrollResponse, EnrolmentError> {
         let (cluster, _) = self.serving.check()?;
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
@@ -215,10 +212,6 @@ impl Enroller {
             router,
             request,
         } = application;
-        let too_often = |why: RateLimited| EnrolmentError::TooOften {
-            what: "too many attempts to enroll have failed",
-            retry_after_ms: why.retry_after_ms,
-        };
         let secret_sha256 = Sha256::digest(secret.bytes()).into();
         let has_secret = self
             .node()
@@ -226,13 +219,14 @@ impl Enroller {
         // Many hosts may share a token, so the refusals of one must not use up the attempts of the others.
         if has_secret != Some(true) {
             let is_known = has_secret.is_some();
-            self.rate_limits.enrolment(token, is_known).map_err(too_often)?;
+            self.rate_limits
+                .enrolment(token, is_known)
+                .map_err(|why| EnrolmentError::TooOften {
+                    what: "too many attempts to enroll have failed",
+                    retry_after_ms: why.retry_after_ms,
+                })?;
         }
-        let invalid = |reason| EnrolmentError::Invalid {
-            what: "the certificate request",
-            reason,
-        };
-        let key_sha256 = issuer.key_sha256(&request).map_err(invalid)?;
+        let key_sha256 = issuer.key_sha256(&request).map_err(invalid_request)?;
         let redemption = Redemption {
             id: token,
             secret_sha256,
@@ -248,9 +242,9 @@ impl Enroller {
         })?;
         redeemed.map_err(EnrolmentError::Refused)?;
         self.until_redeemed(token, &router, key_sha256).await?;
-        let at = self.certified_from(&router);
+        let start = self.certified_from(&router);
         let certificate = issuer
-            .sign(&request, &router, at)
+            .sign(&request, &router, start)
             .map_err(|reason| EnrolmentError::NotSigned { reason })?;
         let controllers = self
             .router_endpoints(usize::MAX)
@@ -359,19 +353,24 @@ impl Enroller {
 }
 
 /// Checks the size of a certificate request.
-fn sized(request: Vec<u8>) -> Result<Vec<u8>, EnrolmentError> {
+fn check_size(request: Vec<u8>) -> Result<Vec<u8>, EnrolmentError> {
     let size = request.len();
     if (1..=CERTIFICATE_REQUEST_BYTES_MAX).contains(&size) {
         return Ok(request);
     }
-    let reason = format!("it has {size} bytes, the limit is {CERTIFICATE_REQUEST_BYTES_MAX}");
-    Err(EnrolmentError::Invalid {
-        what: "the certificate request",
-        reason,
-    })
+    Err(invalid_request(format!(
+        "it has {size} bytes, the limit is {CERTIFICATE_REQUEST_BYTES_MAX}"
+    )))
 }
 
-fn checked(request: EnrollRequest) -> Result<Application, EnrolmentError> {
+fn invalid_request(reason: String) -> EnrolmentError {
+    EnrolmentError::Invalid {
+        what: "the certificate request",
+        reason,
+    }
+}
+
+fn validated_application(request: EnrollRequest) -> Result<Application, EnrolmentError> {
     let invalid = |what, reason: String| EnrolmentError::Invalid { what, reason };
     let token = TokenId::from_slice(&request.token_id);
     let token = token.ok_or_else(|| invalid("the token id", "it does not have 16 bytes".into()))?;
@@ -382,7 +381,7 @@ fn checked(request: EnrollRequest) -> Result<Application, EnrolmentError> {
         token,
         secret: Secret::new(secret),
         router,
-        request: sized(request.request)?,
+        request: check_size(request.request)?,
     })
 }
 
@@ -398,8 +397,8 @@ mod tests {
             router_id: "edge-7".into(),
             request: vec![3; CERTIFICATE_REQUEST_BYTES_MAX],
         };
-        assert_eq!(checked(sound()).unwrap().router.as_str(), "edge-7");
-        let named = |request| match checked(request) {
+        assert_eq!(validated_application(sound()).unwrap().router.as_str(), "edge-7");
+        let named = |request| match validated_application(request) {
             Err(EnrolmentError::Invalid { what, .. }) => what,
             other => panic!("{other:?}"),
         };

@@ -39,7 +39,7 @@ impl Enroller {
         if controllers.is_empty() {
             return Err(AdminError::NoLeader);
         }
-        // Not from the injected random source, which may repeat itself: this is a secret.
+        // This is a secret, so it does not come from the injected random source, which may repeat itself.
         let secret: [u8; SECRET_BYTES] = rand::random();
         let id = TokenId::from_u128(rand::random::<u128>().max(1));
         let secret_sha256 = Sha256::digest(secret).into();
@@ -53,7 +53,7 @@ impl Enroller {
         };
         let (subject, expires_ms) = match request.invite.filter(|_| role == RoleKind::Controller) {
             Some(asked) => {
-                let (controller, expires_ms) = self.invite((id, secret_sha256), &asked, request.ttl_ms).await?;
+                let (controller, expires_ms) = self.invite(id, secret_sha256, &asked, request.ttl_ms).await?;
                 (RouterId::new(controller.to_string()).unwrap_or(subject), expires_ms)
             }
             None => (subject, decisions::write_token(&self.leader, token).await?),
@@ -82,32 +82,33 @@ impl Enroller {
     pub(crate) fn tokens(&self) -> Vec<admin::TokenStatus> {
         let now_ms = self.node().clock_ms();
         self.node().read(|state| {
-            let valid = state
-                .tokens
-                .iter()
-                .filter(|(_, token)| token.expires_ms > state.time_ms.max(now_ms));
-            valid
-                .map(|(id, token)| admin::TokenStatus {
+            let now_ms = state.time_ms.max(now_ms);
+            let mut listed = Vec::new();
+            for (id, token) in state.tokens.iter().filter(|(_, token)| token.expires_ms > now_ms) {
+                listed.push(admin::TokenStatus {
                     id: id.to_string(),
                     routers: format!("{}{}", token.subject, if token.shared.is_some() { "*" } else { "" }),
                     uses: token.uses() as u32,
                     used: token.users().count() as u32,
                     expires_ms: token.expires_ms,
                     peer: String::new(),
-                })
-                .chain(
-                    state
-                        .open_invitations(state.time_ms.max(now_ms))
-                        .map(|(id, one)| admin::TokenStatus {
-                            id: id.to_string(),
-                            routers: format!("controller {} at {}", one.controller, one.peer.authority()),
-                            uses: 1,
-                            used: one.used_by.is_some().into(),
-                            expires_ms: one.expires_ms,
-                            peer: one.peer.authority(),
-                        }),
-                )
-                .collect()
+                });
+            }
+            for (id, invitation) in state.open_invitations(now_ms) {
+                listed.push(admin::TokenStatus {
+                    id: id.to_string(),
+                    routers: format!(
+                        "controller {} at {}",
+                        invitation.controller,
+                        invitation.peer.authority()
+                    ),
+                    uses: 1,
+                    used: invitation.used_by.is_some().into(),
+                    expires_ms: invitation.expires_ms,
+                    peer: invitation.peer.authority(),
+                });
+            }
+            listed
         })
     }
 }

@@ -1,5 +1,5 @@
-//! Forwards registrations to the leader. All that wait share one call, because for the leader a call of its own costs
-//! more than the registration in it.
+//! Forwards registrations to the leader. All waiting registrations share one call, because a call costs the leader more
+//! than a registration does.
 
 use std::sync::Arc;
 
@@ -7,12 +7,12 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
-use tonic::{Code, Status};
+use tonic::Code;
 
 use super::{Decision, FORWARDED_MAX, REGISTRATION_WITHIN, decision};
 use crate::cluster::leader::{Leader, Location};
 use crate::transport::peers;
-use pilothouse_domain::command::Registration;
+use pilothouse_domain::command::{Registration, RegistrationEffect};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_raft::Node;
 
@@ -31,7 +31,8 @@ pub(super) struct RegistrationToForward {
 
 /// Forwards registrations until the queue is closed.
 pub(super) async fn run(locator: Leader, mut queue: mpsc::Receiver<RegistrationToForward>) {
-    let (mut batch, mut calls) = (Vec::<RegistrationToForward>::new(), FuturesUnordered::new());
+    let mut batch = Vec::<RegistrationToForward>::new();
+    let mut calls = FuturesUnordered::new();
     let mut leader = None;
     loop {
         tokio::select! {
@@ -44,14 +45,15 @@ pub(super) async fn run(locator: Leader, mut queue: mpsc::Receiver<RegistrationT
                 batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(FORWARDED_MAX - received));
                 // Registrations whose clients have given up are not forwarded.
                 batch.retain(|waiting| !waiting.answer.is_closed());
-                let (large, shared) = batch.drain(..).partition::<Vec<_>, _>(|one| one.bytes > SHARED_BYTES_MAX);
-                // Without another leader, the callers repeat them.
-                if let Location::At(at) = locator.locate() {
-                    if leader.replace(at) != Some(at) {
+                let (large, shared) = batch.drain(..).partition::<Vec<_>, _>(|waiting| waiting.bytes > SHARED_BYTES_MAX);
+                // If no other controller leads, the registrations are dropped, and their callers repeat them.
+                if let Location::At(current) = locator.locate() {
+                    if leader != Some(current) {
+                        leader = Some(current);
                         calls.clear();
                     }
-                    let each = large.into_iter().map(|one| vec![one]).chain([shared]);
-                    calls.push(join_all(each.map(|batch| forward(locator.node(), at, batch))));
+                    let batches = large.into_iter().map(|waiting| vec![waiting]).chain([shared]);
+                    calls.push(join_all(batches.map(|batch| forward(locator.node(), current, batch))));
                 }
             }
             Some(_) = calls.next() => {}
@@ -63,6 +65,7 @@ pub(super) async fn run(locator: Leader, mut queue: mpsc::Receiver<RegistrationT
 
 /// Forwards registrations to this leader. Those that get no answer are repeated by their callers.
 async fn forward(node: &Node, leader: ControllerId, batch: Vec<RegistrationToForward>) {
+    // A registration whose answer is `None` here gets a call of its own below.
     let answers = match batch.as_slice() {
         [] => return,
         [_] => Ok(vec![None]),
@@ -73,31 +76,30 @@ async fn forward(node: &Node, leader: ControllerId, batch: Vec<RegistrationToFor
     };
     let answers = match answers {
         Ok(answers) if answers.len() == batch.len() => answers,
-        Err(status) if !is_unknown(&status) => return,
+        Err(status) if status.code() != Code::Unimplemented => return,
         // An older leader has no such call.
         _ => vec![None; batch.len()],
     };
-    let settle = |(waiting, answer): (RegistrationToForward, _)| async move {
-        let decided = match answer {
-            Some(registered) => Some(Ok(registered)),
-            // The leader explains a rejection only to a call for this registration alone.
-            None => decision(
-                Box::pin(peers::register(
-                    node,
-                    leader,
-                    &waiting.registration,
-                    1,
-                    REGISTRATION_WITHIN,
-                ))
-                .await,
-            ),
-        };
-        // The receiver is gone if the client has given up.
-        let _ = waiting.answer.send(decided);
-    };
-    join_all(batch.into_iter().zip(answers).map(settle)).await;
+    let registrations = batch.into_iter().zip(answers);
+    join_all(registrations.map(|(waiting, effect)| settle(node, leader, waiting, effect))).await;
 }
 
-fn is_unknown(status: &Status) -> bool {
-    status.code() == Code::Unimplemented
+/// Answers a registration. If the shared call gave it no `effect`, it is forwarded alone, because only then does the
+/// leader explain a rejection.
+async fn settle(node: &Node, leader: ControllerId, waiting: RegistrationToForward, effect: Option<RegistrationEffect>) {
+    let decided = match effect {
+        Some(effect) => Some(Ok(effect)),
+        None => {
+            let alone = Box::pin(peers::register(
+                node,
+                leader,
+                &waiting.registration,
+                1,
+                REGISTRATION_WITHIN,
+            ));
+            decision(alone.await)
+        }
+    };
+    // The receiver is gone if the client has given up.
+    let _ = waiting.answer.send(decided);
 }

@@ -25,7 +25,7 @@ pub(super) const QUEUE_MAX: usize = 16 * 1024;
 pub(super) const QUEUE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Most bytes of registrations in one log entry: a quarter of the largest entry, so that an append stays fast.
 pub(super) const REGISTRATION_BYTES_PER_ENTRY_MAX: usize = 256 * 1024;
-/// Most bytes of the fields of a registration that are no texts, labels or keys, and of all their tags and lengths.
+/// Most bytes that a registration's fields take, apart from the content of its texts, labels and keys.
 const FIXED_BYTES_MAX: usize = 72;
 /// Most bytes of the tags, lengths and numbers of a label or key.
 const PART_BYTES_MAX: usize = 24;
@@ -67,9 +67,11 @@ pub(super) async fn run(
     arrivals: Arrivals,
     mut queue: mpsc::Receiver<QueuedRegistration>,
 ) {
-    let (mut left_over, mut may_grow) = (None, false);
+    let mut left_over = None;
+    let mut may_grow = false;
     while let Some(first) = next(&mut left_over, &mut queue).await {
-        // Lets ready tasks queue their registrations: an entry costs the cluster as much as many registrations.
+        // Yielding lets ready tasks queue their registrations, because an entry costs the cluster far more than a
+        // registration.
         tokio::task::yield_now().await;
         if may_grow && queue.len() + 1 < REGISTRATIONS_PER_ENTRY_MAX {
             let _ = tokio::time::timeout(CALLS_READ_WITHIN, calls.spawn(tokio::task::yield_now())).await;
@@ -100,8 +102,8 @@ async fn next(
     }
 }
 
-/// Upper bound of the size of an encoded registration, in bytes. Counted, because encoding each one only for its size
-/// would take as long as writing it.
+/// An upper bound of the size of an encoded registration, in bytes. It is estimated, because encoding a registration
+/// only for its size would take as long as writing it.
 pub(super) fn size(registration: &Registration) -> usize {
     let labels = registration
         .labels
@@ -120,11 +122,13 @@ async fn settle(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<
         return;
     }
     let others = others.into_iter().map(|(waiting, _)| waiting).collect();
-    // That a registration is known or refused counts only if this controller still leads and its state is the newest. An
-    // entry that it has just committed proves both.
+    // The answer that a registration is known or refused is right only if this controller still leads and has the
+    // newest state. An entry that it has just committed proves both.
     if !committed && node.read_barrier(BARRIER_WITHIN).await.is_err() {
-        return answer_all(others, BatchOutcome::NotWritten);
+        answer_all(others, BatchOutcome::NotWritten);
+        return;
     }
+    // The state may have changed since the first judgement.
     let (changing, settled) = judge(node, others);
     for (waiting, judgement) in settled {
         metrics.registration(&judgement);
@@ -138,7 +142,8 @@ fn judge(
     node: &Node,
     batch: Vec<QueuedRegistration>,
 ) -> (Vec<QueuedRegistration>, Vec<(QueuedRegistration, Judgement)>) {
-    let (mut changing, mut others) = (Vec::with_capacity(batch.len()), Vec::new());
+    let mut changing = Vec::with_capacity(batch.len());
+    let mut others = Vec::new();
     node.read(|state| {
         for waiting in batch.into_iter().filter(|waiting| !waiting.answer.is_closed()) {
             match state.judge(&waiting.registration) {
@@ -150,7 +155,7 @@ fn judge(
     (changing, others)
 }
 
-/// Answers all registrations, and returns whether an entry with them was committed and applied.
+/// Writes the registrations as one entry, and answers all of them. Returns whether the entry was committed and applied.
 async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<QueuedRegistration>) -> bool {
     if batch.is_empty() {
         return false;
@@ -194,9 +199,9 @@ fn answer_all(batch: Vec<QueuedRegistration>, outcome: BatchOutcome) {
     batch.into_iter().for_each(|waiting| answer(waiting, outcome.clone()));
 }
 
-fn answer(waiting: QueuedRegistration, gathered: BatchOutcome) {
+fn answer(waiting: QueuedRegistration, outcome: BatchOutcome) {
     // The receiver is gone if the client has given up.
-    let _ = waiting.answer.send(gathered);
+    let _ = waiting.answer.send(outcome);
 }
 
 #[cfg(test)]

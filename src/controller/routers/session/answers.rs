@@ -1,14 +1,17 @@
-//! What a router answers to offers and heartbeats, and the events that it reports.
+//! Handles what a router sends in its session: its answers to offers, its heartbeats, and its events.
 
 use super::decisions::session_span;
 use super::offers::AnswerMatch;
 use super::{Answer, Session, SessionEnded};
 use crate::transport::server::StreamEnded;
 use pilothouse_domain::acceptance::{HeldVersion, RefusalKind};
+use pilothouse_domain::certificates::{RouterNotes, Upkeep};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::router::controller_message::Kind;
-use pilothouse_proto::router::{Ack, EventReport, EventsTaken, Nack};
+use pilothouse_proto::router::{Ack, EventReport, EventsTaken, Nack, RouterHeartbeat};
+use pilothouse_rpc::convert::services::gravest;
+use pilothouse_rpc::convert::session as convert;
 use pilothouse_rpc::list_codec::{Encoded, Publication, digest_from_wire, list_version_from_wire};
 use pilothouse_rpc::session::TEXT_CHARS_MAX;
 use pilothouse_rpc::status::refusal;
@@ -21,12 +24,12 @@ impl Session {
             .digest
             .as_ref()
             .and_then(|digest| digest_from_wire(digest).ok().flatten());
-        let said = ack.version.as_ref().and_then(list_version_from_wire);
+        let stated_version = ack.version.as_ref().and_then(list_version_from_wire);
         // A router of protocol 1 does not state a version. It holds the list that it acknowledges.
         let unversioned = !self.live.protocol.has_versioned_lists();
         let version = match self.offers.answer(ack.nonce) {
-            AnswerMatch::Offer(offered) if unversioned => said.or(Some(offered)),
-            _ => said,
+            AnswerMatch::Offer(offered) if unversioned => stated_version.or(Some(offered)),
+            _ => stated_version,
         };
         let _span = session_span(&self.live.router).entered();
         tracing::debug!(version = version.map(display), "the router accepted the offer");
@@ -68,10 +71,8 @@ impl Session {
                 ))));
             }
         }
-        let (reason, message) = (
-            excerpt(&nack.reason, TEXT_CHARS_MAX),
-            excerpt(&nack.message, TEXT_CHARS_MAX),
-        );
+        let reason = excerpt(&nack.reason, TEXT_CHARS_MAX);
+        let message = excerpt(&nack.message, TEXT_CHARS_MAX);
         let _span = session_span(&self.live.router).entered();
         tracing::debug!(code = reason, reason = message, "the router refused the offer");
         self.live.hear(|facts| facts.last_refusal.clone_from(&reason));
@@ -82,6 +83,23 @@ impl Session {
             .refused_by_router(&self.live.router, &reason, &message, late);
         self.answered(nack.nonce, Answer::Nack);
         Ok(())
+    }
+
+    pub(super) fn record_heartbeat(&mut self, mut heartbeat: RouterHeartbeat) {
+        if let Some(conditions) = heartbeat.conditions.take() {
+            self.live.hear(|facts| facts.conditions = gravest(&conditions));
+            self.service.feed.set_conditions(&self.live.router, conditions);
+        }
+        if let Some(report) = heartbeat.forwarding.take() {
+            self.service.applications.report(&self.live, report);
+        }
+        let upkeep = heartbeat.anchors.map_or(Upkeep::Manual, Upkeep::Follows);
+        if self.upkeep.is_some_and(|known| known != upkeep) {
+            self.upkeep = Some(upkeep);
+            let notes = &self.service.certificates.notes;
+            notes.observe(&self.live.router, RouterNotes::new(None, upkeep, 0));
+        }
+        convert::record_heartbeat(&self.live, heartbeat);
     }
 
     /// Records events that the router reports. The router repeats events that are not accepted.
@@ -108,30 +126,28 @@ impl Session {
         let held = self.live.held();
         // A router that cannot verify the signatures holds the list with a lower rank, however often it is sent.
         let unverified = held.is_some_and(|held| held.version == newest.held().list.version());
-        let seldom = sent.answer == Answer::Nack || unverified;
-        if sent.at.elapsed()
-            < if seldom {
-                self.service.timeouts.offer_again
-            } else {
-                self.service.timeouts.heartbeat / 2
-            }
-        {
+        let wait = if sent.answer == Answer::Nack || unverified {
+            self.service.timeouts.offer_again
+        } else {
+            self.service.timeouts.heartbeat / 2
+        };
+        if sent.at.elapsed() < wait {
             return false;
         }
         if !encoded.protocol.has_versioned_lists() {
             // The held list of such a router cannot be compared, so only its answer counts.
             return sent.answer != Answer::Ack || sent.digest != encoded.digest;
         }
-        let list = &newest.held().list;
-        held.is_none_or(|held| {
-            let same = held.digest.and_then(|digest| digest.same_content(&encoded.digest));
-            let reachable = if newest.bridge().is_empty() {
-                newest.held().rank
-            } else {
-                Rank::Single
-            };
-            let lower = held.rank.is_some_and(|rank| rank < reachable);
-            held.version != list.version() || same == Some(false) || lower
-        })
+        let Some(held) = held else {
+            return true;
+        };
+        let same_content = held.digest.and_then(|digest| digest.same_content(&encoded.digest));
+        let reachable_rank = if newest.bridge().is_empty() {
+            newest.held().rank
+        } else {
+            Rank::Single
+        };
+        let has_lower_rank = held.rank.is_some_and(|rank| rank < reachable_rank);
+        held.version != newest.held().list.version() || same_content == Some(false) || has_lower_rank
     }
 }

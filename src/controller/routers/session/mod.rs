@@ -24,7 +24,7 @@ use super::Routers;
 use super::traces::Span;
 use crate::transport::server::{Replies, StreamEnded};
 use pilothouse_domain::access::Caller;
-use pilothouse_domain::certificates::{RouterNotes, Upkeep};
+use pilothouse_domain::certificates::Upkeep;
 use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::ClusterId;
@@ -35,7 +35,6 @@ use pilothouse_ops::events::since_1970;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{ControllerMessage, ListUpdate, RouterMessage};
-use pilothouse_rpc::convert::services::gravest;
 use pilothouse_rpc::convert::session::{self as convert, SessionIntervals};
 use pilothouse_rpc::list_codec::Publication;
 use pilothouse_rpc::session::{Farewell, LiveSession, MISSED_HEARTBEATS_MAX, Requests, STAYS_AFTER_GOODBYE};
@@ -48,9 +47,11 @@ const MESSAGES_PER_SESSION: Rate = Rate {
     every_ms: 50,
 };
 
-/// Heartbeat intervals after which the controller stops waiting for that of the router, and sends its own.
+/// The controller usually sends its heartbeat as an answer to the router's. After this many intervals without one, it
+/// sends its heartbeat anyway.
 const LATE_AFTER_INTERVALS: f64 = 1.1;
 
+/// Opens a session and serves it until it ends.
 pub(crate) async fn run(
     service: Arc<Routers>,
     caller: Caller,
@@ -60,7 +61,11 @@ pub(crate) async fn run(
     // Boxed, so that its memory is not reserved for the whole session.
     let opened = match Box::pin(open(&service, &caller, &mut incoming)).await {
         Ok(opened) => opened,
-        Err(Refusal::Message(refused)) => return send(&mut replies, *refused, &service).await.unwrap_or(()),
+        Err(Refusal::Message(refused)) => {
+            // The router may be gone already.
+            let _ = send(&mut replies, *refused, &service).await;
+            return;
+        }
         Err(Refusal::Error(error)) => return replies.fail(error),
     };
     let Opened {
@@ -111,7 +116,7 @@ fn send<'a>(
     replies.send(&ControllerMessage { kind: Some(kind) }, service.timeouts.send)
 }
 
-/// The session ends; with an error for the router, if it can still get one.
+/// The session has ended early. The status is the error for the router, if the router can still receive one.
 struct SessionEnded(Option<Status>);
 
 impl From<StreamEnded> for SessionEnded {
@@ -120,7 +125,7 @@ impl From<StreamEnded> for SessionEnded {
     }
 }
 
-fn mute() -> Status {
+fn silent_router_error() -> Status {
     let message = format!("the router sent nothing for {MISSED_HEARTBEATS_MAX} heartbeat intervals");
     refusal(
         Code::DeadlineExceeded,
@@ -139,6 +144,7 @@ struct SentOffer {
     answer: Answer,
 }
 
+/// The router's answer to an offer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Answer {
     None,
@@ -149,11 +155,15 @@ enum Answer {
 /// Why the controller sends a heartbeat.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Beat {
+    /// The router has just sent its own.
     Answer,
+    /// The interval has passed.
     Due,
+    /// An operator asks the router for a diagnosis.
     Diagnose,
 }
 
+/// An accepted session, with what its router has been sent.
 struct Session {
     service: Arc<Routers>,
     cluster: ClusterId,
@@ -161,28 +171,34 @@ struct Session {
     replies: Replies,
     sent: Option<SentOffer>,
     offers: Offers,
-    /// Ends when the router has answered its first offer.
+    /// The span of the router's trace that ends when the router has answered its first offer.
     first_list: Option<Box<Span>>,
     intervals: SessionIntervals,
+    /// Whether the router supports changes of the heartbeat interval during the session.
     paced: bool,
     verdicts: SentVerdicts,
-    /// What the router has last said about that.
+    /// What the router has last reported about how it keeps its certificates current; `None` over plain text.
     upkeep: Option<Upkeep>,
 }
 
 impl Session {
+    /// Sends the first list, and then handles the router's messages, the publisher's requests and the heartbeats until
+    /// the session ends.
     async fn serve(&mut self, incoming: &mut Streaming<RouterMessage>) -> Result<(), SessionEnded> {
         let began = Instant::now();
-        let (mut messages, mut throttled, mut answered) = (Bucket::default(), false, began);
-        // Before the list, so that a new router sends no write to a replica.
+        let mut messages = Bucket::default();
+        let mut throttled = false;
+        let mut answered = began;
+        // The verdicts go before the list, so that a new router sends no write to a replica.
         self.send_verdicts().await?;
         if let Some(newest) = self.service.publisher.newest() {
             self.offer(&newest).await?;
         }
-        // These outlive a round of the loop, because to register them again costs more than to handle a message.
+        // These futures outlive a round of the loop, because registering them again costs more than handling a message.
         let live = self.live.clone();
         let mut requests = pin!(live.requests());
-        let (mut next_beat, mut next_read) = (pin!(sleep_until(began.into())), pin!(sleep_until(began.into())));
+        let mut next_beat = pin!(sleep_until(began.into()));
+        let mut next_read = pin!(sleep_until(began.into()));
         loop {
             tokio::select! {
                 biased;
@@ -196,16 +212,17 @@ impl Session {
                 // A router that exceeds its limit is read more slowly, so that its messages wait on its side.
                 message = incoming.message(), if !throttled => {
                     let message = message.map_err(|status| SessionEnded(Some(unreadable(&status))))?;
-                    let (Some(message), now) = (message, tokio::time::Instant::now()) else { return Ok(()) };
-                    if let Err(soon) = messages.take(MESSAGES_PER_SESSION, millis(began.elapsed())) {
-                        next_read.as_mut().reset(now + Duration::from_millis(soon.retry_after_ms));
+                    let Some(message) = message else { return Ok(()) };
+                    let now = tokio::time::Instant::now();
+                    if let Err(too_soon) = messages.take(MESSAGES_PER_SESSION, millis(began.elapsed())) {
+                        next_read.as_mut().reset(now + Duration::from_millis(too_soon.retry_after_ms));
                         throttled = true;
                     }
-                    let beats = matches!(message.kind, Some(FromRouter::Heartbeat(_)));
+                    let is_heartbeat = matches!(message.kind, Some(FromRouter::Heartbeat(_)));
                     Box::pin(self.handle(message)).await?;
                     // An answer saves waking this session for its own heartbeat. Answers are spaced, because a router
                     // that lacks the list answers them in turn.
-                    if beats && answered.elapsed() > self.intervals.heartbeat / 2 {
+                    if is_heartbeat && answered.elapsed() > self.intervals.heartbeat / 2 {
                         answered = now.into_std();
                         self.beat(Beat::Answer).await?;
                         next_beat.as_mut().reset(now + self.intervals.heartbeat.mul_f64(LATE_AFTER_INTERVALS));
@@ -215,7 +232,7 @@ impl Session {
                 () = &mut next_read, if throttled => throttled = false,
                 () = &mut next_beat => {
                     if self.live.silence() > self.intervals.heartbeat * MISSED_HEARTBEATS_MAX {
-                        return Err(SessionEnded(Some(mute())));
+                        return Err(SessionEnded(Some(silent_router_error())));
                     }
                     self.beat(Beat::Due).await?;
                     next_beat.as_mut().reset(tokio::time::Instant::now() + self.intervals.heartbeat);
@@ -273,8 +290,9 @@ impl Session {
                 return Ok(());
             }
         }
-        // Other routers would inherit a rank that a restored sole voter cannot reach. One that has lost its list, but not
-        // its floor, shows that by a refusal.
+        // Only a router that expects a majority's signatures gets the preceding lists. Any other router would learn
+        // from them to expect a rank that a restored sole voter cannot reach. A router that has lost its list, but
+        // still remembers that rank, shows it by a refusal.
         let needs_bridge = held.is_some_and(|held| held.rank == Some(Rank::Majority))
             || self.sent.as_ref().is_some_and(|sent| sent.answer == Answer::Nack);
         if self.live.protocol.has_versioned_lists() && needs_bridge {
@@ -319,9 +337,12 @@ impl Session {
 
     async fn send_list_as(&mut self, list: &Publication, reset_trust: bool) -> Result<(), StreamEnded> {
         self.log_offer(list, reset_trust);
-        let (encoded, rank) = (list.encoding(self.live.protocol), list.held().rank);
-        let (nonce, digest) = (self.offers.make(list.held().list.version()), encoded.digest);
-        // Only the first list of a session is not sent to all sessions at once.
+        let encoded = list.encoding(self.live.protocol);
+        let rank = list.held().rank;
+        let nonce = self.offers.make(list.held().list.version());
+        let digest = encoded.digest;
+        // Later lists go to all sessions at once, so routers are asked to spread their acknowledgements. The first list
+        // of a session goes to this router alone.
         let ack_after_ms = self
             .sent
             .as_ref()
@@ -354,7 +375,8 @@ impl Session {
         }
         let newest = self.service.publisher.newest();
         let digest = newest.as_ref().map(|newest| newest.encoding(self.live.protocol).digest);
-        let (serving, diagnose) = (&self.service.serving, why == Beat::Diagnose);
+        let serving = &self.service.serving;
+        let diagnose = why == Beat::Diagnose;
         let mut heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals, diagnose);
         if let Kind::Heartbeat(heartbeat) = &mut heartbeat {
             heartbeat.upkeep = self.service.certificates.upkeep();
@@ -366,24 +388,8 @@ impl Session {
         match message.kind {
             Some(FromRouter::Ack(ack)) => self.acknowledged(&ack),
             Some(FromRouter::Nack(nack)) => self.refused(&nack)?,
-            Some(FromRouter::Heartbeat(mut heartbeat)) => {
-                if let Some(conditions) = heartbeat.conditions.take() {
-                    self.live.hear(|facts| facts.conditions = gravest(&conditions));
-                    self.service.feed.set_conditions(&self.live.router, conditions);
-                }
-                if let Some(report) = heartbeat.forwarding.take() {
-                    self.service.applications.report(&self.live, report);
-                }
-                let upkeep = heartbeat.anchors.map_or(Upkeep::Manual, Upkeep::Follows);
-                if self
-                    .upkeep
-                    .as_mut()
-                    .is_some_and(|said| std::mem::replace(said, upkeep) != upkeep)
-                {
-                    let notes = &self.service.certificates.notes;
-                    notes.observe(&self.live.router, RouterNotes::new(None, upkeep, 0));
-                }
-                convert::record_heartbeat(&self.live, heartbeat);
+            Some(FromRouter::Heartbeat(heartbeat)) => {
+                self.record_heartbeat(heartbeat);
                 if let Some(newest) = self.service.publisher.newest().filter(|newest| self.missed(newest)) {
                     self.offer(&newest).await?;
                 }
@@ -401,6 +407,8 @@ impl Session {
         Ok(())
     }
 
+    /// Says goodbye to the router. If many routers must leave, each waits for a random part of the farewell's spread
+    /// first.
     async fn leave(&mut self, farewell: Farewell, incoming: &mut Streaming<RouterMessage>) -> Result<(), SessionEnded> {
         let draining = matches!(farewell, Farewell::Draining { .. } | Farewell::Move { .. });
         if let Farewell::Draining { spread } | Farewell::Move { spread, .. } = farewell {

@@ -9,6 +9,7 @@ pub(super) const UNANSWERED_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Offers {
+    /// The nonce of the latest offer.
     last: u64,
     /// Highest nonce for which no answer is expected any more.
     forgotten: u64,
@@ -42,9 +43,9 @@ impl Offers {
     /// Matches an answer with its offer. Each offer has only one answer.
     pub(super) fn answer(&mut self, nonce: u64) -> AnswerMatch {
         match self.unanswered.iter().position(|(waiting, _)| *waiting == nonce) {
-            Some(at) => self
+            Some(position) => self
                 .unanswered
-                .remove(at)
+                .remove(position)
                 .map_or(AnswerMatch::Unexpected, |(_, version)| AnswerMatch::Offer(version)),
             None if (1..=self.forgotten).contains(&nonce) => AnswerMatch::Late,
             None => AnswerMatch::Unexpected,

@@ -30,7 +30,7 @@ pub(super) struct Opened {
     pub(super) intervals: SessionIntervals,
     /// Whether the router supports changes of the heartbeat interval during the session.
     pub(super) paced: bool,
-    /// Whether it follows verdicts.
+    /// Whether the router understands the verdicts of checks.
     pub(super) has_verdicts: bool,
     pub(super) welcome: Kind,
 }
@@ -113,9 +113,13 @@ fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened
         ..
     } = opening;
     let live = Arc::new(LiveSession::new(router, boot, &software_version, agreed.protocol, held));
-    live.hear(|facts| (facts.outputs, facts.zone) = (outputs, zone));
+    live.hear(|facts| {
+        facts.outputs = outputs;
+        facts.zone = zone;
+    });
     let has_verdicts = agreed.capabilities.contains(verdicts::CAPABILITY);
-    // Its first report follows, and until then it must not count as too old for one.
+    // The router's first report follows. Until then it gets an empty one, so that it does not count as too old to
+    // report.
     live.hear(|facts| facts.forwarding = (has_verdicts && facts.outputs.is_some()).then(Arc::default));
     let subscription = service.subscribe(live.clone()).map_err(convert::not_serving)?;
     let intervals = SessionIntervals::of(service.publisher.occupied(), service.timeouts.heartbeat);
@@ -132,7 +136,7 @@ fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened
     })
 }
 
-/// The last message to a router whose own one could not be decoded.
+/// The error for a router whose message could not be decoded.
 pub(super) fn unreadable(status: &Status) -> Status {
     let (code, reason) = match status.code() {
         Code::OutOfRange | Code::ResourceExhausted => (Code::ResourceExhausted, "oversized"),

@@ -1,4 +1,4 @@
-//! Tracks which verdicts the router of a session has.
+//! Tracks which verdicts of health checks have been sent to the router of a session.
 
 use crate::services::checks::Checker;
 use pilothouse_proto::router::Verdicts;
@@ -6,7 +6,7 @@ use pilothouse_proto::router::Verdicts;
 pub(super) enum SentVerdicts {
     /// The router does not know the message.
     Never,
-    /// 0 before the first.
+    /// The number of the verdicts that were sent last, which is 0 before the first.
     Number(u64),
 }
 
@@ -15,7 +15,8 @@ impl SentVerdicts {
         if is_capable { Self::Number(0) } else { Self::Never }
     }
 
-    /// The verdicts to send, if they have changed. The first are sent even without checks, because they end a primary.
+    /// The verdicts to send, if they have changed. The first ones are sent even if there are no checks, because they
+    /// tell a router that a service no longer has a primary.
     pub(super) fn next(&mut self, checker: &Checker) -> Option<Verdicts> {
         let Self::Number(sent) = self else { return None };
         let (number, verdicts) = checker.verdicts_after(*sent)?;

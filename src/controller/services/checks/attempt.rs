@@ -22,11 +22,12 @@ use pilothouse_tls::check_tls::CheckConnector;
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 const NO_RESPONSE: &str = "no response";
 
-/// Runs one check again and again.
+/// Makes the attempts of one service's check, at any of its addresses.
 #[derive(Debug)]
 pub struct Attempts {
     pub(super) service: ServiceName,
     pub(super) check: Check,
+    /// The TLS settings of an `https://` check, and when they were read.
     connector: Mutex<Option<(Instant, CheckConnector)>>,
 }
 
@@ -52,11 +53,9 @@ impl Attempts {
             }
             _ => return Ok(CheckConnector::default()),
         };
-        if let Some((_, connector)) = self
-            .connector
-            .lock()
-            .clone()
-            .filter(|(at, _)| at.elapsed() < RELOAD_INTERVAL)
+        let cached = self.connector.lock().clone();
+        if let Some((loaded_at, connector)) = cached
+            && loaded_at.elapsed() < RELOAD_INTERVAL
         {
             return Ok(connector);
         }
@@ -65,11 +64,11 @@ impl Attempts {
         Ok(connector)
     }
 
-    /// Checks an address for an operator. It asks a silent server twice.
+    /// Checks an address once for an operator. A silent server is asked a second time.
     pub async fn run(&self, address: &Address) -> CheckResult {
         let mut response = self.ask(address, self.check.timeout).await;
-        // All controllers try all services of a server at once. That overflows a short listen queue, such as Patroni's
-        // five places. Only the dropped requests come again, so they find room.
+        // All controllers try all services of a server at once, which overflows a short listen queue, such as Patroni's
+        // five places. Only the dropped requests are repeated, so the second round finds room.
         if matches!(response, Response::Silence(_)) {
             response = self.ask(address, self.check.timeout).await;
         }
@@ -79,36 +78,44 @@ impl Attempts {
         }
     }
 
-    /// How long a request listens for a response, although the check has failed at its timeout.
+    /// How long a request waits for a response. The check has failed once its timeout has passed, but a late response
+    /// still tells a slow server from a dead one.
     pub(super) fn patience(&self) -> Duration {
         self.check.timeout * TIMEOUTS_UNTIL_DEAD
     }
 
-    /// A request ends after `within`, and a command at the timeout of the check.
+    /// Makes one attempt. A request or a probe ends after `within`, and a command ends at the timeout of the check.
     pub(super) async fn ask(&self, address: &Address, within: Duration) -> Response {
         let response = match &self.check.method {
             Method::Http { url, .. } => self.get(url, address, within).await,
             Method::Tcp(url) => connect(url, address, within).await,
             Method::Command(line) => command::run(line, &self.service, address, self.check.timeout).await,
         };
-        // Patroni and a command respond to a dead server as they do to a replica.
-        let if_closed = match self.check.method {
+        let Response::Result(CheckResult {
+            outcome: CheckOutcome::Rejected,
+            reason,
+        }) = &response
+        else {
+            return response;
+        };
+        // Patroni rejects the check of a dead database as it does that of a replica, and so does a command. A probe of
+        // the server's own port tells the two apart.
+        let outcome_if_closed = match self.check.method {
             Method::Command(_) => CheckOutcome::Unreachable,
             Method::Http { .. } if self.check.primary => CheckOutcome::Stopped,
             Method::Http { .. } | Method::Tcp(_) => return response,
         };
-        match &response {
-            Response::Result(CheckResult {
-                outcome: CheckOutcome::Rejected,
-                reason,
-            }) if dial::probe(address).await.is_err() => {
-                let resolution = resolution_of(address.endpoint());
-                Response::of(if_closed, format!("it accepts no connections{resolution}; {reason}"))
-            }
-            _ => response,
+        if dial::probe(address).await.is_ok() {
+            return response;
         }
+        let resolution = resolution_of(address.endpoint());
+        Response::of(
+            outcome_if_closed,
+            format!("it accepts no connections{resolution}; {reason}"),
+        )
     }
 
+    /// Sends an HTTP request to the URL of a check. A status from 200 to 299 passes.
     pub(super) async fn get(&self, url: &str, address: &Address, within: Duration) -> Response {
         let connector = match self.prepare().await {
             Ok(connector) => connector,
@@ -137,11 +144,13 @@ impl Attempts {
         let stream = dial::first(&server, connect_to).await?;
         let stream = connector.handshake(stream, name.unwrap_or(server.host())).await?;
         let (status, body) = client::status(stream, name.unwrap_or(&host), &path).await?;
+        // The body is read to its end in the background, so that the server sees an orderly close.
         tokio::spawn(timeout(self.check.timeout, body));
         Ok(status)
     }
 }
 
+/// Makes one attempt of a TCP check.
 async fn connect(url: &str, address: &Address, within: Duration) -> Response {
     let Some(target) = tcp_target(url, address) else {
         return Response::of(CheckOutcome::CannotRun, "the url is malformed with this address");
@@ -154,7 +163,8 @@ async fn connect(url: &str, address: &Address, within: Duration) -> Response {
     failure(&error, Some(target.endpoint()), address)
 }
 
-/// The reason names the port that was `asked` if clients use another, because that one may still work.
+/// Turns a failed connection into a response. If the check `asked` another port than the one that clients use, the
+/// reason names it, because the clients' port may still work.
 fn failure(error: &io::Error, asked: Option<&Endpoint>, address: &Address) -> Response {
     let other_port = asked
         .map(Endpoint::port)
@@ -164,7 +174,7 @@ fn failure(error: &io::Error, asked: Option<&Endpoint>, address: &Address) -> Re
         .unwrap_or_default();
     let resolution = asked.map(resolution_of).unwrap_or_default();
     match error.kind() {
-        // A host that is off gives these and a timeout in turn.
+        // A host that is off causes these two errors in turn.
         ErrorKind::HostUnreachable | ErrorKind::TimedOut => {
             Response::Silence(format!("{place}{NO_RESPONSE}{resolution}"))
         }

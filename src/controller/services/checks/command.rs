@@ -21,17 +21,24 @@ const STARTING_TIMEOUT: Duration = Duration::from_millis(250);
 const CANNOT_RUN: [i32; 2] = [126, 127];
 /// Characters at the end of a command's output that a reason has room for.
 const OUTPUT_CHARS_MAX: usize = 120;
-/// A word of a command or the name of a variable with one of these announces a secret.
+/// A word of a command that contains one of these is taken to precede a secret. A variable whose name does is taken to
+/// hold one.
 const SECRET_MARKS: [&str; 6] = ["pass", "pwd", "token", "secret", "auth", "bearer"];
 
 /// The limit belongs to the process, as the CPU does.
 static STARTING: Semaphore = Semaphore::const_new(STARTING_MAX);
 
-/// The wait for a turn does not count towards `within`.
+/// Runs a command for at most `within`. The wait for a turn to start does not count towards that time.
 pub(super) async fn run(line: &str, service: &ServiceName, address: &Address, within: Duration) -> Response {
-    let at = address.endpoint();
-    let host = at.host().trim_matches(['[', ']']);
-    let values = [service.as_str(), &at.authority(), host, &at.port().to_string()].map(str::to_owned);
+    let endpoint = address.endpoint();
+    let host = endpoint.host().trim_matches(['[', ']']);
+    let values = [
+        service.as_str(),
+        &endpoint.authority(),
+        host,
+        &endpoint.port().to_string(),
+    ]
+    .map(str::to_owned);
     let names = ["SERVICE_NAME", "SERVICE_ADDRESS", "SERVICE_HOST", "SERVICE_PORT"];
     let variables: Vec<_> = names.into_iter().zip(values.iter().map(OsStr::new)).collect();
     let turn = STARTING.acquire().await;
@@ -55,36 +62,50 @@ pub(super) async fn run(line: &str, service: &ServiceName, address: &Address, wi
     }
 }
 
-/// The end of a command's output on one line, without what looks like a secret of the command or its environment.
+/// The end of a command's output on one line, without anything that looks like a secret.
 fn end_of(output: &str, line: &str) -> String {
-    let is_marked = |word: &str| SECRET_MARKS.iter().any(|mark| word.to_lowercase().contains(mark));
+    let mut output = output.trim().to_owned();
+    for secret in possible_secrets(line) {
+        output = output.replace(&secret, "(hidden)");
+    }
+    if output.is_empty() {
+        return output;
+    }
+    match output.char_indices().rev().nth(OUTPUT_CHARS_MAX) {
+        Some((start, _)) => format!(": …{}", excerpt(&output[start..], usize::MAX)),
+        None => format!(": {}", excerpt(&output, usize::MAX)),
+    }
+}
+
+/// The words of a command line, and the values in this process's environment, that may be secrets.
+fn possible_secrets(line: &str) -> Vec<String> {
     let words: Vec<_> = line
         .split([' ', '\t', '\n', '=', '"', '\'', '&', ';'])
         .filter(|word| !word.is_empty())
         .collect();
     let announced = words
         .windows(2)
-        .filter(|pair| is_marked(pair[0]) || ["-a", "-u"].contains(&pair[0]));
+        .filter(|pair| has_secret_mark(pair[0]) || ["-a", "-u"].contains(&pair[0]))
+        .map(|pair| pair[1]);
     let in_urls = words
         .iter()
         .filter_map(|word| Some(word.rsplit_once('@')?.0.rsplit_once(':')?.1));
     let attached = words.iter().filter_map(|word| word.strip_prefix("-p"));
-    let variables = std::env::vars_os().filter(|(name, _)| name != "PWD" && is_marked(&name.to_string_lossy()));
-    let variables: Vec<_> = variables.filter_map(|(_, value)| value.into_string().ok()).collect();
-    let secrets = announced
-        .map(|pair| pair[1])
-        .chain(in_urls)
-        .chain(attached)
-        .chain(variables.iter().map(String::as_str));
-    let hide = |output: String, secret| output.replace(secret, "(hidden)");
-    let output = secrets
-        .filter(|secret| secret.len() > 2)
-        .fold(output.trim().to_owned(), hide);
-    match output.char_indices().rev().nth(OUTPUT_CHARS_MAX) {
-        _ if output.is_empty() => output,
-        Some((at, _)) => format!(": …{}", excerpt(&output[at..], usize::MAX)),
-        None => format!(": {}", excerpt(&output, usize::MAX)),
+    let mut secrets: Vec<_> = announced.chain(in_urls).chain(attached).map(str::to_owned).collect();
+    for (name, value) in std::env::vars_os() {
+        if name != "PWD"
+            && has_secret_mark(&name.to_string_lossy())
+            && let Ok(value) = value.into_string()
+        {
+            secrets.push(value);
+        }
     }
+    secrets.retain(|secret| secret.len() > 2);
+    secrets
+}
+
+fn has_secret_mark(word: &str) -> bool {
+    SECRET_MARKS.iter().any(|mark| word.to_lowercase().contains(mark))
 }
 
 #[cfg(test)]

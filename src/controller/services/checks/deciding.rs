@@ -25,7 +25,8 @@ use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_ops::events::{Event, Events};
 use pilothouse_raft::Node;
 
-/// Time between two decisions without news, which let reports and waits expire, and notice new definitions.
+/// Time between two decisions without news. Such decisions let old reports and waits expire, and notice new
+/// definitions.
 const DECISION_INTERVAL: Duration = Duration::from_millis(500);
 /// Shortest time between two decisions, so that many reports share one.
 const DECISION_PAUSE: Duration = Duration::from_millis(10);
@@ -46,11 +47,11 @@ struct Deciding {
     dissenting_since_ms: BTreeMap<Key, u64>,
 }
 
-/// Runs until the controller stops.
-pub(crate) async fn follow(checker: Arc<Checker>, publisher: Arc<ListPublisher>, node: Node, events: Events) {
+/// Runs the checks and decides on their results, until the controller stops.
+pub(crate) async fn run_checks(checker: Arc<Checker>, publisher: Arc<ListPublisher>, node: Node, events: Events) {
     let mut lists = publisher.published();
     let mut checks = checker.configured.subscribe();
-    let mut this = Deciding {
+    let mut deciding = Deciding {
         checker: checker.clone(),
         sequence: u64::from(node.random()) << 31,
         node,
@@ -65,15 +66,19 @@ pub(crate) async fn follow(checker: Arc<Checker>, publisher: Arc<ListPublisher>,
     };
     loop {
         let list = lists.borrow_and_update().clone();
-        let definitions = this.node.read(|state| state.definitions.clone());
-        this.scope = list
+        let definitions = deciding.node.read(|state| state.definitions.clone());
+        deciding.scope = list
             .map(|list| scope_of(&list.held().list, &definitions))
             .unwrap_or_default();
         *checker.definitions.lock() = definitions.clone();
-        this.checks = checker.checks();
-        this.start_tasks();
-        while this.node.read(|state| Arc::ptr_eq(&state.definitions, &definitions)) {
-            this.decide();
+        deciding.checks = checker.checks();
+        deciding.start_tasks();
+        // A new list, a new configuration or new definitions end this loop, so that the tasks are started anew.
+        while deciding
+            .node
+            .read(|state| Arc::ptr_eq(&state.definitions, &definitions))
+        {
+            deciding.decide();
             sleep(DECISION_PAUSE).await;
             // The senders outlive this task.
             tokio::select! {
@@ -97,7 +102,8 @@ fn follows_the_log(node: &Node) -> bool {
     has_leader && node.lost_file().is_none() && !disk.is_hung() && !disk.disk_full
 }
 
-/// Stored addresses are checked also while the list lacks them: before they enter it, and while they are drained.
+/// Works out which servers are checked, and whose results count. Stored addresses are checked even while the list lacks
+/// them, which is before they enter it and while they are drained.
 fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
     let mut scope = Scope::default();
     for controller in list.controllers() {
@@ -135,6 +141,7 @@ fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
 }
 
 impl Deciding {
+    /// Starts the monitors, probes and reporters that the scope needs, and ends all others.
     fn start_tasks(&mut self) {
         let mut before = std::mem::take(&mut self.monitors);
         for (name, check) in &self.checks {
@@ -152,7 +159,7 @@ impl Deciding {
         let servers = self.scope.services.values().flatten().collect();
         self.checker
             .ports
-            .follow(&servers, &mut self.probes, || self.node.random());
+            .set_servers(&servers, &mut self.probes, || self.node.random());
         let mut others = &self.scope.voters | &self.scope.learners;
         others.retain(|id| Some(*id) != self.node.me().id);
         self.checker.sequences.lock().retain(|id, _| others.contains(id));
@@ -165,31 +172,34 @@ impl Deciding {
         }
     }
 
+    /// Adds this controller's results to those of the others, decides, and publishes its report and the verdicts.
     fn decide(&mut self) {
         let Some(own_id) = self.node.me().id.filter(|_| !self.scope.voters.is_empty()) else {
             return;
         };
         self.scope.may_be_outdated = !follows_the_log(&self.node);
-        let mut own = self.own_results();
+        let mut own_report = self.own_results();
         let names = UnresolvedNames::of(&self.scope);
-        names.fail_denied(&mut own, &self.scope);
+        names.fail_denied(&mut own_report, &self.scope);
         *self.checker.unresolved.lock() = names.lasting(&self.scope);
         let checker = self.checker.clone();
         let mut aggregator = checker.aggregator.lock();
         let now_ms = checker.now_ms();
-        // This controller backs its primary too.
-        own.primaries = aggregator.primaries();
-        aggregator.receive(own_id, own.clone(), now_ms);
+        // This controller's own report counts as a vote for the primaries that it has named so far.
+        own_report.primaries = aggregator.primaries();
+        aggregator.receive(own_id, own_report.clone(), now_ms);
         aggregator.decide(&self.scope, now_ms);
-        own.primaries = aggregator.primaries();
-        *checker.dissent.lock() = self.dissent(&own, &aggregator, now_ms);
-        let mut checked = own.services.keys().chain(aggregator.decisions().keys());
+        own_report.primaries = aggregator.primaries();
+        *checker.dissent.lock() = self.dissent(&own_report, &aggregator, now_ms);
+        let mut checked = own_report.services.keys().chain(aggregator.decisions().keys());
         let is_needed = checked
             .any(|name| self.scope.voters.contains(&own_id) || aggregator.needs_learners(name, &self.scope, now_ms));
-        if self.reported.as_ref() != Some(&own) {
+        if self.reported.as_ref() != Some(&own_report) {
             self.sequence += 1;
-            checker.report.send_replace(wire::from_report(&own, self.sequence));
-            self.reported = Some(own);
+            checker
+                .report
+                .send_replace(wire::from_report(&own_report, self.sequence));
+            self.reported = Some(own_report);
         }
         checker
             .is_needed
@@ -202,19 +212,20 @@ impl Deciding {
     }
 
     fn own_results(&self) -> Report {
-        let mut own = Report::default();
+        let mut own_report = Report::default();
         for (name, check) in &self.checks {
-            own.services.entry(name.clone()).or_default().policy = check.policy();
+            own_report.services.entry(name.clone()).or_default().policy = check.policy();
         }
         for ((name, address), monitor) in &self.monitors {
-            if let Some((service, result)) = own.services.get_mut(name).zip(monitor.result()) {
+            if let Some((service, result)) = own_report.services.get_mut(name).zip(monitor.result()) {
                 service.results.insert(address.clone(), result);
             }
         }
-        own
+        own_report
     }
 
-    /// Describes the first own result that has differed from the decision for longer than a change takes to be seen.
+    /// Describes the first result of this controller that has differed from the decision for longer than a change takes
+    /// to reach the other controllers.
     fn dissent(&mut self, own: &Report, aggregator: &CheckAggregator, now_ms: u64) -> Option<String> {
         let before = std::mem::take(&mut self.dissenting_since_ms);
         let mut first = None;
@@ -225,10 +236,8 @@ impl Deciding {
                     .decisions()
                     .get(name)
                     .and_then(|decision| decision.addresses.get(address));
-                let difference = match (
-                    result.outcome,
-                    judged.map(|judged| judged.checked == MajorityResult::Passes),
-                ) {
+                let majority_passes = judged.map(|judged| judged.checked == MajorityResult::Passes);
+                let difference = match (result.outcome, majority_passes) {
                     (CheckOutcome::CannotRun, _) => format!("it cannot run the check of {name}: {}", result.reason),
                     (CheckOutcome::Passed, Some(false)) => {
                         format!("server {address} of {name} passes from this controller, but fails from most others")
@@ -260,10 +269,8 @@ impl Deciding {
                     tracing::info!(%service, %address, %verdict, reason, "a check has a new verdict");
                 }
             }
-            if let Some((old, new)) = before
-                .named
-                .zip(now.named.as_ref())
-                .filter(|(old, new)| old.address != new.address)
+            if let (Some(old), Some(new)) = (before.named, &now.named)
+                && old.address != new.address
             {
                 self.events.raise(Event::PrimaryChanged {
                     service: service.to_string(),

@@ -12,7 +12,7 @@ use pilothouse_domain::services::Address;
 use pilothouse_net::ServerName;
 use pilothouse_net::stagger::{self, Schedule};
 
-/// The timeout of a probe leaves room for one lost SYN. A look-up gets as long.
+/// The timeout of a probe, which leaves room for one lost SYN. The look-up of a name may take as long again.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How the IP addresses of a name are tried.
 const ADDRESSES: Schedule = Schedule {
@@ -20,7 +20,8 @@ const ADDRESSES: Schedule = Schedule {
     concurrent_max: 4,
 };
 
-/// Succeeds if the address accepts connections. The application does not see this. An unknown name is `ErrorKind::Other`.
+/// Succeeds if the address accepts connections. The server's application does not see the probe. An unknown name fails
+/// with `ErrorKind::Other`.
 pub(crate) async fn probe(address: &Address) -> io::Result<()> {
     let probing = first(address.endpoint(), |at| pilothouse_net::probe(at, PROBE_TIMEOUT));
     timeout(2 * PROBE_TIMEOUT, probing).await?
@@ -40,6 +41,7 @@ where
     match stagger::first(stream::iter(attempts), ADDRESSES).await {
         Ok((first, _)) => Ok(first),
         Err(mut errors) => {
+            // The name may lead to other addresses by now.
             name.iter().for_each(ServerName::doubt);
             Err(errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into()))
         }

@@ -19,7 +19,8 @@ use pilothouse_raft::Node;
 const REPORT_INTERVAL: Duration = Duration::from_millis(800);
 /// Shortest time between two reports.
 const REPORT_PAUSE: Duration = Duration::from_millis(20);
-/// A request can overtake a response. A sequence that is further behind than this is of another start.
+/// A request can overtake a response, so a report with a lower sequence number is ignored. If the number is further
+/// behind than this, the report is from another start of its sender, and counts.
 const OVERTAKEN_MAX: u64 = 1_000;
 
 impl Checker {
@@ -27,8 +28,11 @@ impl Checker {
     pub(crate) fn exchange(&self, from: ControllerId, report: &CheckReport) -> Result<CheckReport, Status> {
         self.receive(from, report);
         // An empty report would say that this controller has no checks.
-        let own = Some(self.report.borrow().clone()).filter(|own| own.sequence != 0);
-        own.ok_or_else(|| Status::unavailable("this controller has no list yet"))
+        let report = self.report.borrow().clone();
+        if report.sequence == 0 {
+            return Err(Status::unavailable("this controller has no list yet"));
+        }
+        Ok(report)
     }
 
     fn receive(&self, from: ControllerId, report: &CheckReport) {
@@ -45,7 +49,7 @@ impl Checker {
         }
     }
 
-    /// Runs for as long as `to` is a member.
+    /// Sends this controller's reports to a member, and takes the member's in return, until the task is ended.
     pub(super) async fn report_to(self: Arc<Self>, node: Node, to: ControllerId) {
         let mut is_needed = self.is_needed.subscribe();
         let mut reports = self.report.subscribe();

@@ -1,4 +1,5 @@
-//! Health checks: this controller's own, and its decisions on the results of all. `domain::services::checks` has the rules.
+//! Runs this controller's health checks, and decides on each server from the results of all controllers. The rules for
+//! that are in `domain::services::checks`.
 //!
 //! | module | content |
 //! |---|---|
@@ -54,13 +55,16 @@ const PAUSE_PER_SESSION: Duration = Duration::from_micros(30);
 
 pub(crate) type Checks = BTreeMap<ServiceName, Check>;
 
+/// The state of the health checks that their tasks, the sessions and the requests of peers share.
 pub(crate) struct Checker {
     pub(crate) ports: ports::Ports,
     /// The checks of the configuration.
     pub(crate) configured: watch::Sender<Checks>,
     /// The definitions that the running checks follow.
     pub(super) definitions: Mutex<Arc<Definitions>>,
+    /// The origin of this checker's times in milliseconds.
     began: Instant,
+    /// The file in which the primaries are saved.
     file: SideFile,
     aggregator: Mutex<CheckAggregator>,
     /// The sequence number of the last report of each controller.
@@ -128,13 +132,13 @@ impl Checker {
         millis(self.began.elapsed())
     }
 
-    /// The verdicts for routers with their number, unless that is `known`.
+    /// The verdicts for routers, with their number; `None` if that number is still `known`.
     pub(crate) fn verdicts_after(&self, known: u64) -> Option<(u64, Verdicts)> {
         let (number, view) = &*self.view.borrow();
         (*number != known).then(|| (*number, verdicts::to_wire(view, self.now_ms().cast_signed())))
     }
 
-    /// Adds what operators and guards need.
+    /// Adds to `applications` what operators and guards need to know about the checks.
     pub(super) fn describe(&self, applications: &mut Applications) {
         applications.checks = self
             .checks()
@@ -158,16 +162,16 @@ impl Checker {
 
     /// How often each server has gone from passing to failing, by service and address.
     pub(crate) fn failures(&self) -> Vec<([String; 2], u64)> {
-        let mut all = Vec::new();
+        let mut failures = Vec::new();
         for (name, decision) in self.aggregator.lock().decisions() {
             for (address, judged) in &decision.addresses {
-                all.push(([name.to_string(), address.to_string()], judged.failures));
+                failures.push(([name.to_string(), address.to_string()], judged.failures));
             }
         }
-        all
+        failures
     }
 
-    /// Lets the sessions send each change. Runs until the controller stops.
+    /// Wakes the sessions at each change of the verdicts, so that they send it. Runs until the controller stops.
     pub(crate) async fn announce(self: Arc<Self>, publisher: Arc<ListPublisher>) {
         let mut view = self.view.subscribe();
         view.mark_changed();
@@ -180,7 +184,8 @@ impl Checker {
         }
     }
 
-    /// Saves each new primary, apart from the decisions, which must not wait for the disk. Runs until the controller stops.
+    /// Saves each new primary, until the controller stops. This is a task of its own, because decisions must not wait
+    /// for the disk.
     pub(crate) fn save_primaries(self: Arc<Self>) -> impl Future<Output = ()> {
         let mut saved = wire::from_primaries(&self.aggregator.lock().primaries());
         let mut report = self.report.subscribe();

@@ -17,7 +17,7 @@ use pilothouse_domain::services::checks::{CheckOutcome, CheckResult, History};
 use pilothouse_domain::timing::millis;
 use pilothouse_net::ServerName;
 
-/// A result that differs is checked again after this part of the interval.
+/// A result that differs from the last one is confirmed after the interval divided by this.
 const CONFIRMATION_DIVISOR: u32 = 4;
 /// Time between the first two attempts, whatever the interval.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -67,7 +67,8 @@ impl Shared {
         let check = &self.attempts.check;
         let mut due = self.began;
         let mut first_pauses = [FIRST_PAUSE, phase].into_iter();
-        // Requests that still listen after their timeout, and those for liveness. Each ends within three timeouts.
+        // This holds the requests that still wait for a response after their timeout, and those for liveness. Each ends
+        // within three timeouts.
         let mut listening = JoinSet::new();
         loop {
             sleep_until(due).await;
@@ -89,10 +90,10 @@ impl Shared {
                 needs_confirmation
             });
             if in_time.is_none() {
-                let this = self.clone();
+                let shared = self.clone();
                 listening.spawn(async move {
                     let response = attempt.await;
-                    this.update(|history| this.record(history, &response, began));
+                    shared.update(|history| shared.record(history, &response, began));
                 });
             }
             if let Some(url) = check.liveness_url.clone().filter(|_| !passed) {
@@ -101,7 +102,8 @@ impl Shared {
             let mut pause = first_pauses.next().unwrap_or(check.interval);
             if needs_confirmation {
                 pause = pause.min(check.interval / CONFIRMATION_DIVISOR);
-                // The result may be that of another server, which has got the address.
+                // The changed result may come from another server that has taken over the IP address, so the name is
+                // looked up again.
                 ServerName::of(self.address.endpoint())
                     .iter()
                     .for_each(ServerName::doubt);
@@ -130,6 +132,7 @@ impl Shared {
         }
     }
 
+    /// Changes the history, and notifies the decisions if its result has changed.
     fn update<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {
         let mut history = self.history.lock();
         let before = history.result();

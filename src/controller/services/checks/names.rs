@@ -1,4 +1,4 @@
-//! Servers whose host names no longer resolve. Their last IP addresses may lead to a stranger by now.
+//! Finds servers whose host names no longer resolve. Their last IP addresses may lead to a stranger by now.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,8 +32,8 @@ impl UnresolvedNames {
             .collect()
     }
 
-    /// Fails the servers whose names the nameservers deny. A faulty resolver must neither stop a switchover nor fail a whole
-    /// service, so this needs a balanced service in which another server passes.
+    /// Fails the servers whose names the nameservers deny. A faulty resolver must neither stop a switchover nor fail a
+    /// whole service. So this applies only to a service without a primary in which another server passes.
     pub(super) fn fail_denied(&self, own: &mut Report, scope: &Scope) {
         for service in own.services.values_mut().filter(|service| !service.policy.primary) {
             let mut passing = service

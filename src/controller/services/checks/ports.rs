@@ -40,23 +40,24 @@ pub(super) type ProbeTasks = BTreeMap<Address, AbortOnDropHandle<()>>;
 
 impl Ports {
     /// Probes the new servers among these, and forgets all others.
-    pub(super) fn follow(&self, servers: &BTreeSet<&Address>, tasks: &mut ProbeTasks, random: impl Fn() -> u32) {
-        let mut all = self.0.lock();
-        all.retain(|address, _| servers.contains(address));
+    pub(super) fn set_servers(&self, servers: &BTreeSet<&Address>, tasks: &mut ProbeTasks, random: impl Fn() -> u32) {
+        let mut ports = self.0.lock();
+        ports.retain(|address, _| servers.contains(address));
         tasks.retain(|address, _| servers.contains(address));
         for &address in servers {
             if !tasks.contains_key(address) {
-                let probed = all.entry(address.clone()).or_default().clone();
+                let probed = ports.entry(address.clone()).or_default().clone();
                 let probing = probed.run(address.clone(), RETRY_INTERVAL + spread(RETRY_INTERVAL, random()));
                 tasks.insert(address.clone(), AbortOnDropHandle::new(tokio::spawn(probing)));
             }
         }
     }
 
-    /// An address that belongs to no service is ignored, so a peer cannot aim the probes elsewhere.
+    /// Requests a new probe of these addresses. An address that belongs to no service is ignored, so a peer cannot aim
+    /// the probes elsewhere.
     pub(crate) fn probe_again(&self, addresses: &[String]) {
-        let all = self.0.lock();
-        for probed in addresses.iter().filter_map(|text| all.get(&text.parse().ok()?)) {
+        let ports = self.0.lock();
+        for probed in addresses.iter().filter_map(|text| ports.get(&text.parse().ok()?)) {
             probed.requested.notify_one();
         }
     }
@@ -80,9 +81,11 @@ impl Probed {
             let began = Instant::now();
             let result = dial::probe(&address).await;
             let has_connected = self.last.lock().is_some();
-            match &result {
-                Err(error) if !has_connected || descriptors::is_exhausted(error) => {}
-                _ => *self.last.lock() = Some((result.is_ok(), began)),
+            let is_inconclusive = result
+                .as_ref()
+                .is_err_and(|error| !has_connected || descriptors::is_exhausted(error));
+            if !is_inconclusive {
+                *self.last.lock() = Some((result.is_ok(), began));
             }
             sleep(PROBE_PAUSE).await;
             if result.is_ok() {

@@ -18,7 +18,7 @@ use pilothouse_ops::join_all;
 use pilothouse_proto::admin::AddressTrial;
 use pilothouse_proto::relay::TryServiceResponse;
 
-/// An operator's request waits for the trial, whatever the timeout of the check.
+/// Longest time of a trial, whatever the timeout of the check, because an operator's request waits for it.
 const TRIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Checker {
@@ -37,7 +37,7 @@ impl Checker {
         }
     }
 
-    /// `None` if this controller cannot run the check.
+    /// Probes an address and runs the check at it. Returns `None` if this controller cannot run the check.
     async fn try_address(&self, address: &Address, attempts: Option<&Attempts>) -> Option<AddressTrial> {
         let checking = async { Some(self.try_check(address, attempts?).await) };
         let (probed, result) = tokio::join!(dial::probe(address), checking);
@@ -60,7 +60,8 @@ impl Checker {
         })
     }
 
-    /// Where a running check may take longer than a trial, its verdict stands in.
+    /// Runs the check. If it takes longer than a trial may, and the same check is running anyway with a longer timeout,
+    /// the running check's verdict is used instead.
     async fn try_check(&self, address: &Address, attempts: &Attempts) -> CheckResult {
         if let Ok(result) = timeout(TRIAL_TIMEOUT, attempts.run(address)).await {
             return result;

@@ -1,4 +1,5 @@
-//! Converts reports, primaries and decisions. Malformed parts are left out.
+//! Converts the reports, primaries and decisions of checks to and from their messages. Malformed parts of a message are
+//! left out.
 
 use std::collections::BTreeMap;
 
@@ -66,28 +67,29 @@ fn from_result(address: &Address, result: &CheckResult) -> relay::CheckResult {
 }
 
 pub(super) fn primaries(wire: &store::Primaries) -> BTreeMap<ServiceName, Primary> {
-    let each = wire.primaries.iter().filter_map(|named| {
+    let converted = wire.primaries.iter().filter_map(|named| {
         let primary = Primary {
             term: named.term,
             address: named.address.parse().ok()?,
         };
         Some((named.service.parse().ok()?, primary))
     });
-    each.collect()
+    converted.collect()
 }
 
 pub(super) fn from_primaries(primaries: &BTreeMap<ServiceName, Primary>) -> store::Primaries {
-    let each = primaries.iter().map(|(service, primary)| store::Primary {
+    let converted = primaries.iter().map(|(service, primary)| store::Primary {
         service: service.to_string(),
         address: primary.address.to_string(),
         term: primary.term,
     });
     store::Primaries {
-        primaries: each.collect(),
+        primaries: converted.collect(),
     }
 }
 
-/// The verdicts for operators: with reasons, and with each address that passes, not only the primary.
+/// The verdicts for operators. Unlike those for routers, they have reasons, and name each address that passes instead
+/// of only the primary.
 pub(in crate::services) fn from_decision(
     name: &ServiceName,
     decision: &Decision,

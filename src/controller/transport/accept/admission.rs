@@ -3,8 +3,9 @@
 //! floods delays only itself. A connection that has waited half as long as clients do is rejected, before any work is done
 //! for it. Rejecting it at once would only bring it back sooner.
 //!
-//! A turn covers the response to what the peer has sent, but no wait for the peer, who may be far or hostile. Each later
-//! step needs a turn as well: otherwise a peer would spend one on a single byte, and get its signature without one.
+//! A turn covers the response to what the peer has sent, but no wait for the peer, who may be far away or hostile. Each
+//! later step of a handshake needs a turn as well. Otherwise a peer could spend its turn on a single byte, and then get
+//! the expensive signature without a turn.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -46,9 +47,10 @@ impl std::fmt::Display for Source {
     }
 }
 
-/// The queues of all sources. Pure.
+/// The queues of all sources.
 #[derive(Debug)]
 struct Queues<T> {
+    /// The number of turns that nobody holds.
     free: usize,
     queues: BTreeMap<Source, VecDeque<T>>,
     /// Sources that have a queue, the next one first.
@@ -65,7 +67,7 @@ impl<T> Queues<T> {
     }
 
     /// Admits a connection, or lets it wait.
-    fn arrive(&mut self, source: Source, step: Step, who: T) -> Arrival {
+    fn arrive(&mut self, source: Source, step: Step, waiter: T) -> Arrival {
         if self.free > 0 {
             self.free -= 1;
             return Arrival::Admitted;
@@ -75,8 +77,8 @@ impl<T> Queues<T> {
             self.order.push_back(source);
         }
         match step {
-            Step::First => queue.push_back(who),
-            Step::Later => queue.push_front(who),
+            Step::First => queue.push_back(waiter),
+            Step::Later => queue.push_front(waiter),
         }
         Arrival::Waits
     }
@@ -128,7 +130,8 @@ impl Admission {
 
     /// Runs a handshake to its end, with a turn for each step. The caller sets the deadline.
     pub(super) async fn run<T>(&self, source: Source, mut turn: Turn, handshake: impl Future<Output = T>) -> T {
-        let (mut handshake, can_advance) = (pin!(handshake), Arc::new(CanAdvance::default()));
+        let mut handshake = pin!(handshake);
+        let can_advance = Arc::new(CanAdvance::default());
         let waker = Waker::from(Arc::clone(&can_advance));
         loop {
             if let Poll::Ready(ended) = handshake.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -141,7 +144,7 @@ impl Admission {
         }
     }
 
-    /// Cancel safe: a connection that gives up is skipped.
+    /// Waits for a turn. This is cancel safe: a connection that gives up is skipped.
     async fn wait(&self, source: Source, step: Step) -> Turn {
         let (admit, admitted) = oneshot::channel();
         if self.0.lock().arrive(source, step, admit) == Arrival::Admitted {
@@ -150,7 +153,7 @@ impl Admission {
         admitted.await.expect("the queue drops a sender only by sending")
     }
 
-    fn next(&self) {
+    fn pass_turn_on(&self) {
         while let Some(next) = { self.0.lock().leave() } {
             match next.send(Turn(Some(self.clone()))) {
                 Ok(()) => return,
@@ -161,6 +164,7 @@ impl Admission {
     }
 }
 
+/// The waker of a handshake, which notes that its peer has sent more.
 #[derive(Debug, Default)]
 struct CanAdvance(Notify);
 
@@ -177,7 +181,7 @@ pub(super) struct Turn(Option<Admission>);
 impl Drop for Turn {
     fn drop(&mut self) {
         if let Some(admission) = self.0.take() {
-            admission.next();
+            admission.pass_turn_on();
         }
     }
 }

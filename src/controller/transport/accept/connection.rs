@@ -12,8 +12,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+use super::Limits;
 use super::open::{Entry, Stage};
-use super::{Anonymous, Limits};
 use crate::transport::call_limits::{ANONYMOUS_CALLS, CALLS_PER_CONNECTION, CallLimits, CertificateCalls};
 use pilothouse_domain::access::Caller;
 
@@ -28,6 +28,7 @@ pub struct Connection<Io> {
     allowance: Option<Allowance>,
     /// Runs while the peer accepts no data.
     stuck: Option<Pin<Box<Sleep>>>,
+    /// How long the peer may accept no data.
     patience: Duration,
     entry: Entry,
 }
@@ -41,21 +42,24 @@ struct Allowance {
 impl<Io> Connection<Io> {
     pub(super) fn new(io: Io, caller: Caller, entry: Entry, limits: &Limits) -> Self {
         entry.identify(&caller);
-        // The limit for each identity bounds those with a certificate, so no flood has to displace them.
+        // Connections with a certificate are bounded by the limit for each identity, so a flood need not displace them.
         if caller.bearer().is_some() {
             entry.settle()
         } else {
             entry.enter_stage(Stage::Silent)
         }
-        let allow = |limits: Anonymous| Allowance {
-            end: Box::pin(sleep(limits.age)),
-            bytes: limits.bytes,
-        };
+        let allowance = limits
+            .anonymous
+            .filter(|_| caller.is_stranger())
+            .map(|anonymous| Allowance {
+                end: Box::pin(sleep(anonymous.age)),
+                bytes: anonymous.bytes,
+            });
         Self {
             io,
             closed: Box::pin(entry.closed().cancelled_owned()),
             silent: Some(Box::pin(sleep(limits.first_bytes))),
-            allowance: limits.anonymous.filter(|_| caller.is_stranger()).map(allow),
+            allowance,
             stuck: None,
             patience: limits.taken,
             caller,
@@ -78,7 +82,7 @@ impl<Io> Connection<Io> {
 
     /// Why the connection has to end, if it has to. Reads and writes both check it, because an HTTP/2 server that
     /// cannot write does not read.
-    fn over(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
+    fn end_reason(&mut self, cx: &mut Context<'_>) -> Option<io::Error> {
         if self.closed.as_mut().poll(cx).is_ready() {
             return Some(io::Error::new(io::ErrorKind::ConnectionAborted, "closed by its handle"));
         }
@@ -91,7 +95,7 @@ impl<Io> Connection<Io> {
     }
 
     /// Fails the connection if its writes make no progress for too long.
-    fn moved<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn watch_progress<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if written.is_ready() {
             self.stuck = None;
             return written;
@@ -107,8 +111,8 @@ impl<Io> Connection<Io> {
 
 impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if let Some(over) = self.over(cx) {
-            return Poll::Ready(Err(over));
+        if let Some(reason) = self.end_reason(cx) {
+            return Poll::Ready(Err(reason));
         }
         let before = buf.filled().len();
         let read = Pin::new(&mut self.io).poll_read(cx, buf);
@@ -132,28 +136,28 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
 
 impl<Io: AsyncWrite + Unpin> AsyncWrite for Connection<Io> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if let Some(over) = self.over(cx) {
-            return Poll::Ready(Err(over));
+        if let Some(reason) = self.end_reason(cx) {
+            return Poll::Ready(Err(reason));
         }
         let written = Pin::new(&mut self.io).poll_write(cx, bytes);
-        self.moved(cx, written)
+        self.watch_progress(cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Some(over) = self.over(cx) {
-            return Poll::Ready(Err(over));
+        if let Some(reason) = self.end_reason(cx) {
+            return Poll::Ready(Err(reason));
         }
         let flushed = Pin::new(&mut self.io).poll_flush(cx);
-        self.moved(cx, flushed)
+        self.watch_progress(cx, flushed)
     }
 
     /// TLS writes a message when it closes, which a peer that accepts no data would delay.
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.over(cx).is_some() {
+        if self.end_reason(cx).is_some() {
             return Poll::Ready(Ok(()));
         }
         let shut = Pin::new(&mut self.io).poll_shutdown(cx);
-        self.moved(cx, shut)
+        self.watch_progress(cx, shut)
     }
 
     fn poll_write_vectored(
@@ -161,11 +165,11 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for Connection<Io> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let Some(over) = self.over(cx) {
-            return Poll::Ready(Err(over));
+        if let Some(reason) = self.end_reason(cx) {
+            return Poll::Ready(Err(reason));
         }
         let written = Pin::new(&mut self.io).poll_write_vectored(cx, parts);
-        self.moved(cx, written)
+        self.watch_progress(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {

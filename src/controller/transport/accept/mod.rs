@@ -1,5 +1,5 @@
-//! Connections to one port. Each counts against a limit, must authenticate and send a first request before a deadline,
-//! and can be closed through a handle, together with all others or by identity.
+//! Accepts the connections of one port. Each counts against a limit, and must authenticate and send a first request
+//! before a deadline. Connections can be closed all together, or by identity.
 //!
 //! A [`Gate`] identifies the peer. The service that takes the connection handles its bytes.
 //!
@@ -15,31 +15,28 @@
 
 pub mod admission;
 mod connection;
+mod gates;
 mod open;
 
-use std::future::Future;
 use std::io;
-use std::net::IpAddr;
-use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use prometheus_client::metrics::counter::Counter;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, unconstrained};
 use tokio::time::sleep;
 
 use self::admission::{Admission, Source};
 pub use self::connection::Connection;
+pub(crate) use self::gates::check_present;
+pub use self::gates::{Gate, Listen, LocalSocket, SecuredTcp};
 use self::open::{Entry, Open, Stage};
 use pilothouse_domain::access::{Bearer, Caller};
 use pilothouse_domain::rate_limit::Rate;
 use pilothouse_ops::{KeyedLogThrottle, descriptors};
-use pilothouse_tls::{ListenerKind, Security, failure_kind};
+use pilothouse_tls::failure_kind;
 
 /// A connection that has sent nothing by then is closed, so that a port scanner cannot hold a place.
 pub const FIRST_BYTES_WITHIN: Duration = Duration::from_secs(10);
@@ -49,8 +46,8 @@ pub const WRITE_STALL_MAX: Duration = Duration::from_secs(20);
 pub const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 /// Most connections of one port that have sent nothing yet. One more closes the oldest of the source that has most.
 pub const SILENT_CONNECTIONS_MAX: usize = 512;
-/// The same for handshakes that wait for their turn, and for those that wait for their peer: a second of a flood of 2,000
-/// connections per second.
+/// Most handshakes that wait for their turn, and most that wait for their peer. This is enough for one second of a
+/// flood of 2,000 connections per second.
 pub const UNFINISHED_HANDSHAKES_MAX: usize = 2_048;
 /// Most connections of one identity to one port. One more closes the oldest.
 pub const CONNECTIONS_PER_IDENTITY_MAX: usize = 32;
@@ -130,7 +127,7 @@ impl Limits {
         }
     }
 
-    /// The same, for a port on which clients without a certificate can only enrol.
+    /// These limits, for a port on which clients without a certificate can only enrol.
     #[must_use]
     pub const fn with_few_anonymous(self) -> Self {
         let anonymous = Anonymous {
@@ -144,7 +141,7 @@ impl Limits {
         }
     }
 
-    /// The same, for a port with many clients that connect rarely.
+    /// These limits, for a port with many clients that connect rarely.
     #[must_use]
     pub const fn with_pace(self, pace: Rate) -> Self {
         Self {
@@ -153,7 +150,7 @@ impl Limits {
         }
     }
 
-    /// The same, for a port that requires no certificate. A quarter of its connections is reserved for clients that
+    /// These limits, for a port that requires no certificate. A quarter of its connections is reserved for clients that
     /// have one.
     #[must_use]
     pub const fn with_anonymous_probes(self) -> Self {
@@ -204,7 +201,7 @@ impl Connections {
         self.open.close_all();
     }
 
-    /// Closes all connections with a certificate, and returns their number.
+    /// Closes all connections with this certificate, and returns their number.
     pub fn close(&self, bearer: &Bearer) -> usize {
         self.open.close(bearer)
     }
@@ -262,7 +259,8 @@ impl<L: Listen, G: Gate<From = L::Io>> Incoming<L, G> {
                 Ok(place) = unconstrained(self.connections.places.clone().acquire_owned()), if self.waiting.is_some() => {
                     if let Some(io) = self.waiting.take() {
                         let entry = self.connections.open.enter(place, G::source(&io).into());
-                        let (gate, connections) = (self.gate.clone(), self.connections.clone());
+                        let gate = self.gate.clone();
+                        let connections = self.connections.clone();
                         self.opening.spawn(async move { connections.open(gate, io, entry).await });
                     }
                 }
@@ -324,8 +322,10 @@ impl Connections {
         Some(tokio::time::timeout(self.limits.handshake, opening).await)
     }
 
+    /// Authenticates a connection. Returns `None` if it was rejected or closed.
     async fn open<G: Gate>(&self, gate: G, io: G::From, entry: Entry) -> Option<Connection<G::Io>> {
-        let (closed, source) = (entry.closed(), entry.source());
+        let closed = entry.closed();
+        let source = entry.source();
         let opened = tokio::select! {
             () = closed.cancelled() => return None,
             opened = self.handshake(gate, io, &entry) => opened?,
@@ -390,105 +390,6 @@ impl Rejections {
         if let Some(count) = self.throttle.allow(kind) {
             tracing::warn!(%from, %reason, count, "refused a connection");
         }
-    }
-}
-
-pub trait Listen: Send + Sync + 'static {
-    /// An accepted connection.
-    type Io: Send + 'static;
-
-    fn accept_one(&self) -> impl Future<Output = io::Result<Self::Io>> + Send;
-}
-
-impl Listen for TcpListener {
-    type Io = TcpStream;
-
-    async fn accept_one(&self) -> io::Result<TcpStream> {
-        self.accept().await.map(|(stream, _)| stream)
-    }
-}
-
-impl Listen for UnixListener {
-    type Io = UnixStream;
-
-    async fn accept_one(&self) -> io::Result<UnixStream> {
-        self.accept().await.map(|(stream, _)| stream)
-    }
-}
-
-/// Authenticates the peer of a connection.
-pub trait Gate: Clone + Send + Sync + 'static {
-    /// The connection as accepted.
-    type From: Send + 'static;
-    /// The connection after authentication.
-    type Io: AsyncRead + AsyncWrite + Unpin + Send + 'static;
-
-    /// The peer's IP address, if it has one.
-    fn source(_: &Self::From) -> Option<IpAddr> {
-        None
-    }
-
-    /// Waits until the peer has sent something, without reading it.
-    fn first_bytes(&self, io: Self::From) -> impl Future<Output = io::Result<Self::From>> + Send {
-        std::future::ready(Ok(io))
-    }
-
-    /// Authenticates the peer, or returns why it is rejected. The caller sets the deadline.
-    fn open(&self, io: Self::From) -> impl Future<Output = io::Result<(Self::Io, Caller)>> + Send;
-}
-
-/// TCP, with or without TLS.
-#[derive(Debug, Clone)]
-pub struct SecuredTcp(pub Security, pub ListenerKind);
-
-impl Gate for SecuredTcp {
-    type From = TcpStream;
-    type Io = pilothouse_tls::Stream;
-
-    fn source(io: &TcpStream) -> Option<IpAddr> {
-        io.peer_addr().ok().map(|address| address.ip())
-    }
-
-    async fn first_bytes(&self, io: TcpStream) -> io::Result<TcpStream> {
-        // `peek` and not `readable`, which may return early.
-        io.peek(&mut [0]).await?;
-        Ok(io)
-    }
-
-    async fn open(&self, io: TcpStream) -> io::Result<(pilothouse_tls::Stream, Caller)> {
-        check_present(&self.0, &io)?;
-        self.0.accept(self.1, io).await
-    }
-}
-
-/// Fails if the peer has closed its side, even behind unread bytes: a client that gave up in the backlog or in the queue
-/// is not worth a signature. This asks the kernel, because tokio only assumes the state of a socket that is new to it.
-pub(crate) fn check_present(security: &Security, io: &TcpStream) -> io::Result<()> {
-    if security.store().is_some() && has_left(io) {
-        return Err(io::Error::new(
-            io::ErrorKind::ConnectionAborted,
-            "the peer left before its handshake",
-        ));
-    }
-    Ok(())
-}
-
-fn has_left(io: &TcpStream) -> bool {
-    let closed = PollFd::new(io.as_fd(), PollFlags::from_bits_retain(nix::libc::POLLRDHUP));
-    poll(&mut [closed], PollTimeout::ZERO) == Ok(1)
-}
-
-/// The unix socket, which only the controller's own user can open.
-#[derive(Debug, Clone, Copy)]
-pub struct LocalSocket;
-
-impl Gate for LocalSocket {
-    type From = UnixStream;
-    type Io = UnixStream;
-
-    async fn open(&self, io: UnixStream) -> io::Result<(UnixStream, Caller)> {
-        let uid = io.peer_cred()?.uid();
-        Ok((io, Caller::Local(uid)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The open connections of one port, and which of them is closed to make room for another.
+//! Keeps track of the open connections of one port, and decides which of them is closed to make room for another.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,27 +50,26 @@ pub(super) enum Stage {
 /// The connections in one stage, by source address.
 #[derive(Debug, Default)]
 struct Displaceable {
-    /// Ordered by the start of the stage: a higher key is later.
+    /// For each source, the numbers of its connections, keyed by the order in which they entered the stage.
     by_source: BTreeMap<Source, BTreeMap<u64, u64>>,
     count: usize,
 }
 
 impl Displaceable {
     fn insert(&mut self, source: Source, since: u64, number: u64) {
-        self.count += usize::from(
-            self.by_source
-                .entry(source)
-                .or_default()
-                .insert(since, number)
-                .is_none(),
-        );
+        let theirs = self.by_source.entry(source).or_default();
+        if theirs.insert(since, number).is_none() {
+            self.count += 1;
+        }
     }
 
     fn remove(&mut self, source: Source, since: u64) {
         let Some(theirs) = self.by_source.get_mut(&source) else {
             return;
         };
-        self.count -= usize::from(theirs.remove(&since).is_some());
+        if theirs.remove(&since).is_some() {
+            self.count -= 1;
+        }
         if theirs.is_empty() {
             self.by_source.remove(&source);
         }
@@ -82,10 +81,8 @@ impl Displaceable {
             .by_source
             .iter()
             .max_by_key(|(_, theirs)| (theirs.len(), Reverse(theirs.keys().next())))?;
-        let (source, (since, oldest)) = (
-            *source,
-            theirs.first_key_value().map(|(since, oldest)| (*since, *oldest))?,
-        );
+        let source = *source;
+        let (&since, &oldest) = theirs.first_key_value()?;
         self.remove(source, since);
         Some(oldest)
     }
@@ -95,10 +92,12 @@ impl Displaceable {
 struct Handle {
     close: CancellationToken,
     caller: Option<Caller>,
+    /// The connection's key in its stage.
     since: u64,
 }
 
 impl Registry {
+    /// Takes a connection out of its stage, so that it can no longer be displaced.
     fn settle(&mut self, source: Source, number: u64) {
         if let Some(handle) = self.handles.get(&number) {
             self.stages
@@ -120,9 +119,9 @@ impl Registry {
             return;
         };
         handle.since = since;
-        let all = &mut self.stages[stage as usize];
-        all.insert(source, since, number);
-        let oldest = if all.count > most { all.pop() } else { None };
+        let in_stage = &mut self.stages[stage as usize];
+        in_stage.insert(source, since, number);
+        let oldest = if in_stage.count > most { in_stage.pop() } else { None };
         self.cancel(oldest);
     }
 
@@ -160,7 +159,7 @@ impl Open {
             let turn = paced.lock().take(&bearer, millis(self.began.elapsed()));
             match turn {
                 Ok(()) => return,
-                Err(soon) => tokio::time::sleep(Duration::from_millis(soon.retry_after_ms)).await,
+                Err(too_soon) => tokio::time::sleep(Duration::from_millis(too_soon.retry_after_ms)).await,
             }
         }
     }

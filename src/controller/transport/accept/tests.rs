@@ -3,10 +3,13 @@
 use futures::{StreamExt, poll};
 use prometheus_client::metrics::counter::Counter;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
+use super::gates::has_left;
 use super::*;
 use pilothouse_net::connect_to;
+use pilothouse_tls::{ListenerKind, Security};
 
 /// Connections that a test opens.
 struct TestListener(tokio::sync::Mutex<mpsc::Receiver<DuplexStream>>);

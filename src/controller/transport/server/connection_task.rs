@@ -1,4 +1,4 @@
-//! One task for a connection, its streams and their sessions. It knows neither HTTP/2 nor routers.
+//! Runs a connection, its streams and their sessions in one task. It knows neither HTTP/2 nor routers.
 //!
 //! With a task for each of them, every message would pass the scheduler three times, often to another thread, and each
 //! response would be written to the socket alone.
@@ -27,14 +27,14 @@ pub(crate) fn spawn(future: BoxFuture<'static, ()>) {
 
 /// Runs a future and all that it spawns, until the last one has ended.
 pub(super) async fn run(first: BoxFuture<'static, ()>) {
-    let (mut futures, state) = (
-        FuturesUnordered::from_iter([first]),
-        Arc::new(Wakeup(Mutex::new(State::Woken))),
-    );
+    let mut futures = FuturesUnordered::from_iter([first]);
+    let state = Arc::new(Wakeup(Mutex::new(State::Woken)));
     let waker = Waker::from(state.clone());
     let polling = poll_fn(|task| {
         for _ in 0..ROUNDS_MAX {
             *state.0.lock() = State::Polling;
+            // This polls until no future can advance. If one is woken meanwhile, the state is no longer `Polling`, and
+            // another round follows.
             while futures.poll_next_unpin(&mut Context::from_waker(&waker)) == Poll::Ready(Some(())) {}
             let spawned = SPAWNED.with(RefCell::take);
             if !spawned.is_empty() {
@@ -52,7 +52,7 @@ pub(super) async fn run(first: BoxFuture<'static, ()>) {
     SPAWNED.scope(RefCell::default(), polling).await;
 }
 
-/// Wakes the task only if it waits. tokio would put a running one behind all others.
+/// Wakes the task only if it waits. If it were woken while it runs, tokio would put it behind all other tasks.
 struct Wakeup(Mutex<State>);
 
 enum State {

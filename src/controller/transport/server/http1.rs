@@ -1,4 +1,4 @@
-//! HTTP/1.1 beside HTTP/2 on one socket, for the dashboard.
+//! Serves HTTP/1.1 beside HTTP/2 on one socket, for the dashboard.
 
 use std::io::Cursor;
 
@@ -31,6 +31,7 @@ pub(super) async fn serve_both(
     let Some(Ok(Ok(_))) = context.stop.run_until_cancelled(reading).await else {
         return;
     };
+    // The bytes that have been read are put back in front of the stream.
     let (reader, writer) = tokio::io::split(io);
     let io = Box::new(tokio::io::join(Cursor::new(first).chain(reader), writer));
     if first == HTTP2_BEGINS {
@@ -49,8 +50,9 @@ async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, pages: axum:
             let Some(answer) = answer else {
                 return Ok((StatusCode::TOO_MANY_REQUESTS, [(CONNECTION, "close")]).into_response());
             };
-            let late = |_| Ok(StatusCode::SERVICE_UNAVAILABLE.into_response());
-            answer.await.unwrap_or_else(late)
+            answer
+                .await
+                .unwrap_or_else(|_late| Ok(StatusCode::SERVICE_UNAVAILABLE.into_response()))
         }
     });
     let mut serving = Builder::new()

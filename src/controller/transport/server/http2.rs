@@ -54,7 +54,9 @@ pub(super) async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, h
             match connection.poll_accept(cx)? {
                 Poll::Ready(Some(_)) if is_exceeded => {}
                 Poll::Ready(Some((request, response))) => {
-                    _ = Call::new(request, response, &context).only_grpc().map(&*handler)
+                    if let Some(call) = Call::new(request, response, &context).only_grpc() {
+                        handler(call);
+                    }
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok::<_, h2::Error>(())),
                 Poll::Pending if keepalive.has_expired(cx) => connection.abrupt_shutdown(Reason::NO_ERROR),
@@ -67,7 +69,7 @@ pub(super) async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, h
     }
 }
 
-/// Boxed, so that its memory is not reserved for the life of the connection.
+/// Runs the HTTP/2 handshake. The future is boxed, so that its memory is not reserved for the life of the connection.
 fn handshake(socket: Socket) -> impl Future<Output = Option<Box<Connection<Socket, Bytes>>>> {
     let handshake = Builder::new()
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
@@ -76,9 +78,13 @@ fn handshake(socket: Socket) -> impl Future<Output = Option<Box<Connection<Socke
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
         .handshake(socket);
-    Box::pin(timeout(KEEPALIVE, handshake).map(|done| {
-        let failed = |error: &h2::Error| tracing::debug!(%error, "a connection failed");
-        done.ok()?.inspect_err(failed).ok().map(Box::new)
+    Box::pin(timeout(KEEPALIVE, handshake).map(|done| match done {
+        Ok(Ok(connection)) => Some(Box::new(connection)),
+        Ok(Err(error)) => {
+            tracing::debug!(%error, "a connection failed");
+            None
+        }
+        Err(_late) => None,
     }))
 }
 
@@ -110,7 +116,7 @@ impl Keepalive<'_> {
     }
 }
 
-/// Notes that bytes have arrived.
+/// The connection's byte stream, which notes for the keepalive that bytes have arrived.
 struct Socket {
     io: Box<dyn ByteStream>,
     has_received: Arc<AtomicBool>,
@@ -139,8 +145,9 @@ impl AsyncWrite for Socket {
         Pin::new(&mut self.io).poll_write_vectored(cx, parts)
     }
 
-    /// h2 asks once at the start how large a message may be that shares a write with others: 256 bytes after a yes, which
-    /// is less than a list, and 1 KiB after a no. Later, a yes saves a second write for each larger message.
+    /// h2 asks this once at the start, to decide how large a message may be that shares a write with others. After a
+    /// yes that is 256 bytes, which is less than a list, and after a no it is 1 KiB. So the first answer is no. Later,
+    /// a yes saves a second write for each larger message.
     fn is_write_vectored(&self) -> bool {
         self.has_read && self.io.is_write_vectored()
     }

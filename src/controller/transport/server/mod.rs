@@ -56,7 +56,8 @@ pub(crate) async fn serve<Io: ByteStream>(
     pages: Option<axum::Router>,
     stop: CancellationToken,
 ) {
-    let (calls, open) = (Arc::new(CertificateCalls::default()), TaskTracker::new());
+    let calls = Arc::new(CertificateCalls::default());
+    let open = TaskTracker::new();
     let mut incoming = Box::pin(incoming.take_until(stop.clone().cancelled_owned()));
     while let Some(connection) = incoming.next().await {
         let Ok(connection) = connection else { continue };
@@ -66,7 +67,8 @@ pub(crate) async fn serve<Io: ByteStream>(
             // Each has its own token, because every poll locks it.
             stop: stop.child_token(),
         };
-        let (io, handler) = (Box::new(connection), handler.clone());
+        let io = Box::new(connection);
+        let handler = handler.clone();
         let serving = match pages.clone() {
             None => open.track_future(http2::serve(io, context, handler)).boxed(),
             Some(pages) => open

@@ -40,8 +40,8 @@ struct OnlyMessage {
 }
 
 impl OnlyMessage {
-    /// Takes the next bytes, or `None` at the end. Returns whether they may be one message. A partial one is left to
-    /// the decoder.
+    /// Takes the next bytes of the request, or `None` at its end. Returns whether the bytes so far can be exactly one
+    /// message. A partial message is left for the decoder to reject.
     fn fits(&mut self, data: Option<&Bytes>) -> bool {
         let Some(data) = data else { return self.received > 0 };
         let missing = self.prefix.iter_mut().skip(self.received);
@@ -110,9 +110,15 @@ impl Replies {
             if self.stream.capacity() == 0 {
                 // Boxed, so that a session does not reserve the memory of this timer.
                 let waited = Box::pin(tokio::time::timeout(within, until_room(&mut self.stream))).await;
-                // Trailers would wait behind the unread bytes, and keep them and the stream.
-                let reset = |_: &_| self.stream.send_reset(Reason::CANCEL);
-                waited.inspect_err(reset).map_err(|_| StreamEnded)??;
+                match waited {
+                    Ok(room) => room?,
+                    Err(_late) => {
+                        // The stream is reset, because trailers would wait behind the unread bytes, and keep them in
+                        // memory.
+                        self.stream.send_reset(Reason::CANCEL);
+                        return Err(StreamEnded);
+                    }
+                }
             }
             Ok(self.stream.send_data(bytes, false)?)
         }
@@ -131,7 +137,7 @@ impl Replies {
     pub(crate) async fn cancelled(&mut self) {
         tokio::select! {
             _ = poll_fn(|cx| self.stream.poll_reset(cx)) => {}
-            () = passes(self.deadline) => self.error = Some(too_late()),
+            () = until_deadline(self.deadline) => self.error = Some(too_late()),
         }
     }
 }
@@ -157,7 +163,7 @@ pub(super) fn too_late() -> Status {
     Status::deadline_exceeded("the deadline of the call has passed")
 }
 
-async fn passes(deadline: Option<Instant>) {
+async fn until_deadline(deadline: Option<Instant>) {
     match deadline {
         // Boxed, so that a session does not reserve the memory of this timer.
         Some(deadline) => Box::pin(tokio::time::sleep_until(deadline)).await,
@@ -196,7 +202,7 @@ pub(super) async fn copy(
         });
         let next = tokio::select! {
             next = next => next,
-            () = passes(deadline) => {
+            () = until_deadline(deadline) => {
                 let mut trailers = HeaderMap::new();
                 _ = too_late().add_header(&mut trailers);
                 Some(Ok(Frame::trailers(trailers)))
