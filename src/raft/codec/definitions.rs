@@ -89,6 +89,7 @@ pub fn decode_check(check: wire::StoredCheck) -> StoredCheck {
 fn decode_addresses<C: FromIterator<Address>>(texts: &[String]) -> Result<C, CodecError> {
     texts.iter().map(|text| decode_address(text)).collect()
 }
+
 fn decode_address(text: &str) -> Result<Address, CodecError> {
     text.parse()
         .map_err(|why| CodecError::invalid("a service's address", why))

@@ -31,6 +31,7 @@ struct Process {
     /// This is `None` for a build that does not count its starts.
     start: Option<Start>,
 }
+
 /// The task that identifies the members. Raft's own messages are not enough for that, because followers contact each
 /// other only for elections.
 pub(super) struct MemberChecks {

@@ -246,6 +246,7 @@ fn read_and_install(
     }
     Ok((state, snapshots.install(file)?))
 }
+
 /// Reports a snapshot that cannot be written, read or decoded, which ends the process. Returns the error for openraft.
 fn report_fatal(on_fatal: &OnFatal, error: snapshot::Error) -> io::Error {
     if !matches!(error, snapshot::Error::NothingApplied) {

@@ -285,6 +285,7 @@ impl MarkUpdate {
         }
     }
 }
+
 fn read_mark(directory: &Path) -> Result<Option<u64>, LogError> {
     let path = directory.join(MARK_FILE);
     let text = match fs::read_to_string(&path) {

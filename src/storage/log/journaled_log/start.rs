@@ -36,6 +36,7 @@ impl JournalStart {
         store.sync()?;
         Ok(first)
     }
+
     pub(super) fn encode(self) -> Vec<u8> {
         [self.group.to_be_bytes(), self.key.to_be_bytes()].concat()
     }
