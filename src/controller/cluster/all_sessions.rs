@@ -83,12 +83,13 @@ impl Sessions {
                 ..own
             };
         }
+        let with_primary = self.applications.checker.with_primary();
         // In this order, a session that ends meanwhile is in both lists instead of in none.
         let sessions = publisher.sessions_of(only);
         let (ended, complete_for) = publisher.departures(only);
         SessionsResponse {
-            sessions: self.describe_sessions(&sessions, request),
-            ended: self.describe_sessions(&ended, request),
+            sessions: describe_sessions(&sessions, request, &with_primary),
+            ended: describe_sessions(&ended, request, &with_primary),
             watching: if only.is_empty() {
                 publisher.watching()
             } else {
@@ -96,20 +97,6 @@ impl Sessions {
             },
             remembers_ms: Some(millis(complete_for)),
             ..own
-        }
-    }
-
-    fn describe_sessions(&self, sessions: &[Arc<Session>], request: &SessionsRequest) -> Vec<LiveSession> {
-        let with_primary = self.applications.checker.with_primary();
-        let until = request.until.as_str();
-        let wanted = sessions
-            .iter()
-            .filter(|session| until.is_empty() || session.router.as_str() <= until);
-        let described = wanted.map(|session| describe_session(session, request, &with_primary));
-        if request.grouped {
-            grouped(described)
-        } else {
-            described.collect()
         }
     }
 
@@ -192,6 +179,23 @@ impl Sessions {
             })
             .await;
         off_worker(|| answers.into_iter().collect())
+    }
+}
+
+fn describe_sessions(
+    sessions: &[Arc<Session>],
+    request: &SessionsRequest,
+    with_primary: &[String],
+) -> Vec<LiveSession> {
+    let until = request.until.as_str();
+    let wanted = sessions
+        .iter()
+        .filter(|session| until.is_empty() || session.router.as_str() <= until);
+    let described = wanted.map(|session| describe_session(session, request, with_primary));
+    if request.grouped {
+        grouped(described)
+    } else {
+        described.collect()
     }
 }
 

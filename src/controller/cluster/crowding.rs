@@ -27,7 +27,7 @@ pub(crate) async fn redirect_routers_when_crowded(sessions: Sessions) {
     }
 }
 
-/// Redirects the given number of sessions to each controller. Returns the time until those sessions have ended.
+/// Redirects the given number of sessions to each controller. Returns how long the last of these moves takes.
 fn redirect(sessions: &Sessions, redirects: &[(ControllerId, u64)]) -> Duration {
     let mut open = sessions.publisher.sessions();
     // The oldest sessions go first. Routers that could not move have returned with a new session, so they come last.

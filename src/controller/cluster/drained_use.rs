@@ -29,8 +29,8 @@ pub(super) fn drained_use(session: &LiveSession, servers: &[String], with_primar
         .filter(|server| servers.contains(&server.address))
     {
         used.connections += server.connections;
-        // A drain does not change the list of a service with a primary. The router has followed once it no longer sees
-        // the drained server pass.
+        // A drain does not change the list of a service with a primary. Routers see only the primary pass, so a router
+        // that sees the drained server pass has not followed yet.
         used.pending |=
             with_primary.contains(&server.service) && verdicts::named(&server.verdict) == Some(Verdict::Passing);
     }

@@ -353,7 +353,10 @@ impl Leader {
     /// Waits for the first response of every member. A new leader has not heard from any of them yet, and would plan a
     /// change as if they were down.
     pub(crate) async fn await_first_answers(&self) {
-        let members = self.node.read(super::all_sessions::members);
+        let members: Vec<_> = self.node.read(|state| {
+            let members = state.membership.iter().flat_map(|applied| applied.membership.members());
+            members.map(|member| member.id).collect()
+        });
         let all_answered = self
             .node
             .await_status(|raft| members.iter().all(|id| has_answered(raft, *id)));
@@ -380,6 +383,7 @@ fn has_answered(raft: &Status, member: ControllerId) -> bool {
         .is_some_and(|progress| progress.contact.is_some());
     has_contact && raft.lag_entries(member).is_some()
 }
+
 /// Whether a leader is known. The vote of a leader that has stepped down still names it, which does not count.
 fn has_leader(raft: &Status) -> bool {
     raft.leads() || (raft.leader.is_some() && raft.leader != raft.id)

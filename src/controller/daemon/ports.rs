@@ -35,8 +35,8 @@ use pilothouse_tls::ListenerKind;
 const PEER_CONNECTIONS_PER_IDENTITY_MAX: usize = 64;
 /// How often the gRPC health service checks whether routers are served.
 const HEALTH_EVERY: Duration = Duration::from_millis(200);
-/// Most handshakes of the peer port in one round of tasks. They share Raft's worker, on which a heartbeat must not wait
-/// long.
+/// Most handshakes of the peer port in one round of tasks. They share Raft's worker, and a heartbeat needs several such
+/// rounds.
 const PEER_HANDSHAKES_MAX: usize = 4;
 /// Worker threads for the requests of operators: one may be busy with a long one.
 pub(crate) const OPERATOR_WORKERS: usize = 2;

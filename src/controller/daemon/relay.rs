@@ -2,7 +2,8 @@
 //! token redemptions, live sessions, events, state hashes, endorsements, trials of a feature level, and notices of
 //! removal. `peers` has the calling side.
 //!
-//! Every call but `membership` must come from a member. That call is how a former member learns of its removal.
+//! Every call but `membership` first checks which controller it comes from. That call is open to a former member, which
+//! learns of its removal through it.
 
 use std::mem::take;
 use std::pin::Pin;
@@ -69,7 +70,7 @@ impl RelayService {
         self.serving.node()
     }
 
-    /// Checks that the caller is a member, and returns its id and its request.
+    /// Admits a caller by the rules for peers, and returns its id and its request.
     fn admit<Q: Relayed>(&self, request: Request<Q>) -> Result<(ControllerId, Q), Status> {
         let caller = caller(request.extensions());
         let mut request = request.into_inner();

@@ -72,6 +72,7 @@ async fn look_up(sessions: &Sessions, router: &RouterId) -> RouterLocation {
         RouterLocation::Away
     }
 }
+
 /// The routers to ask about in this round.
 fn turn<T>(missing: &[T], round: usize) -> impl Iterator<Item = &T> {
     let chunks = missing.len().div_ceil(LOOK_UPS_MAX).max(1);

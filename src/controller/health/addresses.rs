@@ -193,6 +193,7 @@ fn judge(me: ControllerId, ports: &[PortAddresses]) -> Option<Finding> {
 fn joined<'a>(addresses: impl Iterator<Item = &'a Endpoint>) -> String {
     addresses.map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
+
 /// The command that gives these ports their configured addresses.
 fn set_address(me: ControllerId, ports: &[&PortAddresses]) -> String {
     let mut command = format!("pilothouse cluster set-address {me}");

@@ -195,6 +195,7 @@ fn check_leader(controller: &Inspector) -> Result<(), String> {
         None => Err("no contact to a leader since the start".into()),
     }
 }
+
 fn check_membership(controller: &Inspector) -> Result<(), String> {
     let node = controller.serving.node();
     if controller.serving.is_removed() {

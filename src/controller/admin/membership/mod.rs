@@ -211,7 +211,7 @@ fn log_plan(planned: &Result<Plan, Refusal>, live: &BTreeSet<ControllerId>) {
 enum End {
     /// The change is complete, and concerned this member.
     Done(ControllerId),
-    /// This controller is the new leader, and does the rest.
+    /// Leadership has moved to the controller with this id, which does the rest.
     HandedOver(ControllerId),
 }
 

@@ -121,6 +121,7 @@ fn step_error(step: &str, is_unchanged: bool, why: &ChangeError) -> AdminError {
         _ => failed(step, why),
     }
 }
+
 /// Whether the signatures of the current list cannot be collected any more after this step. Routers need them to follow
 /// a cluster that shrinks to one voter.
 fn needs_saved_list(step: &Step) -> bool {

@@ -3,8 +3,8 @@
 use crate::events::audit::Action;
 use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
 use pilothouse_domain::text::excerpt;
-use pilothouse_ops::events::TEXT_CHARS_MAX;
 use pilothouse_proto::admin::CreateTokenRequest;
+use pilothouse_rpc::session::TEXT_CHARS_MAX;
 
 pub(super) fn transfer(to: Option<ControllerId>) -> Action {
     let whom = to.map_or_else(|| "another controller".to_owned(), |to| format!("controller {to}"));

@@ -87,19 +87,21 @@ async fn forward(node: &Node, leader: ControllerId, batch: Vec<RegistrationToFor
 /// Answers a registration. If the shared call gave it no `effect`, it is forwarded alone, because only then does the
 /// leader explain a rejection.
 async fn settle(node: &Node, leader: ControllerId, waiting: RegistrationToForward, effect: Option<RegistrationEffect>) {
+    let RegistrationToForward {
+        registration,
+        answer,
+        _place: place,
+        ..
+    } = waiting;
+    // The registration has left the queue.
+    drop(place);
     let decided = match effect {
         Some(effect) => Some(Ok(effect)),
         None => {
-            let alone = Box::pin(peers::register(
-                node,
-                leader,
-                &waiting.registration,
-                1,
-                REGISTRATION_WITHIN,
-            ));
+            let alone = Box::pin(peers::register(node, leader, &registration, 1, REGISTRATION_WITHIN));
             decision(alone.await)
         }
     };
     // The receiver is gone if the client has given up.
-    let _ = waiting.answer.send(decided);
+    let _ = answer.send(decided);
 }

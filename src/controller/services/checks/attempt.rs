@@ -84,7 +84,7 @@ impl Attempts {
         self.check.timeout * TIMEOUTS_UNTIL_DEAD
     }
 
-    /// Makes one attempt. A request or a probe ends after `within`, and a command ends at the timeout of the check.
+    /// Makes one attempt. An HTTP or TCP check ends after `within`, and a command ends at the timeout of the check.
     pub(super) async fn ask(&self, address: &Address, within: Duration) -> Response {
         let response = match &self.check.method {
             Method::Http { url, .. } => self.get(url, address, within).await,

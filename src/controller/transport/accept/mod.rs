@@ -6,6 +6,7 @@
 //! | module | what it is |
 //! |---|---|
 //! | `admission` | the order of the handshakes |
+//! | `gates` | listeners, and how their connections are authenticated |
 //! | `open` | the open connections, and which of them is closed to make room |
 //! | `connection` | one connection as a byte stream |
 //!

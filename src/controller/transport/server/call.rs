@@ -176,10 +176,10 @@ impl Responder {
         let latest = Instant::now() + ANSWER_WITHIN;
         let deadline = self.deadline.map_or(latest, |asked| asked.min(latest));
         let answer = tokio::select! {
-        biased;
-        _ = poll_fn(|cx| self.response.poll_reset(cx)) => return None,
-        answer = tokio::time::timeout_at(deadline, answer) => answer,
-            };
+            biased;
+            _ = poll_fn(|cx| self.response.poll_reset(cx)) => return None,
+            answer = tokio::time::timeout_at(deadline, answer) => answer,
+        };
         let Ok(answer) = answer else {
             // A call that runs out of time counts as cancelled. Otherwise a client could use a tiny timeout to abandon
             // work as a reset does, but without the limit on resets.
