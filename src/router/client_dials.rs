@@ -1,4 +1,5 @@
-//! Lets the clients of a forwarder end the pause of the sessions, and wait for the outcome of that dial.
+//! Lets the clients of a forwarder wait for a first verdict. While the sessions pause between two attempts to reach a
+//! controller, a client ends that pause, and waits for the outcome of the next attempt, which is called a dial.
 //! `domain::services::first_verdict` has the rules.
 
 use std::time::Duration;
@@ -62,8 +63,11 @@ impl ClientDials {
         loop {
             let pending = states.borrow_and_update().schedule.pending();
             let starts = pending.map(|dial| self.started + dial.starts);
-            if let Some(starts) = starts.filter(|starts| *starts > began) {
-                return sleep_until(starts.max(earliest)).await;
+            if let Some(starts) = starts
+                && starts > began
+            {
+                sleep_until(starts.max(earliest)).await;
+                return;
             }
             // It cannot fail, because `self` has the sender.
             let _ = states.changed().await;

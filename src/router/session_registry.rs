@@ -1,4 +1,5 @@
-//! Tracks which controllers the sessions of a router use, so that two sessions never use the same one. No I/O.
+//! Tracks which controllers the sessions of a router use, so that two sessions never use the same one. Nothing here
+//! does I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,8 +34,10 @@ pub struct SessionRegistry {
 
 #[derive(Debug, Default)]
 struct Inner {
+    /// The sessions and attempts, by the number of their reservation.
     entries: BTreeMap<u64, Entry>,
     next: u64,
+    /// Which controller has responded at an endpoint where another one or none was expected, and when.
     aliases: BTreeMap<Endpoint, (ControllerId, Instant)>,
     failures: BTreeMap<Endpoint, u32>,
     /// Endpoints whose last connection attempt failed, or found no usable list.
@@ -43,16 +46,20 @@ struct Inner {
     listed: BTreeSet<Endpoint>,
 }
 
+/// One session, or one attempt to open one.
 #[derive(Debug)]
 struct Entry {
     candidate: Candidate,
     answered: Option<Responder>,
+    /// Cancelled when a newer session of this router reaches the same controller.
     displaced: CancellationToken,
 }
 
+/// The controller that has responded to a session.
 #[derive(Debug, Clone, Copy)]
 struct Responder {
     by: ControllerIdentity,
+    /// Sessions that were opened earlier have lower numbers.
     order: u64,
     /// Whether the controller has had no leader contact for longer than [`LEADER_UNHEARD_MAX`].
     cut_off: bool,
@@ -81,8 +88,10 @@ pub struct ControllerIdentity {
 
 impl Entry {
     fn controller(&self) -> Option<ControllerId> {
-        self.answered
-            .map_or(self.candidate.controller, |answered| answered.by.id)
+        match self.answered {
+            Some(responder) => responder.by.id,
+            None => self.candidate.controller,
+        }
     }
 
     /// The controller of the router's own cluster that this session uses or tries.
@@ -130,14 +139,9 @@ impl SessionRegistry {
     pub fn member_answers(&self, is_member: impl Fn(Option<ClusterId>, ControllerId) -> bool) -> bool {
         let inner = self.inner.lock();
         inner.entries.values().any(|entry| match entry.answered {
-            Some(responder) if responder.may_be_left_behind() => false,
-            Some(Responder {
-                by: ControllerIdentity {
-                    id: Some(id), cluster, ..
-                },
-                ..
-            }) => is_member(cluster, id),
-            Some(_) => false,
+            Some(responder) => {
+                !responder.may_be_left_behind() && responder.by.id.is_some_and(|id| is_member(responder.by.cluster, id))
+            }
             None => entry.may_reach_a_member(&inner.unreachable),
         })
     }
@@ -147,7 +151,8 @@ impl SessionRegistry {
     pub fn circumstances(&self) -> Circumstances {
         let mut inner = self.inner.lock();
         let now = Instant::now();
-        // An operator who replaces a lost cluster points the seeds at the new one.
+        // An operator who replaces a lost cluster points the seeds at the new one. So while a controller may have been
+        // left behind, the router forgets sooner which controller a seed has led to.
         let is_in_doubt = inner
             .entries
             .values()
@@ -381,8 +386,8 @@ impl Reservation {
         self.displaced.is_cancelled()
     }
 
-    /// Whether that is so, or may be about to show: an attempt waits for its welcome at an address that may be another
-    /// name of this controller.
+    /// Whether a newer session uses the same controller, or may turn out to: an attempt waits for its welcome at an
+    /// address that may be another name of this controller.
     pub(crate) fn may_be_displaced(&self) -> bool {
         let inner = self.registry.inner.lock();
         let mut entries = inner.entries.values();

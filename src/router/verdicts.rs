@@ -1,5 +1,5 @@
-//! The verdicts that the sessions receive, for the outputs, and the outputs' report for the sessions. Each session has a
-//! view, which ends with it.
+//! Passes the verdicts of health checks from the sessions to the outputs, and the outputs' report back to the sessions.
+//! Each session has a view of the verdicts, which ends with it. The outputs use the merged views.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -28,18 +28,19 @@ const INHERITED_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Verdicts {
     began: Instant,
     views: Mutex<Slab<Received>>,
-    /// That of an earlier agent, until a session has one.
+    /// The view of an earlier agent, which is used until a session has one.
     inherited: Mutex<Option<View>>,
     /// The sessions end for a successor, so their views stay in use.
     is_frozen: AtomicBool,
-    /// `None` without any view.
+    /// The merged views of all sessions; `None` without any view.
     pub(crate) merged: watch::Sender<Option<View>>,
     /// Changes with `merged`, whose type is not public.
     pub(crate) changes: watch::Sender<()>,
+    /// The services that have a primary.
     pub(crate) modes: watch::Sender<Modes>,
     pub(crate) dials: ClientDials,
-    /// `None` without outputs. Receivers are notified only if the number of copies changes; the rest can wait for a
-    /// heartbeat.
+    /// The forwarders' report; `None` without outputs. Receivers are notified only if the number of sessions changes,
+    /// because each controller counts only its share of the report. Any other change can wait for a heartbeat.
     report: watch::Sender<Option<Forwarding>>,
 }
 
@@ -83,19 +84,23 @@ impl Verdicts {
         }
     }
 
+    /// Changes the views, and publishes the result of merging them.
     fn change<T>(&self, change: impl FnOnce(&mut Slab<Received>) -> T) -> T {
         let mut views = self.views.lock();
-        let (copies, changed) = (views.len(), change(&mut views));
+        let copies = views.len();
+        let result = change(&mut views);
         let merged = merged(views.iter().filter_map(|(_, received)| received.view.as_ref()));
         let mut inherited = self.inherited.lock();
-        inherited.take_if(|_| merged.is_some());
+        if merged.is_some() {
+            *inherited = None;
+        }
         if !self.is_frozen.load(Relaxed) {
             self.merged.send_replace(merged.or_else(|| inherited.clone()));
             self.changes.send_replace(());
         }
         self.report
             .send_if_modified(|report| report.is_some() && views.len() != copies);
-        changed
+        result
     }
 
     #[cfg(feature = "http")]
@@ -110,19 +115,21 @@ impl Verdicts {
         ))
     }
 
+    /// Uses the verdicts of an earlier agent until a session brings new ones, for a limited time.
     pub(crate) fn inherit(self: &Arc<Self>, verdicts: Option<wire::Verdicts>) {
         let Some(verdicts) = verdicts else { return };
         self.change(|_| *self.inherited.lock() = Some(from_wire(&verdicts, 0)));
-        let this = self.clone();
+        let shared = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep(INHERITED_TIMEOUT).await;
-            this.change(|_| *this.inherited.lock() = None);
+            shared.change(|_| *shared.inherited.lock() = None);
         });
     }
 
     /// The verdicts on a service, and its mode after them. The forwarders of one service agree on its primary.
     ///
-    /// Only a controller that publishes `listed_in` can end a primary. A restored one may not know the service.
+    /// Only a controller that publishes the list `listed_in` can end a primary. A restored controller may not know the
+    /// service.
     pub(crate) fn of(
         &self,
         service: &ServiceName,
@@ -134,7 +141,7 @@ impl Verdicts {
             .merged
             .borrow()
             .as_ref()
-            .map(|all| all.get(service).cloned().unwrap_or_default());
+            .map(|merged| merged.get(service).cloned().unwrap_or_default());
         let mut mode = Mode::Balanced;
         self.modes.send_if_modified(|modes| {
             let before = modes.remove(service).unwrap_or_default();
@@ -151,7 +158,7 @@ impl Verdicts {
     /// Whether the verdicts say where the clients of a service belong.
     pub(crate) fn are_conclusive(&self, service: &ServiceName, listed: &[&Address]) -> bool {
         match self.merged.borrow().as_ref() {
-            Some(all) => all.get(service).is_none_or(|view| is_conclusive(view, listed)),
+            Some(merged) => merged.get(service).is_none_or(|view| is_conclusive(view, listed)),
             None => false,
         }
     }
@@ -182,6 +189,7 @@ impl SessionView {
         self.all.change(|views| views[self.key].view = Some(view));
     }
 
+    /// Notes which list the session's controller publishes.
     pub(crate) fn publishes(&self, list: Option<Digest>) {
         self.all.views.lock()[self.key].list = list;
     }
@@ -193,7 +201,11 @@ impl SessionView {
             copies,
             ..self.all.report.borrow().clone()?
         };
-        (self.sent.as_ref() != Some(&report)).then(|| self.sent.insert(report).clone())
+        if self.sent.as_ref() == Some(&report) {
+            return None;
+        }
+        self.sent = Some(report.clone());
+        Some(report)
     }
 }
 

@@ -28,8 +28,11 @@ pub(crate) fn send(
     };
     let metrics = AlertMetrics::new(registry);
     for alerts in config.alerts.clone() {
-        let (dial, metrics, reporter) = (webhook_tls::alert_dialer(&alerts), metrics.clone(), reporter.clone());
-        let (events, random) = (tasks.events.clone(), Arc::clone(&tasks.random));
+        let dial = webhook_tls::alert_dialer(&alerts);
+        let metrics = metrics.clone();
+        let reporter = reporter.clone();
+        let events = tasks.events.clone();
+        let random = Arc::clone(&tasks.random);
         tasks.spawn("alerts", move || {
             let sender = AlertSender {
                 config: alerts.clone(),

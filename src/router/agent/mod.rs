@@ -1,4 +1,5 @@
-//! The agent: connects keeper, sessions and outputs, and restarts the first two from disk after a panic in one of them.
+//! The router agent. It connects the keeper, the sessions and the outputs. After a panic in the keeper or a session, it
+//! restarts both from disk.
 //!
 //! It keeps running while no controller responds. Subscribers keep the last list during a restart.
 
@@ -38,7 +39,7 @@ use pilothouse_ops::service_manager::with_first_problem;
 use pilothouse_ops::{Liveness, ServiceStatus};
 use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
 
-// Its path in version 0.2.
+// Version 0.2 had `run` in this module.
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub use crate::run;
@@ -156,7 +157,8 @@ impl Agent {
         }
         telemetry.upkeep.lock().anchors = config.renew_certificate.then_some(0);
         let published = PublishedState::default();
-        let (lists, status) = (published.lists.subscribe(), telemetry.status());
+        let lists = published.lists.subscribe();
+        let status = telemetry.status();
         let stop = CancellationToken::new();
         let side_tasks = SideTasks {
             events: events.clone(),
@@ -165,19 +167,14 @@ impl Agent {
             stop: stop.clone(),
         };
         let credentials = load_credentials(&side_tasks, &config, &events, &mut registry);
-        let (known, after) = (published.known.subscribe(), config.no_controller_after);
-        let (followed, raised) = (status.clone(), events.clone());
-        side_tasks.spawn("reach", move || {
-            outage_alarm::follow(followed.clone(), known.clone(), raised.clone(), after)
-        });
+        watch_for_outage(&side_tasks, &status, &published, config.no_controller_after);
         #[cfg(feature = "alerts")]
         alerts::send(&config, status.clone(), &side_tasks, &mut registry);
         let verifier = parts.verifier.clone().unwrap_or_else(|| credentials.verifier());
         let connector = parts.connector.clone().unwrap_or_else(|| Arc::new(credentials.clone()));
         let event_reporter = Arc::new(EventReporter::new(events, format!("router {}", config.id)));
-        let (liveness, probe) = (Liveness::new("the keeper of the list"), watch::Sender::default());
-        let (live, probes) = (liveness.clone(), probe.subscribe());
-        side_tasks.spawn("liveness", move || live.clone().poll(keeper_responds(probes.clone())));
+        let probe = watch::Sender::default();
+        let liveness = watch_liveness(&side_tasks, probe.subscribe());
         let runtime = Arc::new(AgentRuntime {
             config,
             parts,
@@ -287,7 +284,7 @@ impl Agent {
         tokio::join!(self.stop_parts(task), self.forwarders.stop());
     }
 
-    /// The forwarders go on with the list and the verdicts that they have.
+    /// Stops the agent, and returns its forwarders. They go on with the list and the verdicts that they have.
     #[cfg(feature = "http")]
     pub(super) async fn stop_except_forwarders(mut self) -> Forwarders {
         self.verdicts.freeze();
@@ -307,7 +304,30 @@ impl Agent {
     }
 }
 
-/// Asks the current keeper whether it responds.
+/// Raises a condition once the router has had no session for this long.
+fn watch_for_outage(
+    tasks: &SideTasks,
+    status: &watch::Receiver<AgentStatus>,
+    published: &PublishedState,
+    after: Duration,
+) {
+    let status = status.clone();
+    let known = published.known.subscribe();
+    let events = tasks.events.clone();
+    tasks.spawn("reach", move || {
+        outage_alarm::report_outages(status.clone(), known.clone(), events.clone(), after)
+    });
+}
+
+/// Asks the keeper again and again whether it responds.
+fn watch_liveness(tasks: &SideTasks, probes: watch::Receiver<Option<LivenessProbe>>) -> Liveness {
+    let liveness = Liveness::new("the keeper of the list");
+    let polled = liveness.clone();
+    tasks.spawn("liveness", move || polled.clone().poll(keeper_responds(probes.clone())));
+    liveness
+}
+
+/// Asks the current keeper whether it responds. During a restart there is no keeper, which counts as a response.
 fn keeper_responds(probe: watch::Receiver<Option<LivenessProbe>>) -> impl Fn() -> BoxFuture<'static, bool> {
     move || {
         let probe = probe.borrow().clone();
@@ -334,17 +354,24 @@ fn load_credentials(
         Arc::clone(&tasks.random),
     );
     tasks.spawn("credentials", move || Arc::clone(&loader).run());
-    let (awaited, events, metrics) = (credentials.clone(), events.clone(), CertificateMetrics::new(registry));
+    let pending = credentials.clone();
+    let events = events.clone();
+    let metrics = CertificateMetrics::new(registry);
     let stop = tasks.stop.clone();
     tasks.spawn("certificate", move || {
-        let (mut awaited, events, metrics, stop) = (awaited.clone(), events.clone(), metrics.clone(), stop.clone());
-        async move { certificate_monitor::follow(awaited.get().await.security, events, metrics, stop).await }
+        let mut pending = pending.clone();
+        let events = events.clone();
+        let metrics = metrics.clone();
+        let stop = stop.clone();
+        async move { certificate_monitor::follow(pending.get().await.security, events, metrics, stop).await }
     });
     credentials
 }
 
+/// Opens the data directory. A router that belongs to no cluster yet takes the configured one.
 async fn open(config: &RouterConfig, parts: &AgentParts) -> Result<(ListStore, SavedState), OpenError> {
-    let (path, disk) = (config.data_dir.clone(), Arc::clone(&parts.disk));
+    let path = config.data_dir.clone();
+    let disk = Arc::clone(&parts.disk);
     let opened = tokio::task::spawn_blocking(move || ListStore::open_or_read(&path, disk)).await;
     let (store, mut saved) = opened.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))?;
     if let Some(configured) = config.cluster {

@@ -1,4 +1,4 @@
-//! Starts keeper and sessions, and restarts them from disk after a panic in one of them.
+//! Starts the keeper and the sessions, and restarts them from disk after a panic in one of them.
 
 use super::{AgentParts, open};
 use crate::certificates::credentials::PendingCredentials;
@@ -101,11 +101,12 @@ impl AgentRuntime {
         tasks
     }
 
+    /// Loads the saved primaries, and starts the task that saves new ones.
     pub(super) async fn keep_primaries(&self, tasks: &SideTasks) {
         let saved = SavedPrimaries::new(&self.config.data_dir, self.parts.disk.clone());
         self.telemetry.verdicts.modes.send_replace(saved.read().await);
         let modes = self.telemetry.verdicts.modes.subscribe();
-        tasks.spawn("primaries", move || saved.clone().follow(modes.clone()));
+        tasks.spawn("primaries", move || saved.clone().save_changes(modes.clone()));
     }
 
     pub(super) fn certificate_renewer(&self, credentials: PendingCredentials) -> CertificateRenewer {
@@ -138,7 +139,7 @@ impl AgentRuntime {
             // in use.
             self.probe.send_replace(None);
             match self.restart(attempt).await {
-                Some(begun) => tasks = begun,
+                Some(started) => tasks = started,
                 None => return,
             }
         }
@@ -153,12 +154,12 @@ impl AgentRuntime {
             }
             // Runs in its own task, so that a panic in it leads to another attempt.
             let runtime = Arc::clone(self);
-            let begun = tokio::spawn(async move {
+            let started = tokio::spawn(async move {
                 let opened = open(&runtime.config, &runtime.parts).await?;
                 Ok::<_, OpenError>(runtime.start_parts(opened).await)
             });
-            match begun.await {
-                Ok(Ok(begun)) => return Some(begun),
+            match started.await {
+                Ok(Ok(started)) => return Some(started),
                 Ok(Err(error)) => tracing::error!(%error, "cannot reopen the data directory; will retry"),
                 Err(fault) => tracing::error!(%fault, "panic during a restart; will retry; report this bug"),
             }

@@ -1,6 +1,7 @@
-//! Orders the controllers to try: the held list, the reserve, the previous list, hints, and the seeds last.
+//! Orders the controllers that a router tries: those of the held list, the reserve, the previous list, hints, and last
+//! the seeds.
 //!
-//! A pure function of its arguments, which include random numbers. A router that repeats this order finds every
+//! The order is a pure function of its arguments, which include random numbers. A router that repeats it finds every
 //! controller that it ever knew, as long as one of them is alive at a known address.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,8 +93,9 @@ impl KnownControllers {
     /// Whether the list in use names this controller of this cluster.
     #[must_use]
     pub fn is_member(&self, cluster: Option<ClusterId>, id: ControllerId) -> bool {
-        let names = |list: &Arc<ControllerList>| cluster == Some(list.identity().cluster) && list.get(id).is_some();
-        self.list.as_ref().is_some_and(names)
+        self.list
+            .as_ref()
+            .is_some_and(|list| cluster == Some(list.identity().cluster) && list.get(id).is_some())
     }
 
     /// Whether `cluster` is known and differs from the router's own.
@@ -114,59 +116,47 @@ impl KnownControllers {
     /// uses, and duplicate endpoints.
     pub fn candidates(&self, now: &Circumstances, mut random: impl FnMut() -> u32) -> Vec<Candidate> {
         let mut seen = BTreeSet::new();
-        let mut ranked: Vec<_> = self
-            .all()
-            .filter(|(candidate, _)| !now.uses(candidate) && seen.insert(candidate.endpoint.clone()))
-            .map(|(candidate, rank)| {
-                let failures = now.failures.get(&candidate.endpoint).copied().unwrap_or(0);
-                let suggested = now.suggested.is_some() && candidate.controller == now.suggested;
-                let near = candidate.controller.is_some_and(|id| now.near.contains(&id));
-                ((candidate.tier, !suggested, failures, !near, rank, random()), candidate)
-            })
-            .collect();
+        let mut ranked = Vec::new();
+        for (candidate, rank) in self.all() {
+            if now.uses(&candidate) || !seen.insert(candidate.endpoint.clone()) {
+                continue;
+            }
+            let failures = now.failures.get(&candidate.endpoint).copied().unwrap_or(0);
+            let suggested = now.suggested.is_some() && candidate.controller == now.suggested;
+            let near = candidate.controller.is_some_and(|id| now.near.contains(&id));
+            // `false` sorts first.
+            let order = (candidate.tier, !suggested, failures, !near, rank, random());
+            ranked.push((order, candidate));
+        }
         ranked.sort_by_key(|(order, _)| *order);
         ranked.into_iter().map(|(_, candidate)| candidate).collect()
     }
 
     /// Every candidate with its rank among its controller's endpoints, best tier first.
-    fn all(&self) -> impl Iterator<Item = (Candidate, usize)> + '_ {
-        let listed = |tier, list: &Option<Arc<ControllerList>>| {
-            let of = |list: &Arc<ControllerList>| -> Vec<_> {
-                list.controllers()
-                    .iter()
-                    .flat_map(|c| ranked(tier, c.id, &c.endpoints))
-                    .collect()
+    fn all(&self) -> Vec<(Candidate, usize)> {
+        let mut candidates = Vec::new();
+        for controller in self.list.iter().flat_map(|list| list.controllers()) {
+            candidates.extend(ranked(Tier::Held, controller.id, &controller.endpoints));
+        }
+        for controller in &self.reserve {
+            candidates.extend(ranked(Tier::Reserve, controller.id, &controller.endpoints));
+        }
+        for controller in self.previous.iter().flat_map(|list| list.controllers()) {
+            candidates.extend(ranked(Tier::Previous, controller.id, &controller.endpoints));
+        }
+        candidates.retain(|(candidate, _)| !candidate.controller.is_some_and(|id| self.is_shunned(id)));
+
+        let hints = self.hints.iter().map(|endpoint| (Tier::Hints, endpoint));
+        let seeds = self.seeds.iter().map(|endpoint| (Tier::Seeds, endpoint));
+        for (tier, endpoint) in hints.chain(seeds) {
+            let candidate = Candidate {
+                endpoint: endpoint.clone(),
+                controller: self.owner(endpoint),
+                tier,
             };
-            list.as_ref().map(of).unwrap_or_default()
-        };
-        let reserve = self
-            .reserve
-            .iter()
-            .flat_map(|c| ranked(Tier::Reserve, c.id, &c.endpoints));
-        let alive = |(candidate, _): &(Candidate, usize)| {
-            candidate
-                .controller
-                .is_none_or(|controller| !self.is_shunned(controller))
-        };
-        let anonymous = |tier| {
-            move |endpoint: &Endpoint| {
-                (
-                    Candidate {
-                        endpoint: endpoint.clone(),
-                        controller: self.owner(endpoint),
-                        tier,
-                    },
-                    0,
-                )
-            }
-        };
-        listed(Tier::Held, &self.list)
-            .into_iter()
-            .chain(reserve)
-            .chain(listed(Tier::Previous, &self.previous))
-            .filter(alive)
-            .chain(self.hints.iter().map(anonymous(Tier::Hints)))
-            .chain(self.seeds.iter().map(anonymous(Tier::Seeds)))
+            candidates.push((candidate, 0));
+        }
+        candidates
     }
 
     /// The controller at an endpoint according to the list in use.
@@ -175,25 +165,24 @@ impl KnownControllers {
             .as_ref()?
             .controllers()
             .iter()
-            .find(|c| c.endpoints.contains(endpoint))
-            .map(|c| c.id)
+            .find(|controller| controller.endpoints.contains(endpoint))
+            .map(|controller| controller.id)
     }
 }
 
 fn ranked(tier: Tier, id: ControllerId, endpoints: &[Endpoint]) -> impl Iterator<Item = (Candidate, usize)> {
     endpoints.iter().enumerate().map(move |(rank, endpoint)| {
-        (
-            Candidate {
-                endpoint: endpoint.clone(),
-                controller: Some(id),
-                tier,
-            },
-            rank,
-        )
+        let candidate = Candidate {
+            endpoint: endpoint.clone(),
+            controller: Some(id),
+            tier,
+        };
+        (candidate, rank)
     })
 }
 
 impl Circumstances {
+    /// Whether another session uses this endpoint, or the controller behind it.
     fn uses(&self, candidate: &Candidate) -> bool {
         self.busy_endpoints.contains(&candidate.endpoint)
             || candidate

@@ -58,9 +58,7 @@ impl PendingCredentials {
             None => std::future::pending().await,
         }
     }
-}
 
-impl PendingCredentials {
     /// Verifies the signatures of lists against the certificate authorities that are trusted at that moment.
     pub(crate) fn verifier(&self) -> Verifier {
         let credentials = self.0.clone();
@@ -99,20 +97,19 @@ impl Loader {
         random: Arc<dyn Fn() -> u32 + Send + Sync>,
     ) -> (Arc<Self>, PendingCredentials) {
         // Plain text needs no files.
-        let plain = matches!(tls, TlsConfig::Insecure { .. })
-            .then(|| tls.open().ok())
-            .flatten();
-        let (loaded, awaited) = watch::channel(plain.map(Credentials::new));
-        (
-            Arc::new(Self {
-                tls,
-                router,
-                events,
-                random,
-                loaded,
-            }),
-            PendingCredentials(awaited),
-        )
+        let plain = match tls {
+            TlsConfig::Insecure { .. } => tls.open().ok(),
+            _ => None,
+        };
+        let (loaded, pending) = watch::channel(plain.map(Credentials::new));
+        let loader = Arc::new(Self {
+            tls,
+            router,
+            events,
+            random,
+            loaded,
+        });
+        (loader, PendingCredentials(pending))
     }
 
     /// Returns once the credentials are loaded.
@@ -127,13 +124,13 @@ impl Loader {
             let opened = opened.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
             match opened
                 .map_err(|why| why.to_string())
-                .and_then(|security| of_router(security, &self.router))
+                .and_then(|security| require_own_certificate(security, &self.router))
             {
                 Ok(security) => {
                     self.events.resolve(Kind::CertificateUnusable, &Subject::Itself);
                     self.loaded.send_replace(Some(Credentials::new(security)));
                 }
-                // Certificate and key are replaced one after the other. Report only what remains unusable.
+                // The certificate and its key are replaced one after the other, so only a lasting failure is reported.
                 Err(why) if began.elapsed() >= SETTLE_WITHIN => {
                     let message =
                         format!("{why}; until then no controller can be reached; the saved list stays in use");
@@ -147,7 +144,7 @@ impl Loader {
 }
 
 /// Rejects the certificate of another router.
-fn of_router(security: Security, id: &RouterId) -> Result<Security, String> {
+fn require_own_certificate(security: Security, id: &RouterId) -> Result<Security, String> {
     let certified = security
         .store()
         .map(|store| store.current().leaf().principal.role.clone());

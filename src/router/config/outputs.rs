@@ -78,7 +78,7 @@ impl Forward {
         self.lost_after.as_secs() > LOST_AFTER_S_DEFAULT
     }
 
-    /// Stands for one that has left the configuration, and only has connections to finish.
+    /// The settings for a forwarder that has left the configuration, and only has connections to finish.
     pub(crate) const fn removed(service: ServiceName, listen: SocketAddr) -> Self {
         Self {
             service,
@@ -165,12 +165,12 @@ impl Forward {
 /// Adds a problem with the key of one table of a list.
 type Complain<'a> = &'a mut dyn FnMut(&str, String, &str);
 
-/// Validates each table of the list `key`. `one` also gets the valid tables before it.
-fn each<W, T>(
+/// Validates each table of the list `key`. `validate` also gets the valid tables before its own.
+fn validate_tables<W, T>(
     key: &str,
     written: Vec<W>,
     problems: &mut Problems,
-    one: impl Fn(W, &[T], Complain<'_>) -> Option<T>,
+    validate: impl Fn(W, &[T], Complain<'_>) -> Option<T>,
 ) -> Vec<T> {
     if written.len() > OUTPUTS_MAX {
         problems.add(
@@ -183,7 +183,7 @@ fn each<W, T>(
     for (place, table) in written.into_iter().take(OUTPUTS_MAX).enumerate() {
         let mut complain =
             |name: &str, reason, remedy: &str| problems.add(format!("{key}[{place}].{name}"), reason, remedy);
-        valid.extend(one(table, &valid, &mut complain));
+        valid.extend(validate(table, &valid, &mut complain));
     }
     valid
 }
@@ -201,7 +201,7 @@ impl ForwardFile {
 }
 
 pub(super) fn forwards(written: Vec<ForwardFile>, problems: &mut Problems) -> Vec<Forward> {
-    each("output.forward", written, problems, forward)
+    validate_tables("output.forward", written, problems, forward)
 }
 
 fn forward(file: ForwardFile, before: &[Forward], complain: Complain<'_>) -> Option<Forward> {
@@ -251,42 +251,45 @@ fn forward(file: ForwardFile, before: &[Forward], complain: Complain<'_>) -> Opt
     })
 }
 
-/// `taken` are the data directory and the JSON file.
+/// Validates the templates. `taken` are the data directory and the JSON file, which no template may write to.
 pub(super) fn templates(
     written: Vec<TemplateFile>,
     taken: [Option<&Path>; 2],
     problems: &mut Problems,
 ) -> Vec<Template> {
-    each(
-        "output.template",
-        written,
-        problems,
-        |file, before: &[Template], complain| {
-            let source = file.source.parse::<TemplateSource>();
-            if let Err(remedy) = source {
-                complain("source", format!("is {:?}", file.source), remedy);
-            }
-            let destination = file.destination;
-            let others = before.iter().map(|other| other.destination.as_path());
-            let mut used = others
-                .chain(taken.into_iter().flatten())
-                .chain([Path::new(&file.source)]);
-            if destination.file_name().is_none() {
-                complain("destination", "is missing".to_owned(), "name the file to write");
-            } else if used.any(|used| used == destination || Some(used) == destination.parent()) {
-                let reason = format!(
-                    "{} is the source, another output, or inside data_dir",
-                    destination.display()
-                );
-                complain("destination", reason, "choose a file of its own");
-            }
-            let command = |line: Option<String>| line.filter(|line| !line.trim().is_empty());
-            Some(Template {
-                source: source.ok()?,
-                destination,
-                check: command(file.check),
-                reload: command(file.reload),
-            })
-        },
-    )
+    validate_tables("output.template", written, problems, |file, before, complain| {
+        template(file, before, taken, complain)
+    })
+}
+
+fn template(
+    file: TemplateFile,
+    before: &[Template],
+    taken: [Option<&Path>; 2],
+    complain: Complain<'_>,
+) -> Option<Template> {
+    let source = file.source.parse::<TemplateSource>();
+    if let Err(remedy) = source {
+        complain("source", format!("is {:?}", file.source), remedy);
+    }
+    let destination = file.destination;
+    let others = before.iter().map(|other| other.destination.as_path());
+    let mut used = others
+        .chain(taken.into_iter().flatten())
+        .chain([Path::new(&file.source)]);
+    if destination.file_name().is_none() {
+        complain("destination", "is missing".to_owned(), "name the file to write");
+    } else if used.any(|used| used == destination || Some(used) == destination.parent()) {
+        let reason = format!(
+            "{} is the source, another output, or inside data_dir",
+            destination.display()
+        );
+        complain("destination", reason, "choose a file of its own");
+    }
+    Some(Template {
+        source: source.ok()?,
+        destination,
+        check: file.check.filter(|line| !line.trim().is_empty()),
+        reload: file.reload.filter(|line| !line.trim().is_empty()),
+    })
 }

@@ -172,6 +172,8 @@ pub async fn enroll_in_cluster(
     ask_in_turn(&controllers, within, random, |at| enroller.request_from(at)).await
 }
 
+/// Asks one controller after the other. The round is repeated only while a controller has said that it is not ready
+/// yet.
 async fn ask_in_turn<'a, T, F: Future<Output = Result<T, AttemptError>>>(
     controllers: &[&'a Endpoint],
     within: Duration,
@@ -186,8 +188,13 @@ async fn ask_in_turn<'a, T, F: Future<Output = Result<T, AttemptError>>>(
         let mut attempts = Vec::new();
         let mut is_early = false;
         for at in remaining.clone() {
-            let over = || AttemptError::Retryable(format!("the total time of {} s ran out", within.as_secs()));
-            let why = match timeout_at(deadline, ask(at)).await.unwrap_or_else(|_| Err(over())) {
+            let outcome = timeout_at(deadline, ask(at)).await.unwrap_or_else(|_| {
+                Err(AttemptError::Retryable(format!(
+                    "the total time of {} s ran out",
+                    within.as_secs()
+                )))
+            });
+            let why = match outcome {
                 Ok(granted) => return Ok(granted),
                 Err(AttemptError::Final { reason, message, hint }) => {
                     let is_unknown = TokenRefusal::from_public_code(&reason) == Some(TokenRefusal::Unknown);
@@ -250,7 +257,8 @@ impl Enroller<'_> {
             client.trust(TrustRequest {}),
         )
         .await?;
-        let (domain, fingerprints) = (self.token.trust_domain.clone(), &self.token.ca_sha256);
+        let domain = self.token.trust_domain.clone();
+        let fingerprints = &self.token.ca_sha256;
         let (pinned, ca_controllers) =
             BootstrapClient::with_pinned_issuers(domain, &trust.ca_controllers, fingerprints).map_err(retryable)?;
         // This connection accepts only verified controllers, so the secret may be sent.
@@ -330,18 +338,15 @@ fn classify(status: &Status) -> AttemptError {
     let (message, hint) = message_and_hint(status.message(), hint_of(status));
     // The first connection may lead to any server, whose words must not control the terminal.
     let limited = |text: &str| excerpt(text, TEXT_CHARS_MAX);
-    let (message, hint) = (limited(&message), limited(&hint));
-    let is_final = |code, reason: &str| match code {
-        // A newer controller may reject a token for a reason that this build does not know.
-        Code::PermissionDenied => {
-            TokenRefusal::from_public_code(reason).map_or(reason.starts_with("token_"), TokenRefusal::is_final)
-        }
-        code => code == Code::InvalidArgument,
-    };
+    let message = limited(&message);
+    let hint = limited(&hint);
     match (status.code(), reason_of(status).map(limited)) {
         (code, Some(reason)) if is_final(code, &reason) => {
-            let otherwise = || "compare the version of this build with that of the controllers".to_owned();
-            let hint = if hint.is_empty() { otherwise() } else { hint };
+            let hint = if hint.is_empty() {
+                "compare the version of this build with that of the controllers".to_owned()
+            } else {
+                hint
+            };
             AttemptError::Final { reason, message, hint }
         }
         (Code::Unimplemented, _) => {
@@ -350,6 +355,17 @@ fn classify(status: &Status) -> AttemptError {
         (_, Some(reason)) if is_not_ready(status) => AttemptError::Early(format!("{message} ({reason})")),
         (_, Some(reason)) => AttemptError::Retryable(format!("{message} ({reason})")),
         (code, None) => AttemptError::Retryable(format!("{code:?}: {message}")),
+    }
+}
+
+fn is_final(code: Code, reason: &str) -> bool {
+    match code {
+        Code::PermissionDenied => match TokenRefusal::from_public_code(reason) {
+            Some(refusal) => refusal.is_final(),
+            // A newer controller may reject a token for a reason that this build does not know.
+            None => reason.starts_with("token_"),
+        },
+        code => code == Code::InvalidArgument,
     }
 }
 

@@ -1,5 +1,5 @@
-//! The Unix socket between an agent and its successor. A frame is its length in four bytes, big-endian, which carry its
-//! descriptors, and then the message.
+//! The Unix socket between an agent and its successor. A frame starts with its length in four bytes, big-endian, and
+//! then has the message. The frame's descriptors travel with its first bytes.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -46,7 +46,7 @@ pub(super) struct Frame {
     pub(super) step: i32,
     #[prost(string, tag = "2")]
     pub(super) text: String,
-    /// With `Ready`: the newest format that the successor reads, and its release.
+    /// With `Ready`: the newest format that the successor reads. `version` is its release.
     #[prost(uint32, tag = "3")]
     pub(super) format: u32,
     #[prost(string, tag = "4")]
@@ -56,10 +56,10 @@ pub(super) struct Frame {
     pub(super) descriptors: u32,
     #[prost(message, repeated, tag = "6")]
     pub(super) sockets: Vec<Socket>,
-    /// With `Complete`.
+    /// With `Complete`: the verdicts that the forwarders had.
     #[prost(message, optional, tag = "7")]
     pub(super) verdicts: Option<Verdicts>,
-    /// With `Ready`.
+    /// With `Ready`: the successor's process id.
     #[prost(uint32, tag = "8")]
     pub(super) pid: u32,
 }
@@ -94,11 +94,13 @@ impl Channel {
         // One call sends it, so that a short frame arrives whole or not at all.
         let parts = [IoSlice::new(&length), IoSlice::new(&body)];
         let sent = rustix::io::retry_on_intr(|| sendmsg(&self.0, &parts, &mut control, SendFlags::NOSIGNAL))?;
-        (&self.0).write_all(&body[sent.checked_sub(length.len()).ok_or(ErrorKind::WriteZero)?..])
+        let body_sent = sent.checked_sub(length.len()).ok_or(ErrorKind::WriteZero)?;
+        (&self.0).write_all(&body[body_sent..])
     }
 
     fn receive(&self) -> io::Result<(Frame, Vec<OwnedFd>)> {
-        let (mut length, mut space) = ([0; 4], [MaybeUninit::uninit(); CONTROL_BYTES]);
+        let mut length = [0; 4];
+        let mut space = [MaybeUninit::uninit(); CONTROL_BYTES];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let receive = || {
             recvmsg(
@@ -122,13 +124,14 @@ impl Channel {
         (&self.0).read_exact(&mut body)?;
         let mut descriptors = Vec::new();
         for message in control.drain() {
-            if let RecvAncillaryMessage::ScmRights(all) = message {
-                descriptors.extend(all);
+            if let RecvAncillaryMessage::ScmRights(received_descriptors) = message {
+                descriptors.extend(received_descriptors);
             }
         }
         Ok((Frame::decode(&body[..])?, descriptors))
     }
 
+    /// Receives the next frame, which must be of this step. Otherwise the error is the frame's text.
     pub(super) fn expect(&self, step: Step) -> io::Result<Frame> {
         match self.receive()? {
             (frame, _) if frame.step() == step => Ok(frame),
@@ -136,14 +139,14 @@ impl Channel {
         }
     }
 
-    /// The sender keeps its own descriptors.
+    /// Sends the sockets, and then the verdicts. The sender keeps its own descriptors.
     pub(super) fn send_sockets(&self, parked: &Parked) -> io::Result<()> {
-        for some in parked.sockets.chunks(SOCKETS_PER_FRAME) {
+        for batch in parked.sockets.chunks(SOCKETS_PER_FRAME) {
             let frame = Frame {
-                sockets: some.iter().map(|(socket, _)| socket.clone()).collect(),
+                sockets: batch.iter().map(|(socket, _)| socket.clone()).collect(),
                 ..Step::Sockets.into()
             };
-            let descriptors = some.iter().flat_map(|(_, descriptors)| descriptors);
+            let descriptors = batch.iter().flat_map(|(_, descriptors)| descriptors);
             self.send(&frame, &Vec::from_iter(descriptors.map(OwnedFd::as_fd)))?;
         }
         let last = Frame {
@@ -163,8 +166,8 @@ impl Channel {
             }
             let mut descriptors = descriptors.into_iter();
             for socket in frame.sockets {
-                let own = descriptors.by_ref().take(socket.descriptors as usize).collect();
-                sockets.push((socket, own));
+                let its_descriptors = descriptors.by_ref().take(socket.descriptors as usize).collect();
+                sockets.push((socket, its_descriptors));
             }
         }
     }

@@ -1,4 +1,5 @@
-//! The two sides of an upgrade. The channel is the successor's standard input.
+//! The two sides of an upgrade: the old process and the new one. The channel between them is the new one's standard
+//! input.
 
 use std::io::{self, ErrorKind};
 use std::net::Shutdown;
@@ -12,7 +13,7 @@ use tokio::process::{Child, Command};
 use super::channel::{Channel, Frame, Step};
 use crate::outputs::forward::parked::Parked;
 
-/// Rises when an older release would harm the connections that this one hands over.
+/// The format of a handover. It rises when an older release would harm the connections that this one hands over.
 const FORMAT: u32 = 1;
 /// Longest wait for each step while the connections run.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -90,11 +91,12 @@ impl Successor {
             let Err(error) = sent.and_then(|()| channel.expect(Step::Taken)) else {
                 return Ok(());
             };
-            // This decides a race: either its answer is in the buffer now, or its write fails.
+            // The successor may be taking the sockets at this moment. The shutdown decides that race: either its answer
+            // is in the buffer now, or its write fails.
             let _ = channel.0.shutdown(Shutdown::Both);
             match channel.expect(Step::Taken) {
                 Ok(_) => Ok(()),
-                Err(said) if said.kind() == ErrorKind::Other => Err((parked, said)),
+                Err(reported) if reported.kind() == ErrorKind::Other => Err((parked, reported)),
                 Err(_) => Err((parked, error)),
             }
         };
@@ -168,6 +170,7 @@ impl Predecessor {
         blocking(&self.0, exchange).await
     }
 
+    /// Tells the predecessor that this process runs, and receives the sockets.
     pub(super) async fn take(&self) -> io::Result<Parked> {
         let exchange = |channel: &Channel| {
             channel.send(&Step::Started.into(), &[])?;

@@ -1,4 +1,4 @@
-//! The agents of one process, one after the other.
+//! Runs the agent of a router's process, and replaces it at each reload or upgrade.
 
 use std::io::{self, Read as _};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use pilothouse_ops::{Check, ReadySignal, ServiceStatus};
 /// Attempts to get the data directory back from another process, which takes up to a second each.
 const START_ATTEMPTS_MAX: usize = 30;
 const START_PAUSE: Duration = Duration::from_millis(100);
-/// More than a template may have.
+/// Most bytes of a template that are read to see whether it was edited. That is more than a template may have.
 const COMPARED_BYTES_MAX: u64 = 4 << 20;
 
 /// Why [`run_with_changes`] has failed.
@@ -38,6 +38,7 @@ pub enum RunError {
     Handover(#[from] io::Error),
 }
 
+/// An agent with its HTTP API and its configuration.
 struct Running {
     agent: Agent,
     http: HttpServer,
@@ -55,7 +56,7 @@ enum Transition {
     HandedOver(Box<Successor>, Vec<String>),
 }
 
-/// As [`crate::run`], and it carries out `changes`. After an upgrade it never returns.
+/// Like [`crate::run`], but it also carries out `changes`. After an upgrade it never returns.
 ///
 /// # Errors
 /// [`RunError`]
@@ -113,15 +114,16 @@ pub async fn run_with_changes(
     Ok(())
 }
 
-/// Follows the agent that runs.
+/// A status for the service manager that always comes from the agent which runs now.
 fn latest(status: &Arc<Mutex<ServiceStatus>>) -> ServiceStatus {
-    let (alive, line) = (status.clone(), status.clone());
+    let for_liveness = status.clone();
+    let for_line = status.clone();
     ServiceStatus {
         alive: Check {
-            run: Arc::new(move || (alive.lock().alive.run)()),
+            run: Arc::new(move || (for_liveness.lock().alive.run)()),
             ..status.lock().alive.clone()
         },
-        status: Arc::new(move || (line.lock().status)()),
+        status: Arc::new(move || (for_line.lock().status)()),
     }
 }
 
@@ -137,8 +139,11 @@ impl Running {
     async fn begin(mut agent: Agent, config: RouterConfig, parked: Parked) -> Self {
         let mut warnings = agent.forwarders.start(parked);
         let http = HttpServer::start(&agent, config.http.clone()).await;
-        let taken = config.http.as_ref().filter(|_| http.has_failed);
-        warnings.extend(taken.map(|at| format!("the HTTP API cannot listen at {at}")));
+        if let Some(at) = &config.http
+            && http.has_failed
+        {
+            warnings.push(format!("the HTTP API cannot listen at {at}"));
+        }
         Self {
             warnings,
             http,
@@ -155,7 +160,8 @@ impl Running {
         self.agent.stop_except_forwarders().await
     }
 
-    /// The next agent starts from the disk, and would cut the connections to addresses that an older list lacks.
+    /// Checks that the list in use is saved. The next agent starts from the disk, and would cut the connections to
+    /// addresses that an older list lacks.
     async fn check_saved(&self) -> Result<(), String> {
         let keeper = self.agent.keeper.borrow().clone();
         if let Some(keeper) = keeper {
@@ -164,7 +170,10 @@ impl Running {
         let held = self.agent.lists().borrow().as_ref().map(|held| held.list.version());
         let saved = list_store::newest(&self.config.data_dir).map(|saved| saved.held.list.version());
         let reason = "the list in use is not saved: give the data directory free space and write access, and try again";
-        (held.is_none() || saved >= held).then_some(()).ok_or(reason.to_owned())
+        if held.is_some() && saved < held {
+            return Err(reason.to_owned());
+        }
+        Ok(())
     }
 
     /// Fails if the next agent would serve less than intended. Returns warnings for the operator.
@@ -178,6 +187,7 @@ impl Running {
     }
 
     async fn reload(self, mut config: RouterConfig) -> Result<Transition, AgentError> {
+        // These settings need a restart.
         config.id = self.config.id.clone();
         config.data_dir.clone_from(&self.config.data_dir);
         config.log = self.config.log.clone();
@@ -259,16 +269,24 @@ fn id_and_directory(config: &RouterConfig) -> String {
 }
 
 fn sources(config: &RouterConfig) -> Vec<Option<Vec<u8>>> {
-    let read = |source: &TemplateSource| {
-        let TemplateSource::File(path) = source else {
-            return None;
-        };
-        let mut bytes = Vec::new();
-        let read = open_regular(path)
-            .ok()?
-            .take(COMPARED_BYTES_MAX)
-            .read_to_end(&mut bytes);
-        read.ok().map(|_| bytes)
+    config
+        .output
+        .template
+        .iter()
+        .map(|template| read_source(&template.source))
+        .collect()
+}
+
+/// The content of a template's file; `None` for a built-in template, or a file that cannot be read.
+fn read_source(source: &TemplateSource) -> Option<Vec<u8>> {
+    let TemplateSource::File(path) = source else {
+        return None;
     };
-    config.output.template.iter().map(|one| read(&one.source)).collect()
+    let mut bytes = Vec::new();
+    open_regular(path)
+        .ok()?
+        .take(COMPARED_BYTES_MAX)
+        .read_to_end(&mut bytes)
+        .ok()?;
+    Some(bytes)
 }

@@ -66,8 +66,10 @@ pub(super) fn routes(
 }
 
 /// `/api/v1/conditions`: what is wrong at the moment, with hints.
-pub(super) fn conditions(own: Events) -> Router {
-    let show = async move || Json(events::conditions(&own.active_conditions(), own.instance(), "router").events);
+pub(super) fn conditions(router_events: Events) -> Router {
+    let show = async move || {
+        Json(events::conditions(&router_events.active_conditions(), router_events.instance(), "router").events)
+    };
     Router::new().route("/api/v1/conditions", get(show))
 }
 
@@ -97,8 +99,8 @@ fn is_local(authority: &str) -> bool {
     })
 }
 
-/// The checks of `/readyz`. A router is ready as soon as it holds a saved list and its outputs work, even if no controller is reachable: its
-/// data plane can work with that.
+/// The checks of `/readyz`. A router is ready as soon as it holds a saved list and its outputs work, even if no
+/// controller is reachable: its data plane can work with that.
 pub(super) fn checks(status: &watch::Receiver<AgentStatus>) -> Vec<Check> {
     let check = |name, run: fn(&AgentStatus) -> Result<(), String>| {
         let status = status.clone();
@@ -111,11 +113,15 @@ pub(super) fn checks(status: &watch::Receiver<AgentStatus>) -> Vec<Check> {
     ]
 }
 
-/// An output that is still busy with a newer list counts as working.
+/// Checks that every output has applied a list and has no error. One that is still busy with a newer list counts as
+/// working.
 fn outputs_work(status: &AgentStatus) -> Result<(), String> {
     let mut outputs = status.outputs.iter();
     let failing = outputs.find(|output| output.error.is_some() || output.applied.is_none());
-    failing.map_or(Ok(()), |one| Err(format!("output.{}: {}", one.output, one.problem())))
+    match failing {
+        Some(output) => Err(format!("output.{}: {}", output.output, output.problem())),
+        None => Ok(()),
+    }
 }
 
 fn holds_list(status: &AgentStatus) -> Result<(), String> {
@@ -137,11 +143,11 @@ fn is_saved(status: &AgentStatus) -> Result<(), String> {
     if status.saved { Ok(()) } else { Err(reason.to_owned()) }
 }
 
-async fn show_status(State(followed): State<AgentWatches>) -> Json<AgentStatus> {
-    Json(followed.status.borrow().clone())
+async fn show_status(State(agent): State<AgentWatches>) -> Json<AgentStatus> {
+    Json(agent.status.borrow().clone())
 }
 
-async fn show_controllers(State(mut followed): State<AgentWatches>, Query(query): Query<ListQuery>) -> Response {
+async fn show_controllers(State(mut agent): State<AgentWatches>, Query(query): Query<ListQuery>) -> Response {
     if let Some(after) = query.after {
         let parts = after.split_once('.');
         let Some(after) = parts.and_then(|(epoch, index)| Some((epoch.parse().ok()?, index.parse().ok()?))) else {
@@ -151,23 +157,21 @@ async fn show_controllers(State(mut followed): State<AgentWatches>, Query(query)
             )
                 .into_response();
         };
-        let Ok(_place) = followed.waiting.try_acquire() else {
+        let Ok(_place) = agent.waiting.try_acquire() else {
             return (StatusCode::TOO_MANY_REQUESTS, "too many requests wait for a list\n").into_response();
         };
         let is_newer = |held: &HeldList| (held.list.version().epoch.get(), held.list.version().index) > after;
-        let newer = followed.lists.wait_for(|held| held.as_ref().is_some_and(is_newer));
+        let newer = agent.lists.wait_for(|held| held.as_ref().is_some_and(is_newer));
         drop(tokio::time::timeout(WAIT_TIMEOUT, newer).await);
     }
-    let held = followed.lists.borrow().clone();
+    let held = agent.lists.borrow().clone();
     let Some(held) = held else {
         return (StatusCode::NOT_FOUND, "no list is held yet\n").into_response();
     };
-    let mut list = ListView::in_zone(&held, followed.zone.as_ref());
-    followed
-        .verdicts
-        .borrow()
-        .iter()
-        .for_each(|view| list.add_verdicts(view));
+    let mut list = ListView::in_zone(&held, agent.zone.as_ref());
+    if let Some(view) = &*agent.verdicts.borrow() {
+        list.add_verdicts(view);
+    }
     Json(list).into_response()
 }
 

@@ -79,12 +79,15 @@ impl ApiListener {
         service: pilothouse_ops::HttpService,
         tasks: &SideTasks,
     ) {
-        let (first, listening) = (Mutex::new(first), Arc::new(self));
+        let first = Mutex::new(first);
+        let listening = Arc::new(self);
         let serve = || {
-            // Empty after a panic, because the listener was closed with its task.
+            // This is `None` after a panic, because the listener was closed with its task.
             let first = first.lock().take();
-            let (listening, service) = (Arc::clone(&listening), service.clone());
-            let (stop, random) = (tasks.stop.clone(), Arc::clone(&tasks.random));
+            let listening = Arc::clone(&listening);
+            let service = service.clone();
+            let stop = tasks.stop.clone();
+            let random = Arc::clone(&tasks.random);
             async move {
                 let listener = match first {
                     Some(listener) => Some(listener),

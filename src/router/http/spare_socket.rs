@@ -1,4 +1,5 @@
-//! The socket of the HTTP API for the time in which its file cannot be created, as on a read-only disk.
+//! A spare socket for the HTTP API, for the time in which the file of its usual socket cannot be created, as on a
+//! read-only disk.
 //!
 //! It is in the abstract namespace, which needs no disk and has no permissions. So each side checks the other's user.
 
@@ -44,7 +45,8 @@ pub async fn connect_to_socket(path: &Path) -> io::Result<UnixStream> {
     }
 }
 
-/// Any user can take the name, so the listener must be one who could have created the file.
+/// Connects to the spare socket. Any user can take its name, so the listener must be a user who could have created the
+/// file.
 async fn connect_to_spare(path: &Path) -> Option<UnixStream> {
     let stream = UnixStream::connect(name(path).ok()?).await.ok()?;
     let listener = stream.peer_cred().ok()?.uid();

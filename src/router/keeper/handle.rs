@@ -67,6 +67,7 @@ pub(super) enum Request {
         detail: String,
     },
     Registered(RegistrationId),
+    /// Asks only for a sign of life.
     Answer(oneshot::Sender<()>),
     #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
     Repair(oneshot::Sender<()>),

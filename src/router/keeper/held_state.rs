@@ -1,4 +1,4 @@
-//! What a router holds, and how offers and contacts with controllers change it. Pure.
+//! What a router holds, and how offers and contacts with controllers change it. Nothing here does I/O.
 
 use std::collections::BTreeSet;
 
@@ -52,13 +52,12 @@ impl HeldState {
             ..Held::default()
         };
         let previous = previous.map(|previous| previous.held);
-        let (trust, reserve) = (loaded.trust, loaded.reserve);
         Self {
             held,
             current,
             previous,
-            trust,
-            reserve,
+            trust: loaded.trust,
+            reserve: loaded.reserve,
             source,
             seeds,
             last_resort: false,
@@ -75,7 +74,8 @@ impl HeldState {
             return (self, false);
         }
         // Without a list, the cluster may come from the configuration only.
-        (self.trust.cluster, self.held.cluster) = (earlier.trust.cluster, earlier.trust.cluster);
+        self.trust.cluster = earlier.trust.cluster;
+        self.held.cluster = earlier.trust.cluster;
         let version = |state: &Self| state.held.list.as_ref().map(|held| held.floor().place());
         let floor = |state: &Self| state.trust.floor.map(|floor| floor.place());
         if version(&self) < version(earlier) {
@@ -83,7 +83,8 @@ impl HeldState {
         }
         let lags = floor(&self) < floor(earlier);
         if lags {
-            (self.trust.floor, self.held.floor) = (earlier.trust.floor, earlier.trust.floor);
+            self.trust.floor = earlier.trust.floor;
+            self.held.floor = earlier.trust.floor;
         }
         (self, lags)
     }
@@ -119,7 +120,9 @@ impl HeldState {
             cluster: self.trust.cluster,
             ..Trust::default()
         };
-        (self.held.floor, self.held.retired, self.held.cosigned) = (None, BTreeSet::new(), None);
+        self.held.floor = None;
+        self.held.retired = BTreeSet::new();
+        self.held.cosigned = None;
     }
 
     /// Handles contact with a controller. A member of the newest list that responds at its listed address confirms the
@@ -131,12 +134,11 @@ impl HeldState {
         };
         let member = from.id.filter(|id| self.is_member(from.cluster, *id));
         let list = current.held.list.clone();
-        let where_listed = |id| {
-            list.get(id)
-                .is_some_and(|member| member.endpoints.contains(&from.endpoint))
-        };
-        let vouched = current.held.is_cosigned() || member != current.offered_by;
-        if !vouched || !member.is_some_and(where_listed) {
+        let is_at_listed_address = member
+            .and_then(|id| list.get(id))
+            .is_some_and(|listed| listed.endpoints.contains(&from.endpoint));
+        let can_confirm = current.held.is_cosigned() || member != current.offered_by;
+        if !can_confirm || !is_at_listed_address {
             return false;
         }
         let cleared = !self.reserve.is_empty();

@@ -66,7 +66,8 @@ impl Verifier {
     /// Verifies signatures against the certificate authorities that the store trusts for controllers at the time of the
     /// offer. Without a store, no signature is valid.
     pub fn by(store: impl Fn() -> Option<CredentialStore> + Send + Sync + 'static) -> Self {
-        let (store, throttle) = (Arc::new(store), LogThrottle::new());
+        let store = Arc::new(store);
+        let throttle = LogThrottle::new();
         let current = store.clone();
         let verify = Self::new(move |list, endorsements| {
             let Some(store) = current() else { return BTreeSet::new() };
@@ -96,7 +97,9 @@ impl Verifier {
 /// The first endorsement of each controller, for as many as a list can have. Each costs a verification.
 fn one_of_each(endorsements: &[Endorsement]) -> Vec<pilothouse_tls::endorsement::Endorsement> {
     let mut seen = BTreeSet::new();
-    let first = endorsements.iter().filter(|one| seen.insert(one.controller_id));
+    let first = endorsements
+        .iter()
+        .filter(|endorsement| seen.insert(endorsement.controller_id));
     first.take(CONTROLLERS_MAX).filter_map(endorsement_from_wire).collect()
 }
 
@@ -118,7 +121,7 @@ impl Keeper {
         matches!(verdict, Verdict::Adopt(_)).then_some(verdict)
     }
 
-    /// The floor no longer applies, because an operator has the router adopt `next`. The held list stays in use until then.
+    /// Drops the floor, because an operator has the router adopt `next`. The held list stays in use until then.
     pub(super) fn forget_history(&mut self, next: &HeldList, from: Offerer) {
         self.telemetry.events.raise(Event::TrustReset {
             before: self.state.version_text(),

@@ -5,17 +5,18 @@
 //! offer -> decide -> save -> publish -> answer (Ack or Nack)
 //! ```
 //!
-//! `held_state` is the pure half: what is held and how it changes. This module adds the disk and the channels.
+//! `held_state` is the pure half: what is held and how it changes. This module adds the queue and the channels,
+//! `offers` handles each offer, and `saving` writes to the disk.
 
 mod handle;
 mod held_state;
 mod judging;
 #[cfg(test)]
 pub(crate) mod model;
+mod offers;
 mod saving;
 mod verdict_log;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,18 +32,15 @@ use handle::Request;
 use judging::{AdoptionLimiter, MemberContacts};
 use saving::{PendingSave, SAVE_MAX, Saving};
 
-use super::list_store::{Disk, Generation, ListStore, QuarantinedFile, SavedState};
+use super::list_store::{Disk, ListStore, QuarantinedFile, SavedState};
 use crate::candidates::KnownControllers;
 use crate::reporting::status::{HeldStatus, Source};
 use crate::reporting::telemetry::{Telemetry, chain};
 use crate::session_registry::SessionRegistry;
-use pilothouse_domain::acceptance::{self, Content, HeldList, LATEST_TIME_S_MIN, Offer, Offerer, Refusal, Verdict};
+use pilothouse_domain::acceptance::{HeldList, Refusal};
 use pilothouse_domain::controller_list::ListVersion;
-use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_ops::events::{Event, Kind, Subject};
-use pilothouse_proto::router::ListUpdate;
-use pilothouse_rpc::list_codec;
 
 /// Capacity of the keeper's queue. Sessions wait while it is full.
 pub const QUEUE_MAX: usize = 64;
@@ -72,12 +70,14 @@ pub struct Keeper {
     registry: Arc<SessionRegistry>,
     random: Arc<dyn Fn() -> u32 + Send + Sync>,
     requests: mpsc::Receiver<Request>,
+    /// The save that has failed, and is to be repeated.
     unsaved: Option<PendingSave>,
     /// Version and time of the last adoption in this process.
     adopted: Option<(ListVersion, Instant)>,
     verifier: Verifier,
     adoptions: AdoptionLimiter,
     contacts: MemberContacts,
+    /// Whether operators may make this router accept a list that it refuses otherwise.
     trust_resets: bool,
 }
 
@@ -93,17 +93,16 @@ impl Keeper {
         random: Arc<dyn Fn() -> u32 + Send + Sync>,
     ) -> (Self, KeeperHandle) {
         let (sender, requests) = mpsc::channel(QUEUE_MAX);
-        loaded
-            .set_aside
-            .iter()
-            .for_each(|file| report_set_aside(&telemetry, file));
+        for file in &loaded.set_aside {
+            report_set_aside(&telemetry, file);
+        }
         let read_only = loaded.read_only.take();
-        let lost = loaded.trust.floor.is_some() || !loaded.set_aside.is_empty();
+        let has_lost_list = loaded.trust.floor.is_some() || !loaded.set_aside.is_empty();
         let state = HeldState::from_loaded(loaded, seeds);
         // An earlier keeper in this process may have adopted a list that it could not save.
         let last = published.last.borrow().clone();
         let (state, lags) = state.resumed(last.as_deref());
-        report_start(&telemetry, &state, lost);
+        report_start(&telemetry, &state, has_lost_list);
         if let Some(why) = &read_only {
             telemetry.events.raise(Event::NotSaved { message: chain(why) });
         }
@@ -149,7 +148,10 @@ impl Keeper {
             tokio::select! {
                 request = self.requests.recv() => match request {
                     Some(request) => self.handle(request).await,
-                    None => return self.repair().await,
+                    None => {
+                        self.repair().await;
+                        return;
+                    }
                 },
                 Some(()) = OptionFuture::from(save_again.map(sleep_until)) => self.save().await,
                 _ = check.tick() => {
@@ -167,189 +169,50 @@ impl Keeper {
                 // The session may have ended meanwhile. An adopted list stays adopted.
                 let _ = reply.send(answer);
             }
-            Request::RefuseIfBad { update, from, reply } => _ = reply.send(self.refuse_if_bad(&update, &from)),
-            Request::Heard(from) => {
-                if let Some(member) = from.id.filter(|id| self.state.is_member(from.cluster, *id)) {
-                    self.contacts.heard(member, Instant::now());
-                }
-                if self.state.is_confirmed_by(&from) {
-                    self.resolve_fallback();
-                }
-                let retired = self.state.trust.retired.len();
-                if self.state.contact(&from) {
-                    tracing::info!(endpoint = %from.endpoint, "the newest list is confirmed; forgetting the former controllers");
-                    if self.state.trust.retired.len() == retired {
-                        self.save_reserve().await;
-                    } else {
-                        self.save().await;
-                    }
-                    self.publish();
-                }
+            Request::RefuseIfBad { update, from, reply } => {
+                let refusal = self.refuse_if_bad(&update, &from);
+                let _ = reply.send(refusal);
             }
+            Request::Heard(from) => self.note_contact(&from).await,
             Request::Registered(registered) => self.save_registration(registered).await,
-            // The caller may have given up waiting.
-            Request::Answer(reply) => _ = reply.send(()),
+            Request::Answer(reply) => {
+                // The caller may have given up waiting.
+                let _ = reply.send(());
+            }
             Request::Repair(reply) => {
                 self.repair().await;
                 let _ = reply.send(());
             }
-            Request::Unreadable { from, detail } => _ = self.refuse(&from, &Refusal::Undecodable { detail }),
-        }
-    }
-
-    fn decide(&mut self, offer: &Offer, member_answers: bool) -> Verdict {
-        self.state.held.member_answers = member_answers;
-        self.state.held.latest_time_s = Some(self.latest_time_s());
-        self.state.held.retired.clone_from(&self.state.trust.retired);
-        acceptance::decide(&self.state.held, offer)
-    }
-
-    fn refuse_if_bad(&mut self, update: &ListUpdate, from: &SessionPeer) -> Option<Answer> {
-        if update.reset_trust && self.trust_resets {
-            return None;
-        }
-        let offer = self.read(update, from);
-        // The search that asks is still finding out whether any member responds.
-        let Verdict::Refuse(refusal) = self.decide(&offer, false) else {
-            return None;
-        };
-        let late = self.refuse(from, &refusal);
-        Some(Answer::Nack { refusal, late })
-    }
-
-    async fn judge(&mut self, update: ListUpdate, from: SessionPeer) -> Answer {
-        let offer = self.read(&update, &from);
-        let member_answers = self
-            .registry
-            .member_answers(|cluster, id| self.state.is_member(cluster, id));
-        let mut verdict = self.decide(&offer, member_answers);
-        let reset = update.reset_trust && self.trust_resets && matches!(verdict, Verdict::Refuse(_));
-        if reset && let Some(fresh) = self.decide_without_history(&offer) {
-            verdict = fresh;
-        }
-        let is_unsigned = matches!(&verdict, Verdict::Adopt(held) if held.rank == Rank::Unsigned);
-        if is_unsigned && self.adoptions.take(&from, Instant::now()).is_err() {
-            verdict = Verdict::Refuse(Refusal::TooOften { from: offer.from });
-        }
-        verdict_log::accepted(&from, &verdict, self.state.held.list.as_ref());
-        match verdict {
-            Verdict::Adopt(held) => {
-                if reset {
-                    self.forget_history(&held, offer.from);
-                }
-                self.adopt(update, held, &from).await;
-                self.state.acknowledged()
-            }
-            Verdict::Merge(hints) => {
-                tracing::info!(from = %from.endpoint, hints = hints.len(), "added addresses of a protocol 1 offer");
-                self.state.held.hints = hints;
-                self.telemetry.merged();
-                self.publish();
-                Answer::Ack {
-                    version: None,
-                    digest: list_codec::digest(&update.list),
-                    rank: Rank::Unsigned,
-                }
-            }
-            Verdict::Unchanged => {
-                self.telemetry.unchanged();
-                match offer.content {
-                    Content::Structured { .. } => {
-                        if from.id.is_some_and(|id| self.state.is_member(from.cluster, id)) {
-                            self.resolve_fallback();
-                        }
-                        self.state.acknowledged()
-                    }
-                    _ => Answer::Ack {
-                        version: None,
-                        digest: list_codec::digest(&update.list),
-                        rank: Rank::Unsigned,
-                    },
-                }
-            }
-            Verdict::Refuse(refusal) => {
-                let late = self.refuse(&from, &refusal);
-                Answer::Nack { refusal, late }
+            Request::Unreadable { from, detail } => {
+                self.refuse(&from, &Refusal::Undecodable { detail });
             }
         }
     }
 
-    async fn adopt(&mut self, update: ListUpdate, mut held: HeldList, from: &SessionPeer) {
-        let list = list_codec::with_services(Arc::unwrap_or_clone(held.list), &update.list);
-        held.list = Arc::new(match &self.state.held.list {
-            Some(before) => list.after(&before.list),
-            None => list,
-        });
-        let before = self.state.held.list.as_ref().map(|before| before.list.version());
-        let recovered = before.filter(|before| before.epoch < held.list.version().epoch);
-        let returned = from.id.filter(|id| self.state.trust.retired.contains(id));
-        self.adopted = Some((held.list.version(), Instant::now()));
-        self.state.adopt(Generation {
-            held,
-            protocol: from.protocol,
-            bytes: update.list,
-            adopted_ms: self.disk.now_ms(),
-            offered_by: from.id,
-        });
-        self.telemetry.adopted();
-        self.unsaved = None;
-        self.save().await;
-        self.publish();
-        let version = self.state.version_text();
-        tracing::info!(from = %from.endpoint, %version, "adopted a controller list");
-        if let Some(before) = recovered {
-            self.telemetry.events.raise(Event::Recovered {
-                before: before.to_string(),
-                version: version.clone(),
-            });
+    /// Handles contact with a controller, which may confirm the newest list.
+    async fn note_contact(&mut self, from: &SessionPeer) {
+        if let Some(member) = from.id
+            && self.state.is_member(from.cluster, member)
+        {
+            self.contacts.heard(member, Instant::now());
         }
-        if let Some(controller) = returned {
-            self.telemetry
-                .events
-                .raise(Event::ControllerReturned { controller, version });
+        if self.state.is_confirmed_by(from) {
+            self.resolve_fallback();
         }
-        self.resolve_fallback();
-    }
-
-    /// Converts an update for [`acceptance::decide`]. A session's encoding is agreed in its hello. Another one is
-    /// rejected, so that a structured list cannot evade the rules by posing as protocol 1, or the other way round.
-    fn read(&self, update: &ListUpdate, from: &SessionPeer) -> Offer {
-        let held = &self.state.held;
-        // The ids of another cluster's controllers are meaningless here.
-        let id = from
-            .id
-            .filter(|_| held.cluster.is_none() || from.cluster == held.cluster);
-        let offerer = id.map_or(Offerer::Unidentified, Offerer::Controller);
-        if update.protocol != from.protocol.get() {
-            let (found, agreed) = (update.protocol, from.protocol);
-            let detail = format!("the list has encoding {found}, but the session uses protocol {agreed}");
-            let (encoded_bytes, content) = (update.list.len(), Content::Undecodable { detail });
-            return Offer {
-                from: offerer,
-                encoded_bytes,
-                content,
-                signers: BTreeSet::new(),
-            };
+        let retired_before = self.state.trust.retired.len();
+        if !self.state.contact(from) {
+            return;
         }
-        // Every session offers the held list. If a majority signed it, its signatures are not verified again.
-        let known = held.list.as_ref().is_some_and(|held| {
-            held.rank == Rank::Majority && held.digest.same_content(&list_codec::digest(&update.list)) == Some(true)
-        });
-        let signers = if known {
-            BTreeSet::new()
+        tracing::info!(endpoint = %from.endpoint, "the newest list is confirmed; forgetting the former controllers");
+        if self.state.trust.retired.len() == retired_before {
+            self.save_reserve().await;
         } else {
-            self.verifier.signers(update)
-        };
-        list_codec::offer(update, offerer, signers)
+            self.save().await;
+        }
+        self.publish();
     }
 
-    /// The latest time known to this router. Its clock may be far behind, but the held list was adopted before now.
-    fn latest_time_s(&self) -> u64 {
-        let adopted_ms = self.state.current.as_ref().map_or(0, |current| current.adopted_ms);
-        let own_s = self.disk.now_ms().max(adopted_ms) / 1_000;
-        own_s.max(self.verifier.now_s()).max(LATEST_TIME_S_MIN)
-    }
-
+    /// Decides whether removed controllers are tried as well, because too few members of the held list respond.
     fn check_members(&mut self) {
         let Some(list) = self.state.held.list.as_ref().map(|held| held.list.clone()) else {
             return;
@@ -375,29 +238,6 @@ impl Keeper {
         for kind in [Kind::FellBack, Kind::RunningOnSeeds] {
             self.telemetry.events.resolve(kind, &Subject::Itself);
         }
-    }
-
-    /// Reports a refused offer. Returns whether it was only late.
-    fn refuse(&self, from: &SessionPeer, refusal: &Refusal) -> bool {
-        verdict_log::refused(from, refusal);
-        let late = self
-            .adopted
-            .is_some_and(|(version, at)| refusal.is_late(version, at.elapsed()));
-        let at = from.endpoint.to_string();
-        let from = from.id.map_or_else(
-            || Subject::Address(at.clone()),
-            |id| Subject::Controller(id.to_string()),
-        );
-        self.telemetry.refused(refusal.code());
-        self.telemetry.events.raise(Event::OfferRefused {
-            from,
-            at,
-            late,
-            reason: refusal.code(),
-            message: refusal.to_string(),
-            hint: refusal.hint(),
-        });
-        late
     }
 
     fn publish(&self) {
@@ -444,7 +284,7 @@ fn report_set_aside(telemetry: &Telemetry, file: &QuarantinedFile) {
     });
 }
 
-fn report_start(telemetry: &Telemetry, state: &HeldState, lost: bool) {
+fn report_start(telemetry: &Telemetry, state: &HeldState, has_lost_list: bool) {
     let version = state.version_text();
     match state.source {
         Source::Newest => tracing::info!(%version, "starting from the newest saved list"),
@@ -453,8 +293,8 @@ fn report_start(telemetry: &Telemetry, state: &HeldState, lost: bool) {
             message: format!("the newest saved list is unusable; using version {version}"),
         }),
         Source::Seeds => telemetry.events.raise(Event::RunningOnSeeds {
-            first: !lost,
-            message: if lost {
+            first: !has_lost_list,
+            message: if has_lost_list {
                 "no saved list is usable; using the configured seeds".into()
             } else {
                 "no list was saved yet; using the configured seeds".into()

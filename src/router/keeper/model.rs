@@ -1,9 +1,10 @@
-//! Exhaustive search for ways to mislead a router, over the functions that judge, hold and publish lists.
+//! Searches exhaustively for ways to mislead a router, over the functions that judge, hold and publish lists. This is a
+//! test.
 //!
-//! In the first search, the third of the three founding controllers lies. It offers every list that it can make up, unsigned or with its
-//! own signature, and every signed list of the past with any subset of its signatures. Meanwhile the cluster removes
-//! it, shrinks to one voter, grows again, and is restored and recovered. The router restarts and loses one of its
-//! files.
+//! In the first search, the third of the three founding controllers lies. It offers every list that it can make up,
+//! unsigned or with its own signature, and every signed list of the past with any subset of its signatures. Meanwhile
+//! the cluster removes it, shrinks to one voter, grows again, and is restored and recovered. The router restarts and
+//! loses one of its files.
 //!
 //! In the second, the cluster shrinks to the first controller, outlives the signatures of those that left, and grows
 //! again. Then that controller lies: it replays this history, signs alone, and uses the keys of the removed ones.
@@ -108,7 +109,7 @@ pub(crate) fn history() -> Vec<Era> {
 /// What an honest controller publishes after each change, including the intermediate lists.
 pub(crate) fn publications(history: &[Era]) -> Vec<Vec<Offered>> {
     let mut last: Option<Arc<Publication>> = None;
-    let mut all = Vec::new();
+    let mut publications = Vec::new();
     for era in history {
         let endorsement = |signer: &u64| Endorsement {
             controller: id(*signer),
@@ -124,17 +125,17 @@ pub(crate) fn publications(history: &[Era]) -> Vec<Vec<Offered>> {
             .unwrap();
         let next = Arc::new(next.after(before));
         let lists = next.bridge().iter().chain([&next]);
-        let signed = |one: &Arc<Publication>| {
-            let signers: Vec<u64> = one.held().signers.iter().map(|id| id.get()).collect();
+        let signed = |publication: &Arc<Publication>| {
+            let signers: Vec<u64> = publication.held().signers.iter().map(|id| id.get()).collect();
             Offered {
-                published: Some(one.held().clone()),
-                ..Offered::new(era.signers[0], &one.held().list, &signers)
+                published: Some(publication.held().clone()),
+                ..Offered::new(era.signers[0], &publication.held().list, &signers)
             }
         };
-        all.push(lists.map(signed).collect());
+        publications.push(lists.map(signed).collect());
         last = Some(next);
     }
-    all
+    publications
 }
 
 /// Lists that the lying controller makes up.
@@ -156,8 +157,8 @@ pub(crate) fn made_up() -> Vec<Offered> {
 
 /// A list of the past with subsets of its signatures, each with and without that of the lying controller.
 pub(crate) fn stale(era: &Era) -> Vec<Offered> {
-    let (signers, none) = (era.signers.as_slice(), &[][..]);
-    let parts = [none, &signers[..1], signers];
+    let signers = era.signers.as_slice();
+    let parts = [&[][..], &signers[..1], signers];
     let with_own = parts.map(|part| Offered::new(LIAR, &era.list, &[part, &[LIAR]].concat()));
     parts
         .map(|part| Offered::new(LIAR, &era.list, part))
@@ -168,49 +169,55 @@ pub(crate) fn stale(era: &Era) -> Vec<Offered> {
 
 /// A router, and the removals that two signers have told it of.
 #[derive(Clone)]
-struct Router(HeldState, BTreeSet<ControllerId>);
+struct Router {
+    state: HeldState,
+    removed: BTreeSet<ControllerId>,
+}
 
 impl Router {
     fn new() -> Self {
         let seeds = [1, 2, 3].map(|n| member(&n).router[0].clone()).to_vec();
-        Self(HeldState::from_loaded(SavedState::default(), seeds), BTreeSet::new())
+        Self {
+            state: HeldState::from_loaded(SavedState::default(), seeds),
+            removed: BTreeSet::new(),
+        }
     }
 
     /// The part of the state that influences later offers.
     fn key(&self) -> impl PartialEq + Debug {
         let held = self
-            .0
+            .state
             .held
             .list
             .as_ref()
             .map(|held| (held.digest, held.rank, &held.signers));
-        let offered_by = self.0.current.as_ref().and_then(|current| current.offered_by);
-        (held, offered_by, &self.0.trust, &self.1)
+        let offered_by = self.state.current.as_ref().and_then(|current| current.offered_by);
+        (held, offered_by, &self.state.trust, &self.removed)
     }
 
     fn digest(&self) -> Option<Digest> {
-        self.0.held.list.as_ref().map(|held| held.digest)
+        self.state.held.list.as_ref().map(|held| held.digest)
     }
 
     fn rank(&self) -> Rank {
-        self.0.trust.floor.map_or(Rank::Unsigned, |floor| floor.rank)
+        self.state.trust.floor.map_or(Rank::Unsigned, |floor| floor.rank)
     }
 
     /// Handles an offer as the keeper does.
     fn receives(&mut self, offered: &Offered, member_answers: bool) {
-        let state = &mut self.0;
+        let state = &mut self.state;
         state.held.member_answers = member_answers && state.held.list.is_some();
         state.held.retired.clone_from(&state.trust.retired);
         let before = state.trust.floor.map(|floor| floor.place());
-        let (from, mut is_cosigned) = (id(offered.from), false);
+        let from = id(offered.from);
+        let mut is_cosigned = false;
         if let Verdict::Adopt(held) = acceptance::decide(&state.held, &offered.offer) {
             is_cosigned = held.is_cosigned();
-            self.1.extend(held.list.retired().iter().filter(|_| is_cosigned));
-            let (protocol, bytes) = (ProtocolVersion::STRUCTURED, offered.bytes.clone());
+            self.removed.extend(held.list.retired().iter().filter(|_| is_cosigned));
             state.adopt(Generation {
                 held,
-                protocol,
-                bytes,
+                protocol: ProtocolVersion::STRUCTURED,
+                bytes: offered.bytes.clone(),
                 adopted_ms: 0,
                 offered_by: Some(from),
             });
@@ -230,15 +237,13 @@ impl Router {
 
     /// The router after a session with an honest controller, which sends nothing to one that it takes to be ahead.
     fn led(&self, lists: &[Offered]) -> Self {
-        let (newest, mut led) = (
-            lists.last().and_then(|last| last.published.as_ref()).unwrap(),
-            self.clone(),
-        );
+        let newest = lists.last().and_then(|last| last.published.as_ref()).unwrap();
+        let mut led = self.clone();
         let is_ahead = |held: &HeldList| {
             let version = held.held_version();
             version.is_ahead_of(&newest.held_version()) && !newest.may_replace(&version, held.signers.len())
         };
-        if !self.0.held.list.as_ref().is_some_and(is_ahead) {
+        if !self.state.held.list.as_ref().is_some_and(is_ahead) {
             lists.iter().for_each(|list| led.receives(list, true));
         }
         led
@@ -256,8 +261,8 @@ impl Router {
 
     /// Restarts the router without one of its files.
     fn restarts(&self, without_list: bool) -> Self {
-        let (current, mut trust) = (self.0.current.clone(), self.0.trust.clone());
-        let current = current.filter(|_| !without_list);
+        let current = self.state.current.clone().filter(|_| !without_list);
+        let mut trust = self.state.trust.clone();
         if !without_list {
             trust = Default::default();
             current.iter().for_each(|current| trust.raise(current));
@@ -267,13 +272,20 @@ impl Router {
             trust,
             ..SavedState::default()
         };
-        let removed = if without_list { self.1.clone() } else { BTreeSet::new() };
-        Self(HeldState::from_loaded(loaded, self.0.seeds.clone()), removed)
+        let removed = if without_list {
+            self.removed.clone()
+        } else {
+            BTreeSet::new()
+        };
+        Self {
+            state: HeldState::from_loaded(loaded, self.state.seeds.clone()),
+            removed,
+        }
     }
 
     /// Whether the router can connect to this controller after a long time without others.
     fn finds(&self, controller: u64) -> bool {
-        let mut known = self.0.known();
+        let mut known = self.state.known();
         known.last_resort = true;
         let at = &member(&controller).router[0];
         known
@@ -285,7 +297,8 @@ impl Router {
 
 /// Visits every state that `step` and the passing of the eras lead to. Returns their number.
 fn search(eras: usize, step: impl Fn(&Router, usize) -> Vec<Router>) -> usize {
-    let (mut queue, mut seen) = (VecDeque::from([(Router::new(), 0)]), HashSet::new());
+    let mut queue = VecDeque::from([(Router::new(), 0)]);
+    let mut seen = HashSet::new();
     while let Some((router, now)) = queue.pop_front() {
         let later = (now + 1 < eras).then(|| (router.clone(), now + 1));
         let mut next = step(&router, now);
@@ -315,16 +328,17 @@ fn one_lying_controller_cannot_mislead_or_isolate_a_router() {
     let states = search(history.len(), |router, now| {
         if router.rank() == Rank::Majority {
             let held = router.digest().is_none_or(|held| honest.contains(&held));
-            assert!(held, "it holds a false list: {:?}", router.0.held.list);
+            assert!(held, "it holds a false list: {:?}", router.state.held.list);
         }
         // Whatever the router holds, one honest member of the current list must be enough to correct it.
-        let (led, newest) = (router.led(&published[now]), published[now].last().map(Offered::digest));
+        let led = router.led(&published[now]);
+        let newest = published[now].last().map(Offered::digest);
         if history[now].wins {
             assert_eq!(
                 led.digest(),
                 newest,
                 "era {now}: refused because of {:?}",
-                router.0.held
+                router.state.held
             );
             assert!(
                 led.finds(history[now].signers[0]),
@@ -351,7 +365,8 @@ fn former_sole_voter_wins_neither_by_replays_nor_with_removed_keys() {
         era(1, 10, &[1, 5, 6], &[2, 3, 4], &[5, 6], true),
         era(1, 11, &[1, 5, 6], &[2, 3, 4, 7], &[5, 6], true),
     ];
-    let (published, lies_from) = (publications(&history), 5);
+    let published = publications(&history);
+    let lies_from = 5;
     let honest: HashSet<Digest> = published.iter().flatten().map(Offered::digest).collect();
     let mut lies = Vec::new();
     for (epoch, index) in [(1, 8), (1, 10), (2, 1)] {
@@ -362,28 +377,29 @@ fn former_sole_voter_wins_neither_by_replays_nor_with_removed_keys() {
     }
     let endless = Offered::new(1, &list(u32::MAX, 1, &[1, 3], &[]), &[1, 3]);
     let states = search(history.len(), |router, now| {
-        let held = router.0.held.list.as_ref();
+        let held = router.state.held.list.as_ref();
         let is_false = held.is_some_and(|held| !honest.contains(&held.digest));
         assert!(
             !(is_false && held.is_some_and(HeldList::is_cosigned)),
             "removed keys sign {held:?}"
         );
-        let (led, newest) = (router.led(&published[now]), published[now].last().map(Offered::digest));
+        let led = router.led(&published[now]);
+        let newest = published[now].last().map(Offered::digest);
         if history[now].wins || held.is_some_and(|held| held.list.sole_voter().is_some()) {
             assert_eq!(
                 led.digest(),
                 newest,
                 "era {now}: refused because of {:?}",
-                router.0.held
+                router.state.held
             );
         }
         let mut timed = router.clone();
-        timed.0.held.latest_time_s = Some(acceptance::LATEST_TIME_S_MIN);
+        timed.state.held.latest_time_s = Some(acceptance::LATEST_TIME_S_MIN);
         timed.receives(&endless, false);
         assert_eq!(timed.digest(), router.digest(), "no later list could pass this one");
 
         // Two keys mislead a router that cannot know better. So does the loss of its floor under a false list.
-        let is_known = |lie: &&Offered| lie.offer.signers.iter().skip(1).all(|key| router.1.contains(key));
+        let is_known = |lie: &&Offered| lie.offer.signers.iter().skip(1).all(|key| router.removed.contains(key));
         let tried = lies.iter().filter(is_known).chain(published[..=now].iter().flatten());
         let mut next = router.misled(tried.filter(|_| now >= lies_from));
         next.extend([led, router.restarts(true), Router::new()]);

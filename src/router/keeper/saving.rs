@@ -94,10 +94,9 @@ impl Keeper {
         let Some(loaded) = self.on_disk(ListStore::lock_again).await? else {
             return Ok(());
         };
-        loaded
-            .set_aside
-            .iter()
-            .for_each(|file| report_set_aside(&self.telemetry, file));
+        for file in &loaded.set_aside {
+            report_set_aside(&self.telemetry, file);
+        }
         let (state, _) = HeldState::from_loaded(loaded, self.state.seeds.clone()).resumed(Some(&self.state));
         self.state = state;
         tracing::info!(version = %self.state.version_text(), "the data directory is writable now");
@@ -109,7 +108,8 @@ impl Keeper {
         let Some(generation) = self.state.current.clone() else {
             return Ok(());
         };
-        let (trust, reserve) = (self.state.trust.clone(), self.state.reserve.clone());
+        let trust = self.state.trust.clone();
+        let reserve = self.state.reserve.clone();
         self.on_disk(move |store| store.save(&generation, &trust, &reserve))
             .await
     }
@@ -176,6 +176,7 @@ impl Keeper {
         }
     }
 
+    /// Takes the store for one operation. Fails while an earlier one still hangs.
     async fn borrow_directory(&mut self) -> Result<ListStore, SaveError> {
         match std::mem::replace(&mut self.saving, Saving::Lent) {
             Saving::Idle(store) => Ok(store),

@@ -18,6 +18,7 @@ use crate::sessions::nack;
 use pilothouse_domain::ids::{ClusterId, RouterId};
 use pilothouse_domain::negotiation::ProtocolVersion;
 use pilothouse_ops::events::{Events, Kind, Severity};
+use pilothouse_proto::router::ListUpdate;
 
 struct Fixture {
     keeper: Keeper,

@@ -13,7 +13,8 @@ fn list_span(from: &SessionPeer) -> Span {
     tracing::debug_span!("list", endpoint = %from.endpoint)
 }
 
-/// `held` is the list in use before the verdict. [`refused`] logs refusals, because not all of them are verdicts.
+/// Logs any verdict but a refusal. `held` is the list in use before the verdict. [`refused`] logs refusals, because not
+/// all of them are verdicts.
 pub(super) fn accepted(from: &SessionPeer, verdict: &Verdict, held: Option<&HeldList>) {
     let _span = list_span(from).entered();
     match verdict {

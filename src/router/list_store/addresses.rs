@@ -83,7 +83,8 @@ impl SavedAddresses {
     pub async fn follow(self, resolver: Resolver) {
         let mut remembered = resolver.watch_last_good();
         while remembered.changed().await.is_ok() {
-            let (saved, bytes) = (self.clone(), remembered.borrow_and_update().seal());
+            let saved = self.clone();
+            let bytes = remembered.borrow_and_update().seal();
             if let Ok(Err(error)) = tokio::task::spawn_blocking(move || saved.write(&bytes)).await {
                 tracing::warn!(%error, "cannot save the addresses of host names; will retry after the next change");
             }

@@ -18,7 +18,7 @@ const MAGIC: &[u8; 8] = b"PLTHROUT";
 /// The format version that this build writes, and the newest that it reads.
 const FORMAT: u16 = 1;
 const HEADER_BYTES: usize = 20;
-/// Largest file that is read. Several times a list at its size limit, and a limit for foreign files.
+/// Largest file that is read. It is several times a list at its size limit, and bounds what a foreign file can cost.
 pub(super) const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The kind of a file. The numbers are stored on disks: add new ones, never change any.
@@ -116,23 +116,23 @@ pub(super) fn open(kind: FileKind, bytes: &[u8]) -> Result<&[u8], FileDefect> {
             found: bytes.len(),
         });
     };
-    let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
-    let long = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
-    let format = word(10);
+    let u16_at = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
+    let u32_at = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
+    let format = u16_at(10);
     if format > FORMAT {
         return Err(FileDefect::NewerFormat { found: format });
     }
-    let expected = long(12) as usize;
+    let expected = u32_at(12) as usize;
     if payload.len() != expected {
         return Err(FileDefect::Length {
             expected: HEADER_BYTES + expected,
             found: bytes.len(),
         });
     }
-    if crc32c::crc32c_append(crc32c::crc32c(&header[..16]), payload) != long(16) {
+    if crc32c::crc32c_append(crc32c::crc32c(&header[..16]), payload) != u32_at(16) {
         return Err(FileDefect::Corrupt);
     }
-    if word(8) != kind as u16 {
+    if u16_at(8) != kind as u16 {
         return Err(FileDefect::WrongKind);
     }
     Ok(payload)

@@ -104,15 +104,11 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OpenError> {
         .ok()
         .and_then(Option::as_ref)
         .and_then(|trust| trust.cluster);
-    let mut list = |file: &str| -> Result<Option<Generation>, FileDefect> {
-        let list = read::<Generation>(dir, file)?;
-        list.as_ref().map_or(Ok(()), |list| same_cluster(trusted, list))?;
-        trusted = trusted.or(list.as_ref().map(|list| list.held.list.identity().cluster));
-        Ok(list)
-    };
-    let (current, previous) = (list(CURRENT), list(PREVIOUS));
-    let valid = |list: &Result<Option<Generation>, FileDefect>| list.as_ref().ok().cloned().flatten();
-    let (newest, older) = (valid(&current), valid(&previous));
+    let current = read_list(dir, CURRENT, trusted);
+    let newest = current.as_ref().ok().cloned().flatten();
+    trusted = trusted.or(newest.as_ref().map(|list| list.held.list.identity().cluster));
+    let previous = read_list(dir, PREVIOUS, trusted);
+    let older = previous.as_ref().ok().cloned().flatten();
     let trust = trust_of(trust.ok().flatten(), newest.as_ref(), older.as_ref());
     Ok(Inspection {
         data_dir: dir.into(),
@@ -135,6 +131,15 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OpenError> {
     })
 }
 
+/// Reads the file of a list. A list of another cluster than the `trusted` one is a defect.
+fn read_list(dir: &Path, file: &str, trusted: Option<ClusterId>) -> Result<Option<Generation>, FileDefect> {
+    let list = read::<Generation>(dir, file)?;
+    if let Some(list) = &list {
+        same_cluster(trusted, list)?;
+    }
+    Ok(list)
+}
+
 fn read<R: Record>(dir: &Path, file: &str) -> Result<Option<R>, FileDefect> {
     read_record(&HostDisk, &dir.join(file))
 }
@@ -155,15 +160,11 @@ fn view(generation: &Generation) -> ListView {
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
-    let (list, signers) = (
-        ControllerList::clone(&generation.held.list),
-        generation.held.signers.iter().copied().collect(),
-    );
     ListView {
-        list,
+        list: ControllerList::clone(&generation.held.list),
         digest,
         rank: generation.held.rank,
-        signers,
+        signers: generation.held.signers.iter().copied().collect(),
         adopted_ms: generation.adopted_ms,
     }
 }

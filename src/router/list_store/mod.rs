@@ -215,14 +215,16 @@ impl ListStore {
         &self.dir
     }
 
-    /// A file that was saved with this list, but is unusable now, and why.
+    /// Finds a file that was saved with this list but is unusable now. Returns its path, and what is wrong with it.
     pub(crate) fn find_damage(&self, held: &HeldList) -> Option<(PathBuf, String)> {
         let is_held = |saved: &Generation| saved.held.digest == held.digest;
         // After a start from the previous list, that file has the list in use.
-        let list = self
-            .damage(CURRENT, is_held)
-            .filter(|_| self.damage(PREVIOUS, is_held).is_some());
-        list.or_else(|| self.damage(FLOOR, |_: &Trust| true))
+        if let Some(damage) = self.damage(CURRENT, is_held)
+            && self.damage(PREVIOUS, is_held).is_some()
+        {
+            return Some(damage);
+        }
+        self.damage(FLOOR, |_: &Trust| true)
     }
 
     fn damage<R: Record>(&self, file: &str, is_expected: impl Fn(&R) -> bool) -> Option<(PathBuf, String)> {
@@ -236,17 +238,16 @@ impl ListStore {
         Some((path, reason))
     }
 
+    /// Reads all files. Those that are unusable, or belong to another cluster, are set aside.
     fn load(&self) -> SavedState {
         let mut set_aside = Vec::new();
         let trust = self.read::<Trust>(FLOOR, &mut set_aside, |_| Ok(()));
-        let mut trusted = trust.as_ref().and_then(|trust| trust.cluster);
-        let mut list = |file| {
-            let same_cluster = |generation: &Generation| same_cluster(trusted, generation);
-            let list = self.read::<Generation>(file, &mut set_aside, same_cluster);
-            trusted = trusted.or(list.as_ref().map(|list| list.held.list.identity().cluster));
-            list
-        };
-        let (current, previous) = (list(CURRENT), list(PREVIOUS));
+        let mut cluster = trust.as_ref().and_then(|trust| trust.cluster);
+        let current = self.read(CURRENT, &mut set_aside, |list| same_cluster(cluster, list));
+        cluster = cluster.or(current
+            .as_ref()
+            .map(|list: &Generation| list.held.list.identity().cluster));
+        let previous = self.read(PREVIOUS, &mut set_aside, |list| same_cluster(cluster, list));
         let reserve = self.read(RESERVE, &mut set_aside, |_| Ok(())).unwrap_or_default();
         let registration = self.read(REGISTRATION, &mut set_aside, |_| Ok(()));
         let floor = trust.as_ref().and_then(|trust| trust.floor);
@@ -271,8 +272,10 @@ impl ListStore {
         set_aside: &mut Vec<QuarantinedFile>,
         check: impl FnOnce(&R) -> Result<(), FileDefect>,
     ) -> Option<R> {
-        let record = read_record::<R>(&*self.disk, &self.dir.join(file))
-            .and_then(|record| record.as_ref().map_or(Ok(()), check).map(|()| record));
+        let record = match read_record::<R>(&*self.disk, &self.dir.join(file)) {
+            Ok(Some(record)) => check(&record).map(|()| Some(record)),
+            missing_or_unusable => missing_or_unusable,
+        };
         match record {
             Ok(record) => record,
             Err(why) => {
@@ -284,10 +287,11 @@ impl ListStore {
 
     fn set_aside(&self, file: &str, why: FileDefect) -> QuarantinedFile {
         let path = self.dir.join(file);
-        let kept_as = self
-            .lock
-            .as_ref()
-            .and_then(|_| self.quarantine(file, Quarantine::Rejected).ok());
+        let kept_as = if self.is_locked() {
+            self.quarantine(file, Quarantine::Rejected).ok()
+        } else {
+            None
+        };
         QuarantinedFile { path, kept_as, why }
     }
 
@@ -368,8 +372,9 @@ impl Trust {
         let list = &generation.held.list;
         self.cluster = Some(list.identity().cluster);
         let floor = generation.held.floor();
-        let overrules = |(last, ours): (&Cosigned, Floor)| last.overrules(&ours, &generation.held);
-        if self.cosigned.as_ref().zip(self.floor).is_some_and(overrules) {
+        if let (Some(last), Some(ours)) = (&self.cosigned, &self.floor)
+            && last.overrules(ours, &generation.held)
+        {
             self.floor = None;
         }
         if self.floor.is_some_and(|ours| ours.place() > floor.place()) {
@@ -414,7 +419,9 @@ fn lock(dir: &Path) -> Result<File, OpenError> {
         Ok(file) => file,
         Err(source) => {
             // Even with a read-only lock file, detect that another process holds the lock.
-            options.open(&path).map_or(Ok(()), |file| acquire(&file, dir))?;
+            if let Ok(file) = options.open(&path) {
+                acquire(&file, dir)?;
+            }
             return Err(OpenError::ReadOnly {
                 path: dir.into(),
                 source,

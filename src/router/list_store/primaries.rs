@@ -19,12 +19,12 @@ pub(super) const FILE: &str = "primaries";
 /// Shortest time between two writes, also after a failure.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The services that are not balanced.
+/// The services that have a primary, each with the primary's address if it is known.
 pub(crate) type Modes = BTreeMap<ServiceName, Mode>;
 
 #[derive(Clone, PartialEq, Message)]
 struct PrimariesRecord {
-    /// By service; empty if the router knows none.
+    /// The address of each service's primary; the text is empty if the router knows none.
     #[prost(btree_map = "string, string", tag = "1")]
     addresses: BTreeMap<String, String>,
 }
@@ -33,23 +33,25 @@ impl Record for Modes {
     const KIND: FileKind = FileKind::Primaries;
 
     fn payload(&self) -> Vec<u8> {
-        let text = |(name, mode): (&ServiceName, &Mode)| match mode {
-            Mode::Primary(address) => Some((
-                name.to_string(),
-                address.as_ref().map(ToString::to_string).unwrap_or_default(),
-            )),
-            Mode::Balanced => None,
-        };
-        let addresses = self.iter().filter_map(text).collect();
+        let mut addresses = BTreeMap::new();
+        for (name, mode) in self {
+            if let Mode::Primary(address) = mode {
+                addresses.insert(
+                    name.to_string(),
+                    address.as_ref().map(ToString::to_string).unwrap_or_default(),
+                );
+            }
+        }
         PrimariesRecord { addresses }.encode_to_vec()
     }
 
     fn from_payload(payload: &[u8]) -> Result<Self, FileDefect> {
         let record = PrimariesRecord::decode(payload).map_err(undecodable)?;
-        let mode = |(name, address): (String, String)| {
-            Ok((name.parse().map_err(undecodable)?, Mode::Primary(address.parse().ok())))
-        };
-        record.addresses.into_iter().map(mode).collect()
+        let mut modes = Self::new();
+        for (name, address) in record.addresses {
+            modes.insert(name.parse().map_err(undecodable)?, Mode::Primary(address.parse().ok()));
+        }
+        Ok(modes)
     }
 }
 
@@ -69,15 +71,21 @@ impl SavedPrimaries {
         let Self { path, disk } = self.clone();
         let read = tokio::task::spawn_blocking(move || read_record(&*disk, &path)).await;
         let read = read.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
-        let warn = |error: &FileDefect| tracing::warn!(%error, "the saved primaries are unusable and will be replaced");
-        read.inspect_err(warn).ok().flatten().unwrap_or_default()
+        match read {
+            Ok(modes) => modes.unwrap_or_default(),
+            Err(error) => {
+                tracing::warn!(%error, "the saved primaries are unusable and will be replaced");
+                Modes::new()
+            }
+        }
     }
 
-    /// Saves each change.
-    pub(crate) async fn follow(self, mut modes: watch::Receiver<Modes>) {
+    /// Saves each change, and repeats a save that has failed.
+    pub(crate) async fn save_changes(self, mut modes: watch::Receiver<Modes>) {
         let mut has_failed = false;
         while has_failed || modes.changed().await.is_ok() {
-            let (Self { path, disk }, bytes) = (self.clone(), modes.borrow_and_update().seal());
+            let Self { path, disk } = self.clone();
+            let bytes = modes.borrow_and_update().seal();
             let write = move || disk.replace(&path, &path.with_file_name(format!("{FILE}{TEMPORARY}")), &bytes);
             let error = tokio::task::spawn_blocking(write).await.ok().and_then(Result::err);
             if let Some(error) = error.as_ref().filter(|_| !has_failed) {

@@ -94,6 +94,7 @@ struct ListRecord {
     kept: Vec<KeptRecord>,
 }
 
+/// One address of a service that the list lacks.
 #[derive(Clone, PartialEq, Message)]
 struct KeptRecord {
     #[prost(string, tag = "1")]
@@ -112,24 +113,28 @@ struct KeptRecord {
 
 impl KeptRecord {
     fn all(kept: &Catalog) -> Vec<Self> {
-        let each = kept
-            .iter()
-            .flat_map(|(service, backends)| backends.iter().map(move |one| (service, one)));
-        let record = |(service, backend): (&ServiceName, &Backend)| Self {
-            service: service.to_string(),
-            address: backend.address.to_string(),
-            controller: backend.controller.get(),
-            name: backend.name.to_string(),
-            zone: backend.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
-            drained: backend.drained,
-        };
-        each.map(record).collect()
+        let mut records = Vec::new();
+        for (service, backends) in kept.iter() {
+            for backend in backends {
+                records.push(Self {
+                    service: service.to_string(),
+                    address: backend.address.to_string(),
+                    controller: backend.controller.get(),
+                    name: backend.name.to_string(),
+                    zone: backend.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
+                    drained: backend.drained,
+                });
+            }
+        }
+        records
     }
 
     fn parse(&self) -> Option<(ServiceName, Backend)> {
-        let (address, name) = (self.address.parse().ok()?, self.name.parse().ok()?);
+        let address = self.address.parse().ok()?;
+        let name = self.name.parse().ok()?;
         let mut backend = Backend::new(address, ControllerId::new(self.controller)?, name);
-        (backend.zone, backend.drained) = (self.zone.parse().ok(), self.drained);
+        backend.zone = self.zone.parse().ok();
+        backend.drained = self.drained;
         Some((self.service.parse().ok()?, backend))
     }
 }
@@ -228,28 +233,31 @@ impl Record for Generation {
             content: list_codec::decode(record.protocol, &record.list, stated.digest),
             signers: BTreeSet::new(),
         };
+        let adopted = match acceptance::decide(&Held::default(), &offer) {
+            Verdict::Adopt(held) if held.list.version() == stated.version => held,
+            Verdict::Adopt(_) => return Err(undecodable("the version of the list differs from the stored one")),
+            Verdict::Refuse(refusal) => return Err(FileDefect::Refused(refusal)),
+            Verdict::Merge(_) | Verdict::Unchanged => {
+                return Err(undecodable("it contains addresses instead of a list"));
+            }
+        };
+        let list = list_codec::with_services(Arc::unwrap_or_clone(adopted.list), &record.list)
+            .keeping(record.kept.iter().filter_map(KeptRecord::parse).collect());
         // The signatures were verified at the adoption. They remain valid for a held list after certificates have
         // expired.
-        let endorsed = |held: HeldList| HeldList {
-            list: list_codec::with_services(Arc::unwrap_or_clone(held.list), &record.list)
-                .keeping(record.kept.iter().filter_map(KeptRecord::parse).collect())
-                .into(),
+        let held = HeldList {
+            list: list.into(),
             rank: stated.rank.unwrap_or_default(),
             signers: record.signers.iter().copied().filter_map(ControllerId::new).collect(),
-            ..held
+            ..adopted
         };
-        match acceptance::decide(&Held::default(), &offer) {
-            Verdict::Adopt(held) if held.list.version() == stated.version => Ok(Self {
-                held: endorsed(held),
-                protocol,
-                bytes: record.list.clone(),
-                adopted_ms: record.adopted_ms,
-                offered_by: ControllerId::new(record.offered_by),
-            }),
-            Verdict::Adopt(_) => Err(undecodable("the version of the list differs from the stored one")),
-            Verdict::Refuse(refusal) => Err(FileDefect::Refused(refusal)),
-            Verdict::Merge(_) | Verdict::Unchanged => Err(undecodable("it contains addresses instead of a list")),
-        }
+        Ok(Self {
+            held,
+            protocol,
+            bytes: record.list,
+            adopted_ms: record.adopted_ms,
+            offered_by: ControllerId::new(record.offered_by),
+        })
     }
 }
 
@@ -260,7 +268,8 @@ impl Record for Trust {
         let cluster_id = self
             .cluster
             .map_or_else(Vec::new, |cluster| cluster.to_bytes().to_vec());
-        let (floor, cosigned) = (self.floor.as_ref(), self.cosigned.as_ref());
+        let floor = self.floor.as_ref();
+        let cosigned = self.cosigned.as_ref();
         TrustRecord {
             cosigned: cosigned.map(|last| list_codec::list_version_to_wire(last.version)),
             cosigned_retired: cosigned
@@ -297,11 +306,10 @@ impl Record for Trust {
             Some(floor) => {
                 let held = list_codec::held_from_wire(floor).ok_or_else(|| undecodable("the floor has no version"))?;
                 let digest = held.digest.ok_or_else(|| undecodable("the floor has no digest"))?;
-                let (rank, sole_voter) = (held.rank.unwrap_or_default(), ControllerId::new(record.sole_voter));
                 Some(Floor {
-                    rank,
+                    rank: held.rank.unwrap_or_default(),
                     version: held.version,
-                    sole_voter,
+                    sole_voter: ControllerId::new(record.sole_voter),
                     recovery,
                     digest,
                 })

@@ -93,15 +93,7 @@ impl ListStore {
     /// that the former floor is intact after an error.
     pub(super) fn switch_trust(&self, former: Option<&Trust>, next: &Trust) -> Result<Option<PathBuf>, SaveError> {
         let temporary = self.write_temporary(FLOOR, &next.seal())?;
-        let copy = former.map(|former| self.write_copy(FLOOR, &former.seal())).transpose();
-        let path = self.dir.join(FLOOR);
-        let switched = copy.and_then(|copy| match self.disk.rename(&temporary, &path) {
-            Ok(()) => Ok(copy),
-            Err(error) => {
-                let _ = copy.map(|copy| self.disk.remove(&copy));
-                Err(failed("replace", &path)(error))
-            }
-        });
+        let switched = self.put_floor_in_place(former, &temporary);
         if switched.is_err() {
             let _ = self.disk.remove(&temporary);
         } else if let Err(error) = self.prune(FLOOR, Quarantine::Replaced) {
@@ -109,6 +101,22 @@ impl ListStore {
             tracing::warn!(%error, "could not sync the data directory after the floor was replaced");
         }
         switched
+    }
+
+    /// Writes a copy of the former floor, and then renames `temporary` to the floor. Returns the path of the copy.
+    fn put_floor_in_place(&self, former: Option<&Trust>, temporary: &Path) -> Result<Option<PathBuf>, SaveError> {
+        let copy = match former {
+            Some(former) => Some(self.write_copy(FLOOR, &former.seal())?),
+            None => None,
+        };
+        let path = self.dir.join(FLOOR);
+        if let Err(error) = self.disk.rename(temporary, &path) {
+            if let Some(copy) = copy {
+                let _ = self.disk.remove(&copy);
+            }
+            return Err(failed("replace", &path)(error));
+        }
+        Ok(copy)
     }
 
     fn write_copy(&self, file: &str, bytes: &[u8]) -> Result<PathBuf, SaveError> {
@@ -129,10 +137,9 @@ impl ListStore {
         let replaced = read_record::<Generation>(&*self.disk, &self.dir.join(CURRENT))
             .ok()
             .flatten();
-        let replaced = match replaced {
-            Some(saved) if saved.held == list.held => return Ok(()),
-            replaced => replaced,
-        };
+        if replaced.as_ref().is_some_and(|saved| saved.held == list.held) {
+            return Ok(());
+        }
         // Both files are complete before either is renamed, so that a full disk changes nothing.
         let current = self.write_temporary(CURRENT, &list.seal())?;
         if let Some(replaced) = replaced {
@@ -150,14 +157,16 @@ impl ListStore {
         self.put_in_place(&temporary, file)
     }
 
-    /// Without the lock, another process may be using the directory.
+    /// Fails unless this process has the lock. Without it, another process may be using the directory.
     fn check_locked(&self) -> Result<(), SaveError> {
-        let unlocked = || io::Error::other("this process has not locked it");
-        self.lock
-            .as_ref()
-            .map(drop)
-            .ok_or_else(unlocked)
-            .map_err(failed("write to the data directory", &self.dir))
+        if self.is_locked() {
+            return Ok(());
+        }
+        Err(SaveError {
+            step: "write to the data directory",
+            path: self.dir.clone(),
+            source: io::Error::other("this process has not locked it"),
+        })
     }
 
     fn write_temporary(&self, file: &str, bytes: &[u8]) -> Result<PathBuf, SaveError> {

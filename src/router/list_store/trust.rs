@@ -84,11 +84,11 @@ pub(super) fn trust_on(
 ) -> Result<TrustChange, TrustError> {
     let (store, loaded) = ListStore::open(dir, disk)?;
     let before = loaded.trust.cluster;
-    let same = before == Some(cluster);
-    if same && floors == FloorPolicy::Kept {
+    let is_same_cluster = before == Some(cluster);
+    if is_same_cluster && floors == FloorPolicy::Kept {
         return Err(TrustError::AlreadyTrusted { cluster });
     }
-    if same {
+    if is_same_cluster {
         // The lists are about to be set aside, so save their controllers in the reserve. Surplus entries are harmless.
         store.save_reserve(&all_held(&loaded))?;
     }
@@ -102,7 +102,7 @@ pub(super) fn trust_on(
         .collect();
     // A list of the same cluster acts as a floor, so the floor is reset only once the lists are gone. Lists of another
     // cluster are rejected from now on, even if they cannot be renamed here.
-    let files: &[_] = if same {
+    let files: &[_] = if is_same_cluster {
         &[PREVIOUS, CURRENT]
     } else {
         &[CURRENT, PREVIOUS, RESERVE]
@@ -110,7 +110,7 @@ pub(super) fn trust_on(
     for file in files.iter().filter(|file| dir.join(file).exists()) {
         match store.quarantine(file, Quarantine::Replaced) {
             Ok(path) => kept.push(path),
-            Err(source) if same => {
+            Err(source) if is_same_cluster => {
                 return Err(SaveError {
                     step: "rename",
                     path: dir.join(file),

@@ -56,12 +56,13 @@ const VERSION_VARIABLE: &str = "CONTROLLER_LIST_VERSION";
 
 type Lists = watch::Receiver<Option<HeldList>>;
 
-/// Held by the outputs while they apply a list. Clones share it.
+/// A lock that the outputs hold while they apply a list. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Applying(Arc<RwLock<()>>);
 
 impl Applying {
-    /// Waits until their commands have ended, for as long as one may take. None begins until the result is dropped.
+    /// Waits until the outputs' commands have ended, for as long as one command may take. No new one begins until the
+    /// result is dropped.
     #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
     pub(crate) async fn finished(&self) -> Option<OwnedRwLockWriteGuard<()>> {
         tokio::time::timeout(COMMAND_MAX, self.0.clone().write_owned())
@@ -97,12 +98,15 @@ pub(super) fn start(
     telemetry: &Telemetry,
     registry: &mut Registry,
 ) -> (Forwarders, Applying) {
-    let (outputs, progress) = (&config.output, Progress::new(telemetry.clone()));
+    let outputs = &config.output;
+    let progress = Progress::new(telemetry.clone());
     let applying = Applying::default();
     let spawn = |output: Output, lists: Lists| {
-        let (zone, random, applying) = (config.zone.clone(), tasks.random.clone(), applying.clone());
+        let zone = config.zone.clone();
+        let random = tasks.random.clone();
+        let applying = applying.clone();
         tasks.spawn("output", move || {
-            follow(
+            apply_each_list(
                 output.clone(),
                 lists.clone(),
                 zone.clone(),
@@ -132,14 +136,12 @@ pub(super) fn start(
         };
         spawn(output, command_lists);
     }
+
     #[cfg(feature = "templates")]
     {
-        let templates = outputs.template.iter();
-        let templates = templates.map(|one| {
-            (
-                one.clone(),
-                progress.add("template", one.destination.display().to_string()),
-            )
+        let templates = outputs.template.iter().map(|template| {
+            let reporter = progress.add("template", template.destination.display().to_string());
+            (template.clone(), reporter)
         });
         for program in template::Program::all(templates, &tasks.events) {
             spawn(Output::Templates(program), lists.clone());
@@ -147,12 +149,12 @@ pub(super) fn start(
         template::primaries::start(config, lists, &telemetry.verdicts, tasks);
     }
     let metrics = ForwardMetrics::new(registry);
-    let forwarders = Forwarders::new(config, (lists, &telemetry.verdicts), &progress, metrics, tasks);
+    let forwarders = Forwarders::new(config, lists, &telemetry.verdicts, &progress, metrics, tasks);
     (forwarders, applying)
 }
 
 /// Applies each list, until the list's sender is gone.
-async fn follow(
+async fn apply_each_list(
     mut output: Output,
     mut lists: Lists,
     zone: Option<Zone>,
@@ -181,7 +183,7 @@ async fn follow(
 }
 
 impl Output {
-    /// Reports the outcome, and returns whether it is a success.
+    /// Applies a list and reports the outcome. Returns whether it has succeeded.
     async fn apply(&mut self, held: &HeldList, view: &ListView) -> bool {
         let (reporter, outcome) = match self {
             Self::JsonFile {
@@ -240,7 +242,9 @@ async fn write_json(path: PathBuf, before: Option<Written>, view: &ListView) -> 
     let mut bytes = serde_json::to_vec_pretty(view)?;
     bytes.push(b'\n');
     let write = move || {
-        before.as_ref().map(Written::undelete).transpose()?;
+        if let Some(before) = &before {
+            before.undelete()?;
+        }
         files::replace(&path, &bytes).map(|()| Written::new(&path, &bytes))
     };
     pilothouse_ops::blocking(write).await

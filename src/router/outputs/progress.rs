@@ -1,4 +1,5 @@
-//! Which list each output has applied. Publishes that as status, as one condition, and as the report for the cluster.
+//! Tracks which list each output has applied. It publishes that as the status, as one condition, and as the report for
+//! the cluster.
 
 use std::sync::Arc;
 
@@ -25,9 +26,9 @@ pub(super) struct Progress {
 struct Tracked {
     status: OutputStatus,
     applied: Option<Arc<ControllerList>>,
-    /// The list for which it failed, if it uses no address at all.
+    /// The list for which the output has failed, if it now uses no address at all.
     idle_at: Option<Arc<ControllerList>>,
-    /// That of a forwarder.
+    /// The service, if the output is a forwarder.
     service: Option<ServiceName>,
 }
 
@@ -95,7 +96,7 @@ impl Progress {
         let events = &self.telemetry.events;
         let mut failed = outputs
             .iter()
-            .filter(|one| one.status.error.is_some() && !self.awaits_services(one.idle_at.as_deref()));
+            .filter(|output| output.status.error.is_some() && !self.awaits_services(output.idle_at.as_deref()));
         // First, so that the heartbeat with the report carries the condition.
         match failed.next() {
             Some(Tracked { status, .. }) => events.raise(Event::OutputStale {
@@ -107,21 +108,21 @@ impl Progress {
             }),
             None => events.resolve(Kind::OutputStale, &Subject::Itself),
         }
-        let oldest = |of: fn(&Tracked) -> Option<&ControllerList>| {
-            let lists = outputs.iter().map(of);
+        let oldest = |list_of: fn(&Tracked) -> Option<&ControllerList>| {
+            let lists = outputs.iter().map(list_of);
             lists
                 .min_by_key(|list| list.map(ControllerList::version))?
                 .map(services::outputs)
         };
-        let applied = oldest(|one| one.applied.as_deref()).and_then(|report| report.applied);
-        let followed = oldest(|one| one.idle_at.as_deref().or(one.applied.as_deref())).unwrap_or_default();
+        let applied = oldest(|output| output.applied.as_deref()).and_then(|report| report.applied);
+        let followed = oldest(|output| output.idle_at.as_deref().or(output.applied.as_deref())).unwrap_or_default();
         self.telemetry.applied(Outputs {
             applied,
             followed: followed.applied.filter(|followed| Some(*followed) != applied),
             providers: followed.providers,
         });
         self.telemetry
-            .update(|status| status.outputs = outputs.iter().map(|one| one.status.clone()).collect());
+            .update(|status| status.outputs = outputs.iter().map(|output| output.status.clone()).collect());
     }
 
     fn report_connections(&self, outputs: &[Tracked]) {
@@ -134,12 +135,12 @@ impl Progress {
             };
             report
                 .addresses
-                .extend(status.addresses.iter().map(|one| ForwardedAddress {
+                .extend(status.addresses.iter().map(|address| ForwardedAddress {
                     service: service.to_string(),
-                    address: one.address.to_string(),
-                    health: <&str>::from(one.health).to_owned(),
-                    connections: one.connections,
-                    verdict: verdicts::name(one.verdict),
+                    address: address.address.to_string(),
+                    health: <&str>::from(address.health).to_owned(),
+                    connections: address.connections,
+                    verdict: verdicts::name(address.verdict),
                 }));
         }
         self.telemetry.verdicts.set_report(verdicts::bounded(report));
@@ -183,7 +184,11 @@ impl Reporter {
         } = &mut outputs[self.index];
         *idle_at = idle;
         match outcome {
-            Ok(list) => (status.applied, status.error, *applied) = (Some(list.version().to_string()), None, Some(list)),
+            Ok(list) => {
+                status.applied = Some(list.version().to_string());
+                status.error = None;
+                *applied = Some(list);
+            }
             Err(error) => {
                 self.progress.telemetry.metrics.output_failed(status.output);
                 let is_new = status.error.as_ref() != Some(&error);

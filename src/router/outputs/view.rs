@@ -105,12 +105,12 @@ impl ListView {
     pub(crate) fn add_verdicts(&mut self, view: &pilothouse_domain::services::verdicts::View) {
         for (name, addresses) in &mut self.services {
             let Some(service) = view.get(name) else { continue };
-            for one in addresses {
-                one.verdict = service.verdict(&one.backend.address);
-                one.primary = service
+            for address in addresses {
+                address.verdict = service.verdict(&address.backend.address);
+                address.primary = service
                     .named
                     .as_ref()
-                    .is_some_and(|named| named.address == one.backend.address);
+                    .is_some_and(|named| named.address == address.backend.address);
             }
         }
     }

@@ -11,7 +11,7 @@ use pilothouse_tls::store::unix_now;
 pub(crate) struct Mailbox {
     /// What the sessions have heard since the task last looked.
     pub(crate) hints: Hints,
-    /// What they report: the number of the anchors in use, if the router follows them.
+    /// What the sessions report to controllers: the number of the anchors in use, if the router follows them.
     pub(crate) anchors: Option<u64>,
     /// When a controller last said that this router is banned.
     pub(crate) banned_at: Option<Instant>,
@@ -20,8 +20,9 @@ pub(crate) struct Mailbox {
 /// Reasons to ask the controllers. Any single controller can give them.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
-    /// The highest numbers in the heartbeats.
+    /// The highest number of anchors that a heartbeat has stated.
     pub(crate) anchors: u64,
+    /// The latest start of an issuer that a heartbeat has stated.
     pub(crate) issuer_s: u64,
     /// How far the last heartbeat was ahead of this host's clock.
     pub(crate) ahead_s: Option<i64>,
@@ -35,7 +36,8 @@ impl Hints {
     pub(crate) fn hear(&mut self, upkeep: &Upkeep, spread: Duration) {
         self.anchors = self.anchors.max(upkeep.anchors);
         self.issuer_s = self.issuer_s.max(upkeep.issuer_s);
-        (self.ahead_s, self.spread) = (ahead_s(upkeep.time_s), spread);
+        self.ahead_s = ahead_s(upkeep.time_s);
+        self.spread = spread;
     }
 }
 

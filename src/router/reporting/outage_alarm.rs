@@ -20,7 +20,7 @@ fn reached(status: &AgentStatus) -> bool {
         .any(|session| session.state != SessionState::Connecting && !session.foreign)
 }
 
-/// How long the router has been without a controller, and whether the alert is active. Time is an argument.
+/// How long the router has been without a controller, and whether the alert is active.
 #[derive(Debug, Default)]
 struct Outage {
     since: Option<Instant>,
@@ -52,8 +52,8 @@ impl Outage {
     }
 }
 
-/// Runs until the sender of the status is gone.
-pub(crate) async fn follow(
+/// Raises the alert after this time without a session. Runs until the sender of the status is gone.
+pub(crate) async fn report_outages(
     mut status: watch::Receiver<AgentStatus>,
     known: watch::Receiver<Arc<KnownControllers>>,
     events: Events,

@@ -18,17 +18,17 @@ pub(crate) fn line(status: &AgentStatus) -> String {
         .iter()
         .filter(|session| session.state != SessionState::Connecting && !session.foreign);
     // The active session comes first. A protocol 1 controller has no id, so its endpoint is shown.
-    let with: Vec<_> = open
+    let controllers: Vec<_> = open
         .map(|session| {
             session
                 .controller
                 .map_or_else(|| session.endpoint.to_string(), |id| id.to_string())
         })
         .collect();
-    match with.as_slice() {
+    match controllers.as_slice() {
         [] => line.push_str(", no controller reached"),
         [active] => line.push_str(&format!(" from controller {active}, 1 session")),
-        [active, ..] => line.push_str(&format!(" from controller {active}, {} sessions", with.len())),
+        [active, ..] => line.push_str(&format!(" from controller {active}, {} sessions", controllers.len())),
     }
     line
 }

@@ -97,6 +97,7 @@ impl Telemetry {
         self.update(|status| *status.offers.refused.entry(reason).or_default() += 1);
     }
 
+    /// Sets what the sessions report about the outputs.
     pub(crate) fn applied(&self, report: Outputs) {
         self.outputs
             .send_if_modified(|known| known.replace(report.clone()) != Some(report));

@@ -39,7 +39,7 @@ const STEPS: usize = 12;
 /// the time after which removed controllers are tried.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Stands for a signature: it depends on the signer and on the list.
+/// A stand-in for a signature, which depends on the signer and on the list.
 fn signature(signer: u64, list: &[u8]) -> Vec<u8> {
     let digest = list_codec::digest_to_wire(list_codec::digest(list)).value;
     [&signer.to_be_bytes()[..], &digest].concat()
@@ -49,8 +49,9 @@ fn verifier() -> Verifier {
     Verifier::new(|list, endorsements| {
         let good = endorsements
             .iter()
-            .filter(|one| one.signature == signature(one.controller_id, list));
-        good.filter_map(|one| ControllerId::new(one.controller_id)).collect()
+            .filter(|endorsement| endorsement.signature == signature(endorsement.controller_id, list));
+        good.filter_map(|endorsement| ControllerId::new(endorsement.controller_id))
+            .collect()
     })
 }
 
@@ -62,15 +63,11 @@ fn update(offered: &Offered, nonce: u64) -> ListUpdate {
         ..Endorsement::default()
     };
     let endorsements = offered.offer.signers.iter().map(endorse).collect();
-    let (list, digest) = (
-        offered.bytes.clone(),
-        Some(list_codec::digest_to_wire(offered.digest())),
-    );
     ListUpdate {
         nonce,
         protocol: 2,
-        list,
-        digest,
+        list: offered.bytes.clone(),
+        digest: Some(list_codec::digest_to_wire(offered.digest())),
         endorsements,
         ..ListUpdate::default()
     }
@@ -120,6 +117,7 @@ struct World<'a> {
     lists: &'a Lists,
     chance: StdRng,
     network: Network,
+    /// The index of the current era.
     now: usize,
     folder: tempfile::TempDir,
     agent: Option<Agent>,
@@ -204,7 +202,8 @@ impl World<'_> {
                 format!("era {}", now + 1)
             }
             4..7 => {
-                let (members, up) = (self.members(), self.chance.random());
+                let members = self.members();
+                let up = self.chance.random();
                 let id = *members.choose(&mut self.chance).unwrap();
                 self.network.set_up(id, up);
                 format!("controller {id} is up: {up}")
@@ -258,7 +257,8 @@ impl World<'_> {
         let winning = (self.now..).find(|era| self.lists.history[*era].wins).unwrap();
         self.changes_to(winning);
         let newest: Digest = self.lists.published[winning].last().unwrap().digest();
-        let (members, agent) = (self.members(), self.agent());
+        let members = self.members();
+        let agent = self.agent();
         let recovered = async {
             loop {
                 let adopted = agent

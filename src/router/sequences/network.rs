@@ -51,13 +51,11 @@ impl Network {
         let mut controllers = self.lock();
         let controller = controllers.entry(id).or_default();
         controller.lists = lists;
-        for (session, list) in controller
-            .sessions
-            .iter()
-            .flat_map(|session| controller.lists.iter().map(move |list| (session, list)))
-        {
-            // The send fails if the router has left the session.
-            session.send(Kind::Update(list.clone()));
+        for session in &controller.sessions {
+            for list in &controller.lists {
+                // The send fails if the router has left the session.
+                session.send(Kind::Update(list.clone()));
+            }
         }
     }
 
@@ -114,10 +112,8 @@ impl Network {
 
 impl Connector for Network {
     fn connect(&self, endpoint: Endpoint, _: Duration) -> BoxFuture<'static, Result<Connected, ConnectError>> {
-        let (network, id) = (
-            self.clone(),
-            endpoint.host().rsplit('.').next().unwrap().parse::<u64>().unwrap(),
-        );
+        let network = self.clone();
+        let id: u64 = endpoint.host().rsplit('.').next().unwrap().parse().unwrap();
         Box::pin(async move {
             if !network.lock().get(&id).is_some_and(|controller| controller.up) {
                 return Err(failed("connection refused"));

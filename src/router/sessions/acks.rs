@@ -1,4 +1,4 @@
-//! Converts the keeper's responses to protocol messages. Pure.
+//! Converts the keeper's responses to protocol messages.
 
 use crate::keeper::Answer;
 use pilothouse_domain::acceptance::Refusal;
@@ -25,12 +25,11 @@ pub(super) fn message(nonce: u64, answer: &Answer) -> Kind {
 /// A refusal with its reason, message and hint, for the operator of the controller that made the offer.
 #[must_use]
 pub fn nack(nonce: u64, refusal: &Refusal) -> Nack {
-    let (reason, message, hint) = (refusal.code().to_owned(), refusal.to_string(), refusal.hint());
     Nack {
         nonce,
-        reason,
-        message,
-        hint,
+        reason: refusal.code().to_owned(),
+        message: refusal.to_string(),
+        hint: refusal.hint(),
         late: false,
     }
 }

@@ -35,6 +35,7 @@ pub const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 /// Capacity of the queue of messages to a controller: responses, a heartbeat and events.
 const OUTGOING_MESSAGES_MAX: usize = 8;
 
+/// A session whose controller has sent its welcome.
 pub(super) struct OpenSession {
     pub(super) reservation: Reservation,
     pub(super) peer: SessionPeer,
@@ -68,7 +69,9 @@ impl OpenSession {
         context.telemetry.update(|status| match &self.flaw {
             Some(flaw) => status.failed(endpoint, excerpt(&flaw.to_string(), TEXT_CHARS_MAX)),
             None if !self.sees_leader => status.failed(endpoint, "it has no contact with a leader".into()),
-            None => _ = status.failures.remove(&endpoint.to_string()),
+            None => {
+                status.failures.remove(&endpoint.to_string());
+            }
         });
     }
 
@@ -94,7 +97,7 @@ pub(super) enum DialError {
     Silent(Duration),
     #[error("the controller ended the session before the welcome: {0}")]
     Ended(String),
-    /// The controller has given the same text as for [`Self::Ended`], and will give it again for this certificate.
+    /// Like [`Self::Ended`], but the controller will refuse this certificate again.
     #[error("the controller ended the session before the welcome: {0}")]
     Barred(String),
     #[error("the controller refused the hello ({}): {}; {}", .0.reason, .0.message, .0.hint)]
@@ -113,7 +116,7 @@ pub(super) enum DialError {
     Aborted(String),
     #[error("the controller sent the router away ({}): {}", .0.reason, .0.hint)]
     SentAway(Box<Goodbye>),
-    /// This says nothing against the address.
+    /// This is no fault of the address.
     #[error("another attempt of this router has reached the same controller")]
     Displaced,
 }
@@ -168,13 +171,7 @@ async fn handshake(
     let mut incoming = client
         .session(ReceiverStream::new(messages))
         .await
-        .inspect_err(|status| {
-            let mut mailbox = context.telemetry.upkeep.lock();
-            mailbox.hints.has_lapsed |= reason_of(status) == Some(Denial::Lapsed.code());
-            if reason_of(status) == Some(Denial::Banned.code()) {
-                mailbox.banned_at = Some(Instant::now());
-            }
-        })
+        .inspect_err(|status| note_denial(context, status))
         .map_err(ended)?
         .into_inner();
     let welcome = match incoming
@@ -200,7 +197,8 @@ async fn handshake(
     if let Some(id) = peer.id.filter(|id| !identity.foreign && known.is_shunned(*id)) {
         return Err(DialError::Retired(id));
     }
-    let has = |wanted| !identity.foreign && welcome.capabilities.iter().any(|capability| capability == wanted);
+    let has_capability =
+        |wanted| !identity.foreign && welcome.capabilities.iter().any(|capability| capability == wanted);
     reservation.identified(identity);
     Ok(OpenSession {
         reservation,
@@ -208,14 +206,23 @@ async fn handshake(
         sees_leader: welcome.leader_hint != 0,
         heartbeat: context.timing.heartbeat_of(welcome.heartbeat_ms),
         reconnect_spread: context.timing.spread_of(welcome.reconnect_spread_ms),
-        takes_events: has(CAPABILITY),
-        has_verdicts: has(verdicts::CAPABILITY),
+        takes_events: has_capability(CAPABILITY),
+        has_verdicts: has_capability(verdicts::CAPABILITY),
         client,
         outgoing,
         incoming,
         flaw: None,
         unhandled: Vec::new(),
     })
+}
+
+/// Tells the task that looks after the certificate if a controller has refused it as lapsed or banned.
+fn note_denial(context: &Context, status: &Status) {
+    let mut mailbox = context.telemetry.upkeep.lock();
+    mailbox.hints.has_lapsed |= reason_of(status) == Some(Denial::Lapsed.code());
+    if reason_of(status) == Some(Denial::Banned.code()) {
+        mailbox.banned_at = Some(Instant::now());
+    }
 }
 
 fn identity_of(peer: &SessionPeer, known: &KnownControllers) -> ControllerIdentity {

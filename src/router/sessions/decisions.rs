@@ -15,7 +15,8 @@ pub(super) fn session_span(endpoint: &Endpoint) -> Span {
     tracing::debug_span!("session", %endpoint)
 }
 
-/// `suggested` is the controller to which the former one has sent the router. `failed` counts the addresses that failed.
+/// Logs the controller that a search has chosen. `suggested` is the controller to which the former one has sent the
+/// router. `failed` counts the addresses that failed.
 pub(super) fn log_choice(context: &Context, live: &OpenSession, suggested: Option<ControllerId>, failed: usize) {
     let _span = session_span(live.reservation.endpoint()).entered();
     tracing::debug!(

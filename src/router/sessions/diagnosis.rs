@@ -1,45 +1,49 @@
-//! What a router reports when an operator runs `pilothouse routers show ID --live`.
+//! What a router reports when an operator runs `pilothouse routers show ID --live`: the controllers that it would try,
+//! in their order, and where the names of faulty servers lead.
 
 use super::Context;
 use crate::candidates::Circumstances;
-use crate::reporting::status::SessionState;
+use crate::reporting::status::{AgentStatus, SessionState};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::router::{Candidate, Diagnosis};
 use pilothouse_rpc::session::{DIAGNOSED_CANDIDATES_MAX, DIAGNOSED_SERVERS_MAX};
 
 pub(super) fn diagnosis(context: &Context) -> Diagnosis {
     let status = context.telemetry.status().borrow().clone();
-    let failures = context.registry.circumstances().failures;
-    let now = Circumstances {
-        failures,
+    Diagnosis {
+        candidates: candidates(context, &status),
+        resolutions: resolutions(&status).take(DIAGNOSED_SERVERS_MAX).collect(),
+    }
+}
+
+fn candidates(context: &Context, status: &AgentStatus) -> Vec<Candidate> {
+    // Unlike a search, this also lists the controllers that sessions use, and breaks no ties at random.
+    let circumstances = Circumstances {
+        failures: context.registry.circumstances().failures,
         near: context.near(),
         ..Circumstances::default()
     };
-    let known = context.known().candidates(&now, || 0);
-    let open = || {
-        status
+    let known = context.known().candidates(&circumstances, || 0);
+    let mut candidates = Vec::new();
+    for candidate in known.into_iter().take(DIAGNOSED_CANDIDATES_MAX) {
+        let endpoint = candidate.endpoint.to_string();
+        let connected = status
             .sessions
             .iter()
-            .filter(|session| session.state != SessionState::Connecting)
-    };
-    let candidates = known
-        .into_iter()
-        .take(DIAGNOSED_CANDIDATES_MAX)
-        .map(|candidate| Candidate {
-            endpoint: candidate.endpoint.to_string(),
+            .any(|session| session.state != SessionState::Connecting && session.endpoint == candidate.endpoint);
+        candidates.push(Candidate {
             controller: candidate.controller.map_or(0, ControllerId::get),
             known_from: candidate.tier.to_string(),
-            connected: open().any(|session| session.endpoint == candidate.endpoint),
-            failure: status
-                .failures
-                .get(&candidate.endpoint.to_string())
-                .cloned()
-                .unwrap_or_default(),
+            connected,
+            failure: status.failures.get(&endpoint).cloned().unwrap_or_default(),
+            endpoint,
         });
-    let servers = status.outputs.iter().flat_map(|output| &output.addresses);
-    let resolutions = servers.filter_map(|server| Some((server.address.to_string(), server.resolution.clone()?)));
-    Diagnosis {
-        candidates: candidates.collect(),
-        resolutions: resolutions.take(DIAGNOSED_SERVERS_MAX).collect(),
     }
+    candidates
+}
+
+/// The address of each server whose name has a remark, with that remark.
+fn resolutions(status: &AgentStatus) -> impl Iterator<Item = (String, String)> {
+    let servers = status.outputs.iter().flat_map(|output| &output.addresses);
+    servers.filter_map(|server| Some((server.address.to_string(), server.resolution.clone()?)))
 }

@@ -13,7 +13,7 @@ use pilothouse_ops::events::Events;
 use pilothouse_proto::router::{Conditions, EventReport};
 use pilothouse_rpc::convert::events::{conditions, report};
 
-/// Resend a report that was not acknowledged within this time. Several heartbeat intervals.
+/// A report that was not acknowledged within this time is sent again. It is several heartbeat intervals.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Event numbers of the conditions that one session has reported; `None` before its first report.
@@ -27,10 +27,12 @@ pub struct EventReporter {
     delivery: Mutex<Delivery>,
 }
 
-/// The last acknowledged event, and the report in flight. Time is an argument.
+/// How far the events have been delivered.
 #[derive(Debug, Default)]
 struct Delivery {
+    /// The number of the last acknowledged event.
     acknowledged: u64,
+    /// The report in flight: the number of its last event, and when it was sent.
     sent: Option<(u64, Instant)>,
 }
 
@@ -43,12 +45,12 @@ impl Delivery {
 
     /// Handles an acknowledgement. Ignores one beyond what was sent. Returns whether the whole report was acknowledged.
     fn acknowledged(&mut self, number: u64) -> bool {
-        let Some((last, _)) = self
-            .sent
-            .filter(|(last, _)| number <= *last && number >= self.acknowledged)
-        else {
+        let Some((last, _)) = self.sent else {
             return false;
         };
+        if number > last || number < self.acknowledged {
+            return false;
+        }
         self.acknowledged = number;
         self.sent = None;
         number == last

@@ -1,4 +1,4 @@
-//! Why a controller of the router's own cluster is of no use, although it responds. Pure.
+//! Why a controller of the router's own cluster is of no use, although it responds.
 
 use crate::keeper::Answer;
 use pilothouse_domain::acceptance::Refusal;

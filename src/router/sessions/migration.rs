@@ -1,4 +1,4 @@
-//! Decides which controllers are good enough to connect to, or to leave the current one for. Pure.
+//! Decides which controllers are good enough to connect to, or to leave the current one for. Nothing here does I/O.
 
 use super::connect::OpenSession;
 use crate::candidates::KnownControllers;
@@ -12,7 +12,7 @@ pub(super) enum Requirement {
     List,
     /// A member of the held list with leader contact. The current controller has leader contact but is not a member.
     Member,
-    /// The same in the zone of the router. The current controller is good, but in another zone.
+    /// Such a member in the zone of the router. The current controller is good, but in another zone.
     Near,
     /// A controller with leader contact. The current one has none.
     Leader {
@@ -65,7 +65,7 @@ impl Requirement {
             Self::Any => true,
             Self::List => has_usable_list,
             Self::Member | Self::Near => is_good_member && has_own_leader,
-            Self::Leader { or_member } => has_own_leader || or_member && is_good_member,
+            Self::Leader { or_member } => has_own_leader || (or_member && is_good_member),
             Self::UsableList { has_leader: true } => has_usable_list && has_own_leader,
             Self::UsableList { has_leader: false } => has_usable_list || has_own_leader,
         }

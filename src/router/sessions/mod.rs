@@ -138,18 +138,19 @@ pub async fn second_opinions(context: Arc<Context>, single_session: bool) {
     let forever = async {
         // Routers that start together do not ask together.
         let first = (context.random)() % LOOKS_PER_INTERVAL;
-        let mut with_outsiders = 0_u32;
+        let mut looks_with_outsiders = 0_u32;
         for look in (1..=LOOKS_PER_INTERVAL).cycle().skip(first as usize) {
             let pause = context.timing.second_opinion / LOOKS_PER_INTERVAL;
             tokio::time::sleep(pause / 2 + retry::spread(pause, (context.random)())).await;
-            with_outsiders = if context.has_only_outsiders() {
-                with_outsiders.saturating_add(1)
+            looks_with_outsiders = if context.has_only_outsiders() {
+                looks_with_outsiders.saturating_add(1)
             } else {
                 0
             };
-            // The pauses double until they reach the usual interval.
-            let is_due = with_outsiders.is_power_of_two()
-                || look == LOOKS_PER_INTERVAL && (single_session || with_outsiders > 0);
+            let is_interval_over = look == LOOKS_PER_INTERVAL;
+            // With only outsiders, the pauses double until they reach the usual interval.
+            let is_due = looks_with_outsiders.is_power_of_two()
+                || (is_interval_over && (single_session || looks_with_outsiders > 0));
             // The cluster warns of a router that reaches no other controller, so that report must be recent.
             let must_retry = single_session && reach::reaches_no_other(&context);
             if (is_due || must_retry)
@@ -163,6 +164,7 @@ pub async fn second_opinions(context: Arc<Context>, single_session: bool) {
     let _ = stop.run_until_cancelled(forever).await;
 }
 
+/// Resolves the condition that two routers use this id, once a session has lasted long enough to be stable.
 async fn end_twins_when_stable(context: &Context) -> std::convert::Infallible {
     tokio::time::sleep(context.timing.stable).await;
     let subject = Subject::Router(context.router.to_string());
@@ -170,9 +172,14 @@ async fn end_twins_when_stable(context: &Context) -> std::convert::Infallible {
     std::future::pending().await
 }
 
+/// Searches for a session, runs it until it ends, pauses, and begins again.
 async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
     let mut known = context.known.clone();
-    let (mut attempt, mut superseded, mut searches) = (0_u32, 0_u32, 0_u32);
+    // These count in a row: the searches and short sessions, the sessions that a twin has ended, and the moves.
+    let mut attempt = 0_u32;
+    let mut superseded = 0_u32;
+    let mut searches = 0_u32;
+    // The session that the previous one has opened before it ended.
     let mut moved = None;
     let mut replaced = context.telemetry.certificate_replaced.subscribe();
     let client_dials = &context.telemetry.verdicts.dials;
@@ -184,7 +191,7 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
             Some(live) => Ok(live),
             None => find(&context, Requirement::Any).await,
         };
-        let mut least = context.timing.retry.base / 4;
+        let mut shortest_pause = context.timing.retry.base / 4;
         let has_failed = live.is_err();
         // Not even a waiting client shortens a pause that a controller has asked for.
         let earliest = Instant::now() + live.as_ref().err().copied().unwrap_or_default();
@@ -200,7 +207,8 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
                     never = end_twins_when_stable(&context) => match never {},
                 };
                 if began.elapsed() >= context.timing.stable {
-                    (attempt, superseded) = (0, 0);
+                    attempt = 0;
+                    superseded = 0;
                 }
                 match end {
                     End::Moved(live) => {
@@ -217,7 +225,8 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
                     }
                     End::Over { retry_after } => {
                         // A new list reaches all routers at once, and must not undo their spread.
-                        least = least.max(retry_after.min(Duration::from_millis(RECONNECT_SPREAD_MS_MAX.into())));
+                        shortest_pause =
+                            shortest_pause.max(retry_after.min(Duration::from_millis(RECONNECT_SPREAD_MS_MAX.into())));
                         retry_after.max(retry::delay(context.timing.retry, attempt, (context.random)()))
                     }
                 }
@@ -230,7 +239,7 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
             () = tokio::time::sleep(pause.min(context.timing.pause_max())) => {}
             // New candidates end the pause early, but not before a minimum, so that frequent changes cannot cause a
             // busy loop.
-            () = candidates_changed(&mut known, least) => {}
+            () = candidates_changed(&mut known, shortest_pause) => {}
             Ok(()) = replaced.changed(), if has_failed => {}
             // An extra dial does not lengthen the next pause.
             () = client_dials.until_due(searched_at, earliest), if has_failed => attempt -= 1,
@@ -238,16 +247,17 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
     }
 }
 
-/// Returns when the candidates have changed, after at least the time `least`.
-async fn candidates_changed(known: &mut watch::Receiver<Arc<KnownControllers>>, least: Duration) {
-    tokio::time::sleep(least).await;
+/// Returns when the candidates have changed, but not before `shortest_pause` has passed.
+async fn candidates_changed(known: &mut watch::Receiver<Arc<KnownControllers>>, shortest_pause: Duration) {
+    tokio::time::sleep(shortest_pause).await;
     if known.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
 fn log_opened(context: &Context, live: &OpenSession) {
-    let (endpoint, tier) = (live.reservation.endpoint(), live.reservation.tier());
+    let endpoint = live.reservation.endpoint();
+    let tier = live.reservation.tier();
     let controller = live.peer.id.map(tracing::field::display);
     tracing::info!(controller, %endpoint, known_from = %tier, "opened a session");
     let known = context.known();
@@ -276,15 +286,14 @@ fn log_failure(context: &Context, endpoint: &pilothouse_domain::endpoint::Endpoi
                 .any(|reason| <&str>::from(reason) == refused.reason);
             if is_unready && context.telemetry.is_starting() {
                 // If all controllers fail, `log_no_controller` gives the reason of each.
-                return tracing::debug!(%endpoint, "cannot open a session: {error}");
+                tracing::debug!(%endpoint, "cannot open a session: {error}");
+                return;
             }
             let Some(count) = context.log_throttle.allow(known_reason(&refused.reason)) else {
                 return;
             };
-            let (reason, hint) = (
-                excerpt(&refused.reason, TEXT_CHARS_MAX),
-                excerpt(&refused.hint, TEXT_CHARS_MAX),
-            );
+            let reason = excerpt(&refused.reason, TEXT_CHARS_MAX);
+            let hint = excerpt(&refused.hint, TEXT_CHARS_MAX);
             let message = excerpt(&refused.message, TEXT_CHARS_MAX);
             tracing::warn!(%endpoint, %reason, %hint, count, "a controller refused this router: {message}");
         }

@@ -55,7 +55,8 @@ pub(crate) async fn watch_listed_addresses(context: Arc<Context>) {
     context.stop.run_until_cancelled(forever).await;
 }
 
-/// `working` remembers a listed address that has accepted a connection, so that it is tested only once.
+/// The condition to raise if no session uses a listed address, and no listed address accepts a connection. `working`
+/// remembers a listed address that has accepted one, so that it is tested only once.
 async fn find_outdated(context: &Context, working: &mut Option<Endpoint>) -> Option<Event> {
     let list = context.known().list.clone()?;
     let sessions = open_sessions(context);
@@ -68,7 +69,7 @@ async fn find_outdated(context: &Context, working: &mut Option<Endpoint>) -> Opt
     }
     let mut message = String::new();
     for address in list.controllers().iter().flat_map(|listed| &listed.endpoints) {
-        // A hello would end the session that the router has with this controller.
+        // This only connects, because a hello would end the session that the router has with this controller.
         let Err(error) = context.connector.connect(address.clone(), context.timing.dial).await else {
             *working = Some(address.clone());
             return None;

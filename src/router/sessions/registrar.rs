@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::error::Elapsed;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -41,7 +40,7 @@ impl Registrar {
     ) -> Self {
         let sequence = last.map_or(0, |last| last.sequence).saturating_add(1);
         let current = Mutex::new(RegistrationId {
-            boot: boot(&*draw),
+            boot: draw_boot_id(&*draw),
             sequence,
         });
         Self {
@@ -63,7 +62,7 @@ impl Registrar {
     /// id corrects that.
     fn start_over(&self) -> RegistrationId {
         let fresh = RegistrationId {
-            boot: boot(&*self.draw),
+            boot: draw_boot_id(&*self.draw),
             sequence: 1,
         };
         *self.current.lock() = fresh;
@@ -97,58 +96,64 @@ pub fn description(config: &crate::config::RouterConfig) -> RegisterRequest {
 pub(super) async fn register(context: Arc<Context>, mut client: RouterControlClient<Channel>, endpoint: Endpoint) {
     let registrar = &context.registrar;
     for attempt in 0.. {
-        let mut requested = Duration::ZERO;
-        {
+        let requested_pause = {
             let _turn = registrar.turn.lock().await;
-            let answer = tokio::time::timeout(context.timing.register, client.register(registrar.request())).await;
-            log_answer(&endpoint, &answer);
-            match answer {
-                Ok(Ok(_)) => {
+            match attempt_registration(&context, &mut client, &endpoint).await {
+                Ok(()) => {
                     context.telemetry.update(|status| status.registered = true);
                     return;
                 }
-                Ok(Err(status)) if reason_of(&status) == Some(STALE) => {
-                    if let Some(count) = context.log_throttle.allow(STALE) {
-                        tracing::warn!(
-                            count,
-                            "the cluster considers this registration outdated; retrying with a new boot id"
-                        );
-                    }
-                    context.keeper.registered(registrar.start_over()).await;
-                }
-                Ok(Err(status)) => {
-                    requested = retry_after_of(&status)
-                        .unwrap_or_default()
-                        .min(context.timing.retry_after_max);
-                    log_failure(&context, &status);
-                }
-                Err(_) => log_failure(&context, &Status::deadline_exceeded("no response in time")),
+                Err(status) => handle_failure(&context, &status).await,
             }
-        }
+        };
         let backoff = retry::delay(context.timing.register_again, attempt, (context.random)());
-        tokio::time::sleep(requested.max(backoff)).await;
+        tokio::time::sleep(requested_pause.max(backoff)).await;
     }
 }
 
-fn log_answer<T>(endpoint: &Endpoint, answer: &Result<Result<T, Status>, Elapsed>) {
+async fn attempt_registration(
+    context: &Context,
+    client: &mut RouterControlClient<Channel>,
+    endpoint: &Endpoint,
+) -> Result<(), Status> {
+    let request = client.register(context.registrar.request());
+    let outcome = match tokio::time::timeout(context.timing.register, request).await {
+        Ok(answer) => answer.map(drop),
+        Err(_late) => Err(Status::deadline_exceeded("no response in time")),
+    };
     let _span = tracing::debug_span!("registration", %endpoint).entered();
-    match answer {
-        Ok(Ok(_)) => tracing::debug!("registered"),
-        Ok(Err(status)) => tracing::debug!(reason = excerpt(status.message(), TEXT_CHARS_MAX), "not registered"),
-        Err(_) => tracing::debug!(reason = "no response in time", "not registered"),
+    match &outcome {
+        Ok(()) => tracing::debug!("registered"),
+        Err(status) => tracing::debug!(reason = excerpt(status.message(), TEXT_CHARS_MAX), "not registered"),
     }
+    outcome
+}
+
+/// Prepares the next attempt, and returns the pause that the controller has asked for.
+async fn handle_failure(context: &Context, status: &Status) -> Duration {
+    if reason_of(status) != Some(STALE) {
+        log_failure(context, status);
+        return retry_after_of(status)
+            .unwrap_or_default()
+            .min(context.timing.retry_after_max);
+    }
+    if let Some(count) = context.log_throttle.allow(STALE) {
+        tracing::warn!(
+            count,
+            "the cluster considers this registration outdated; retrying with a new boot id"
+        );
+    }
+    context.keeper.registered(context.registrar.start_over()).await;
+    Duration::ZERO
 }
 
 fn log_failure(context: &Context, status: &Status) {
     let Some(count) = context.log_throttle.allow("registration_failed") else {
         return;
     };
-    let texts = [
-        reason_of(status).unwrap_or("-"),
-        hint_of(status).unwrap_or("-"),
-        status.message(),
-    ];
-    let [reason, hint, error] = texts.map(|text| excerpt(text, TEXT_CHARS_MAX));
+    let reason = excerpt(reason_of(status).unwrap_or("-"), TEXT_CHARS_MAX);
+    let hint = excerpt(hint_of(status).unwrap_or("-"), TEXT_CHARS_MAX);
+    let error = excerpt(status.message(), TEXT_CHARS_MAX);
     tracing::warn!(
         count,
         reason,
@@ -158,7 +163,7 @@ fn log_failure(context: &Context, status: &Status) {
     );
 }
 
-fn boot(draw: &(dyn Fn() -> u32 + Send + Sync)) -> BootId {
+fn draw_boot_id(draw: &(dyn Fn() -> u32 + Send + Sync)) -> BootId {
     let bits = (0..4).fold(0_u128, |bits, _| bits << 32 | u128::from(draw()));
     // An id of all zeros stands for a missing one.
     BootId::from_u128(bits.max(1))

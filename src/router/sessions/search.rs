@@ -42,13 +42,13 @@ pub(super) struct CurrentSession {
     pub(super) suggested: Option<ControllerId>,
 }
 
-/// Searches for a better session, with growing delays. Never gives up, unless the current session is `closed`: then it
-/// makes no further round.
+/// Searches for a better session, with growing delays. `earlier_searches` says how long the first delay is. It never
+/// gives up, unless the current session is `closed`: then it makes no further round.
 pub(super) async fn find_better(
     context: Arc<Context>,
     wanted: watch::Receiver<Requirement>,
     current: CurrentSession,
-    before: u32,
+    earlier_searches: u32,
     closed: CancellationToken,
 ) -> Option<OpenSession> {
     if *wanted.borrow() == Requirement::Any {
@@ -57,23 +57,18 @@ pub(super) async fn find_better(
             return Some(live);
         }
     }
-    for attempt in before.. {
+    for attempt in earlier_searches.. {
         tokio::select! {
             () = closed.cancelled() => return None,
             // Also before the first round, so that the sessions do not keep moving between equally bad controllers.
             () = tokio::time::sleep(retry::delay(context.timing.improve, attempt, (context.random)())) => {}
         }
         let wanted = *wanted.borrow();
-        if let Ok(live) = find_from(
-            &context,
-            wanted,
-            CurrentSession {
-                suggested: None,
-                ..current
-            },
-        )
-        .await
-        {
+        let current = CurrentSession {
+            suggested: None,
+            ..current
+        };
+        if let Ok(live) = find_from(&context, wanted, current).await {
             return Some(live);
         }
     }
@@ -130,7 +125,8 @@ async fn find_from(
     let mut round = Round::new(context, candidates_for(context, wanted, current));
     // Until then the first candidates may still respond; after it, a controller that is not a member is accepted.
     let patience = Instant::now() + context.timing.dial + context.timing.welcome;
-    let (mut best, mut errors) = (None::<OpenSession>, Vec::new());
+    let mut best: Option<OpenSession> = None;
+    let mut errors = Vec::new();
     loop {
         let outcome = tokio::select! {
             biased;
@@ -217,6 +213,7 @@ fn bring_seed_forward(candidates: &mut [Candidate], seeds: &[Endpoint]) {
 
 type PendingSession = BoxFuture<'static, (Candidate, Result<OpenSession, DialError>)>;
 
+/// One round over the candidates.
 struct Round<'c> {
     context: &'c Arc<Context>,
     waiting: Vec<Candidate>,
@@ -273,7 +270,8 @@ impl<'c> Round<'c> {
             .find_map(|(place, candidate)| Some((place, self.context.registry.reserve(candidate)?)));
         match claimed {
             Some((place, reservation)) => {
-                let (candidate, context) = (self.waiting.remove(place), Arc::clone(self.context));
+                let candidate = self.waiting.remove(place);
+                let context = Arc::clone(self.context);
                 self.tiers.push(candidate.tier);
                 self.running.push(Box::pin(async move {
                     let span = session_span(&candidate.endpoint);

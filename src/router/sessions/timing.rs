@@ -71,7 +71,8 @@ impl Timing {
         retry: Backoff::DIAL,
         stable: Duration::from_secs(10),
         retry_after_max: Duration::from_secs(60),
-        // Its first returns show the controllers that two hosts have this id.
+        // The first delays are short, because the router's early returns show the controllers that two hosts have this
+        // id.
         superseded: Backoff {
             base: Duration::from_secs(2),
             cap: Duration::from_secs(600),

@@ -1,4 +1,5 @@
-//! The controllers that a router asks about its certificate, and its requests. Each has a connection of its own.
+//! The controllers that a router asks about its certificate, and the requests to them. Each request has a connection of
+//! its own.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -43,7 +44,8 @@ impl Controllers {
         Self { addresses, known }
     }
 
-    /// Whether the word of this controller counts. It need not be in the list, which may be a year old.
+    /// Whether this controller's response counts, which it does unless the controller was removed. It need not be in
+    /// the list, which may be a year old.
     pub(super) fn counts(&self, id: ControllerId) -> bool {
         !self.known.retired.contains(&id)
     }
@@ -66,20 +68,18 @@ fn enrolment(channel: Channel) -> EnrolmentClient<Channel> {
     EnrolmentClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Returns the new chain.
+/// Asks a controller to sign a request, and returns the new chain of certificates.
 pub(super) async fn renew(security: Security, at: &Endpoint, request: Vec<u8>) -> Result<String, String> {
     let (_, channel) = connect(security, at).await?;
     let answer = in_time(enrolment(channel).renew(RenewRequest { request })).await?;
     Ok(answer.into_inner().certificate)
 }
 
-/// A controller answers this even if the certificate has lapsed.
+/// Asks a controller for its time and its anchors. It answers even if the router's certificate has lapsed.
 pub(super) async fn trust(security: Security, at: Endpoint) -> Result<(ControllerId, TrustResponse), String> {
     let (id, channel) = connect(security, &at).await?;
-    Ok((
-        id,
-        in_time(enrolment(channel).trust(TrustRequest {})).await?.into_inner(),
-    ))
+    let response = in_time(enrolment(channel).trust(TrustRequest {})).await?;
+    Ok((id, response.into_inner()))
 }
 
 /// Whether a controller accepts this certificate. The health service requires an identity and responds immediately.

@@ -34,7 +34,8 @@ use pilothouse_ops::events::{Event, Kind, Subject};
 use pilothouse_tls::CredentialStore;
 use pilothouse_tls::certificate::Leaf;
 
-/// Interval of the checks. No longer sleep, because clocks jump, hosts are suspended and files are replaced manually.
+/// Interval of the checks. The task does not sleep until a renewal is due, because clocks jump, hosts are suspended,
+/// and operators replace files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between two attempts to renew. They may be rare, because weeks remain.
 const AGAIN: Backoff = Backoff {
@@ -51,9 +52,10 @@ const SURVEYS: Backoff = Backoff {
     base: Duration::from_secs(4),
     cap: Duration::from_secs(15 * 60),
 };
-/// A router counts as cut off after this time without a session: longer than a fleet takes to reconnect.
+/// A router counts as cut off after this time without a session, which is longer than a fleet takes to reconnect.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(30);
-/// Longer than the pause between two attempts of a banned router.
+/// How long a router counts as banned after a controller has said so. It is longer than the pause between two attempts
+/// of a banned router.
 const BAN_BELIEVED_FOR: Duration = Duration::from_secs(120);
 /// How often a router acts on the hints of controllers, one of which may be lying.
 const HINTS: Rate = Rate {
@@ -100,33 +102,44 @@ impl CertificateRenewer {
         let Some(store) = self.credentials.get().await.security.store().cloned() else {
             return;
         };
-        let (drawn, began, mut hinted) = ((self.random)(), Instant::now(), Bucket::default());
-        let (mut surveys, mut renewals, mut served) = (Attempts::default(), Attempts::default(), began);
-        let (mut shown, mut is_refused) = (in_use(&store), false);
+        // This number decides at which point of its life the certificate is renewed.
+        let drawn = (self.random)();
+        let began = Instant::now();
+        let mut hint_limit = Bucket::default();
+        let mut surveys = Attempts::default();
+        let mut renewals = Attempts::default();
         let mut saves = Attempts::default();
+        let mut last_session_at = began;
+        let mut certificate = in_use(&store);
+        // A controller has refused the certificate in use as lapsed, and no session has opened since.
+        let mut is_refused = false;
         loop {
             let mut hints = self.take_hints(&store);
             hints.has_lapsed &= !is_refused;
             let is_news = hints.anchors > 0 || hints.issuer_s > 0 || hints.ahead_s.is_some() || hints.has_lapsed;
-            if is_news && hinted.take(HINTS, millis(began.elapsed())).is_ok() {
+            if is_news && hint_limit.take(HINTS, millis(began.elapsed())).is_ok() {
                 sleep(spread(hints.spread * RECONNECTS_PER_HINT, (self.random)())).await;
             } else {
                 hints = Hints::default();
             }
             // Controllers learn of a certificate only from a new connection.
-            let is_new = std::mem::replace(&mut shown, in_use(&store)) != shown;
+            let previous = std::mem::replace(&mut certificate, in_use(&store));
+            let is_new = previous != certificate;
             if is_new {
                 self.telemetry.certificate_replaced.send_replace(());
             }
             is_refused = (is_refused || hints.has_lapsed) && !is_new;
             if self.has_session() {
-                (served, is_refused) = (Instant::now(), false);
+                last_session_at = Instant::now();
+                is_refused = false;
             }
-            let is_cut_off = served.elapsed() > CUT_OFF_AFTER && !self.is_banned();
+            let is_cut_off = last_session_at.elapsed() > CUT_OFF_AFTER && !self.is_banned();
             let is_in_trouble = is_refused || !is_valid(&store) || is_cut_off;
             let is_due = is_in_trouble && surveys.is_due();
             if is_due || is_new || hints.anchors > 0 || hints.ahead_s.is_some() {
-                if self.survey(&store).await && is_due {
+                let has_answer = self.survey(&store).await;
+                if has_answer && is_due {
+                    // A controller responds again, so a postponed renewal need not wait.
                     renewals.next = None;
                 }
                 surveys.postpone(SURVEYS, (self.random)());
@@ -168,24 +181,22 @@ impl CertificateRenewer {
 
     /// The hints that are news to this router.
     fn take_hints(&self, store: &CredentialStore) -> Hints {
-        let (own, mut mailbox) = (store.current(), self.telemetry.upkeep.lock());
-        mailbox.anchors = self.renews.then(|| own.anchors_number());
+        let credentials = store.current();
+        let mut mailbox = self.telemetry.upkeep.lock();
+        mailbox.anchors = self.renews.then(|| credentials.anchors_number());
         let hints = std::mem::take(&mut mailbox.hints);
-        let if_above = |heard, own| if self.renews && heard > own { heard } else { 0 };
-        let corrects = |ahead_s: &i64| {
-            let correction_s = if clocks_differ(*ahead_s, 0) { *ahead_s } else { 0 };
-            clocks_differ(correction_s, store.correction_s())
-        };
+        let if_newer = |heard, own| if self.renews && heard > own { heard } else { 0 };
         Hints {
-            anchors: if_above(hints.anchors, own.anchors_number()),
-            issuer_s: if_above(hints.issuer_s, own.issuer_s()),
-            ahead_s: hints.ahead_s.filter(corrects),
+            anchors: if_newer(hints.anchors, credentials.anchors_number()),
+            issuer_s: if_newer(hints.issuer_s, credentials.issuer_s()),
+            ahead_s: hints.ahead_s.filter(|ahead_s| changes_correction(*ahead_s, store)),
             has_lapsed: hints.has_lapsed && self.renews,
             spread: hints.spread,
         }
     }
 
-    /// A router that is told so has reached a controller, so neither its clock nor its anchors keep it out.
+    /// Whether a controller has lately said that this router is banned. The router has then reached a controller, so
+    /// neither its clock nor its anchors keep it out.
     fn is_banned(&self) -> bool {
         let banned_at = self.telemetry.upkeep.lock().banned_at;
         banned_at.is_some_and(|at| at.elapsed() < BAN_BELIEVED_FOR)
@@ -198,11 +209,12 @@ impl CertificateRenewer {
     }
 
     fn controllers(&self) -> Controllers {
-        let (status, known) = (self.telemetry.status().borrow().clone(), self.known.borrow().clone());
+        let status = self.telemetry.status().borrow().clone();
+        let known = self.known.borrow().clone();
         Controllers::new(&status, known, &*self.random)
     }
 
-    /// Returns whether it has renewed the certificate.
+    /// Renews the certificate if its time has come, or if the controllers have a newer issuer. Returns whether it has.
     async fn renew_if_needed(
         &self,
         store: &CredentialStore,
@@ -215,17 +227,18 @@ impl CertificateRenewer {
         } = *store.current().leaf();
         let is_needed = hints.has_lapsed || store.now_s() >= due(not_before, not_after, drawn);
         let events = &self.telemetry.events;
-        let issuer_after_s = match (is_needed && attempts.is_due(), hints.issuer_s > 0) {
-            (true, _) => None,
-            (false, true) => Some(store.current().issuer_s()),
-            (false, false) => {
-                // An operator has replaced the file, or the clock was wrong.
-                if !is_needed && attempts.failed > 0 {
-                    *attempts = Attempts::default();
-                    events.resolve(Kind::NotRenewed, &Subject::Itself);
-                }
-                return false;
+        let issuer_after_s = if is_needed && attempts.is_due() {
+            None
+        } else if hints.issuer_s > 0 {
+            Some(store.current().issuer_s())
+        } else {
+            // After failed attempts, no renewal may be needed any more: an operator has replaced the file, or the clock
+            // was wrong.
+            if !is_needed && attempts.failed > 0 {
+                *attempts = Attempts::default();
+                events.resolve(Kind::NotRenewed, &Subject::Itself);
             }
+            return false;
         };
         let has_lapsed = hints.has_lapsed || !is_valid(store);
         let renewed = trial::renew(store, &self.controllers(), issuer_after_s, has_lapsed).await;
@@ -237,28 +250,33 @@ impl CertificateRenewer {
                 events.resolve(Kind::NotRenewed, &Subject::Itself);
             }
             Err(why) if issuer_after_s.is_some() => tracing::warn!(%why, "cannot move to the new issuer yet"),
-            Err(why) => self.report(store, attempts, why),
+            Err(why) => self.report_failure(store, attempts, why),
         }
         renewed.is_ok()
     }
 
-    fn report(&self, store: &CredentialStore, attempts: &mut Attempts, why: &NotRenewed) {
-        let (
-            Leaf {
-                not_before, not_after, ..
-            },
-            now_s,
-        ) = (store.current().leaf().clone(), store.now_s());
+    fn report_failure(&self, store: &CredentialStore, attempts: &mut Attempts, why: &NotRenewed) {
+        let Leaf {
+            not_before, not_after, ..
+        } = *store.current().leaf();
+        let now_s = store.now_s();
         let [base, cap] = [AGAIN.base, AGAIN.cap].map(|usual| pause_max(usual, not_after, now_s));
         attempts.postpone(Backoff { base, cap }, (self.random)());
         if attempts.failed < FAILURES_REPORTED {
-            return tracing::warn!(%why, attempts.failed, "cannot renew the certificate; it stays in use");
+            tracing::warn!(%why, attempts.failed, "cannot renew the certificate; it stays in use");
+            return;
         }
         self.telemetry.events.raise(Event::NotRenewed {
             urgent: is_urgent(not_before, not_after, now_s),
             message: chain(why),
         });
     }
+}
+
+/// Whether a controller's clock that is this far ahead calls for another correction than the one in use.
+fn changes_correction(ahead_s: i64, store: &CredentialStore) -> bool {
+    let correction_s = if clocks_differ(ahead_s, 0) { ahead_s } else { 0 };
+    clocks_differ(correction_s, store.correction_s())
 }
 
 /// The certificate in use, and whether it is only in memory. Controllers ignore it until it is saved.
@@ -277,9 +295,10 @@ fn is_valid(store: &CredentialStore) -> bool {
 /// The time until the next renewal, if the certificate that was just issued shows that this host's clock is ahead.
 /// Controllers before 0.6 do not state their time.
 fn pause_for_wrong_clock(store: &CredentialStore) -> Option<Duration> {
-    let (own, now_s) = (store.current(), store.now_s());
-    let issued = own.leaf().made_s().cast_signed();
-    let pause = pause_if_clock_is_ahead(issued, own.leaf().not_after, now_s)?;
+    let credentials = store.current();
+    let now_s = store.now_s();
+    let issued = credentials.leaf().made_s().cast_signed();
+    let pause = pause_if_clock_is_ahead(issued, credentials.leaf().not_after, now_s)?;
     tracing::warn!(
         ahead_s = now_s - issued,
         "the clock of this host is ahead of the controllers: correct it"

@@ -1,4 +1,5 @@
-//! Asks controllers for the time and for the newest anchors. It works with any clock and with a lapsed certificate.
+//! Asks controllers for the time and for the newest anchors, which are the trusted certificate authorities. This works
+//! with any clock, and with a lapsed certificate.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use pilothouse_ops::events::{Event, Kind, Subject};
 use pilothouse_tls::rotation::{Statement, Update};
 use pilothouse_tls::{CredentialStore, Security};
 
-/// Controllers that are heard: two of them agree even if one lies.
+/// The number of controllers that are asked. Two of them agree even if one lies.
 const WITNESSES: usize = 3;
 
 impl CertificateRenewer {
@@ -21,12 +22,17 @@ impl CertificateRenewer {
     pub(super) async fn survey(&self, store: &CredentialStore) -> bool {
         let controllers = self.controllers();
         let security = Security::Tls(store.ignoring_the_clock(store.current().leaf().not_before));
-        let each = stream::iter(controllers.addresses.clone()).map(|at| calls::trust(security.clone(), at));
-        let (mut asked, mut answers) = (each.buffer_unordered(WITNESSES), BTreeMap::new());
+        let requests = stream::iter(controllers.addresses.clone()).map(|at| calls::trust(security.clone(), at));
+        let mut asked = requests.buffer_unordered(WITNESSES);
+        let mut answers = BTreeMap::new();
         while answers.len() < WITNESSES
             && let Some(answer) = asked.next().await
         {
-            answers.extend(answer.ok().filter(|(id, _)| controllers.counts(*id)));
+            if let Ok((id, answer)) = answer
+                && controllers.counts(id)
+            {
+                answers.insert(id, answer);
+            }
         }
         drop(asked);
         let times: Vec<_> = answers.values().filter_map(|answer| ahead_s(answer.time_s)).collect();
@@ -38,11 +44,12 @@ impl CertificateRenewer {
             }
         }
         for (controller, answer) in &answers {
-            let is_newer = |one: &Statement| self.renews && one.number() > store.current().anchors_number();
+            let is_newer = |statement: &Statement| self.renews && statement.number() > store.current().anchors_number();
             let Some(statement) = Statement::from_bytes(&answer.anchors).filter(is_newer) else {
                 continue;
             };
-            let (number, store) = (statement.number(), store.clone());
+            let number = statement.number();
+            let store = store.clone();
             match blocking(move || store.install(&Update::Anchors(statement))).await {
                 Ok(()) => tracing::info!(%controller, number, "installed new CA certificates"),
                 Err(why) => tracing::warn!(%controller, number, %why, "cannot install new CA certificates"),

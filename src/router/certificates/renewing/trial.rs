@@ -43,7 +43,8 @@ fn list_attempts(attempts: &[Attempt]) -> String {
     named.concat()
 }
 
-/// Replaces the certificate in memory. With `issuer_after_s`, only by one whose issuer began later than that.
+/// Replaces the certificate in memory. With `issuer_after_s`, the new certificate's issuer must have begun after that
+/// time.
 pub(super) async fn renew(
     store: &CredentialStore,
     controllers: &Controllers,
@@ -53,8 +54,11 @@ pub(super) async fn renew(
     if controllers.addresses.is_empty() {
         return Err(NotRenewed::NoController);
     }
-    let (of, mut attempts) = (store.clone(), Vec::new());
-    let request = blocking(move || of.request()).await?;
+    let request = {
+        let store = store.clone();
+        blocking(move || store.request()).await?
+    };
+    let mut attempts = Vec::new();
     for at in &controllers.addresses {
         let tried = async {
             let successor = stage(store, at, request.clone()).await?;
@@ -76,6 +80,7 @@ pub(super) async fn renew(
     Err(NotRenewed::NotIssued(attempts))
 }
 
+/// Gets a certificate from one controller, without putting it into use.
 async fn stage(store: &CredentialStore, at: &Endpoint, request: Vec<u8>) -> Result<StagedCertificate, String> {
     let chain = calls::renew(Security::Tls(store.clone()), at, request.clone()).await?;
     let store = store.clone();
@@ -83,6 +88,7 @@ async fn stage(store: &CredentialStore, at: &Endpoint, request: Vec<u8>) -> Resu
     staged.map_err(|why| with_causes(&why))
 }
 
+/// Checks that enough controllers accept the new certificate.
 async fn try_out(
     store: &CredentialStore,
     successor: &StagedCertificate,
@@ -90,11 +96,12 @@ async fn try_out(
     has_lapsed: bool,
 ) -> Result<(), String> {
     let trials = stream::iter(controllers.addresses.clone()).map(|at| {
-        let (present, next) = (Security::Tls(store.clone()), successor.security());
+        let present = Security::Tls(store.clone());
+        let next = successor.security();
         async move {
             match calls::accepts(next, &at).await {
                 Ok(id) => Some((id, true)),
-                // An unreachable controller says nothing about the certificate.
+                // A failure counts as a rejection only if the controller responds to the present certificate.
                 Err(_) => Some((calls::trust(present, at).await.ok()?.0, false)),
             }
         }

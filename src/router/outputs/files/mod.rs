@@ -25,12 +25,12 @@ const FILE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 pub(super) struct Written {
     path: PathBuf,
     checksum: u32,
-    /// It keeps content and readers if the file is deleted.
+    /// An open handle, which keeps the content and the permissions of the file if another program deletes it.
     file: Option<Arc<File>>,
 }
 
 impl Written {
-    /// The file must have these bytes.
+    /// Remembers a file that has just been written with these bytes.
     pub(super) fn new(path: &Path, bytes: &[u8]) -> Self {
         Self {
             path: path.to_owned(),
@@ -41,11 +41,16 @@ impl Written {
 
     /// Puts the file back if it was deleted, and returns whether it was.
     pub(super) fn undelete(&self) -> io::Result<bool> {
-        let Some(file) = self.file.as_ref().filter(|_| !self.path.exists()) else {
+        let Some(file) = &self.file else {
             return Ok(false);
         };
+        if self.path.exists() {
+            return Ok(false);
+        }
         let deleted = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
-        read(&deleted)?.map_or(Ok(()), |bytes| replace_like(&self.path, &deleted, &bytes))?;
+        if let Some(bytes) = read(&deleted)? {
+            replace_like(&self.path, &deleted, &bytes)?;
+        }
         Ok(true)
     }
 
@@ -67,7 +72,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_like(path, path, bytes)
 }
 
-/// The same, with the readers of the file `model`.
+/// Like [`replace`], but the new file gets the readers of the file `model`.
 pub(super) fn replace_like(path: &Path, model: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = stage(path, model)?;
     new.file().write_all(bytes)?;
@@ -85,6 +90,7 @@ pub fn check_destination(path: &Path) -> io::Result<()> {
     read(path).map(drop)
 }
 
+/// Creates the temporary file that is to replace `path`, with the owner and the readers of `model`.
 fn stage(path: &Path, model: &Path) -> io::Result<NewFile> {
     let new = NewFile::begin(path, MODE).map_err(|error| {
         let remedy = match error.kind() {

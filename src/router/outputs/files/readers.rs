@@ -27,7 +27,7 @@ const READ: u16 = 4;
 /// Permissions by tag and id.
 type Acl = BTreeMap<(u16, u32), u16>;
 
-/// Lets all read `new` who can read `model`, if that exists.
+/// Lets everyone read `new` who can read `model`, if that exists.
 pub(super) fn keep(model: &Path, new: &File) -> io::Result<()> {
     let Ok(old) = std::fs::metadata(model) else {
         return Ok(());
@@ -39,7 +39,8 @@ pub(super) fn keep(model: &Path, new: &File) -> io::Result<()> {
     }
     let written = attribute(model, ACL);
     let mut acl = written.as_deref().map_or_else(|| of_mode(old.mode()), decode);
-    let (now, permissions) = (new.metadata()?, acl.clone());
+    let now = new.metadata()?;
+    let permissions = acl.clone();
     let reads = |tag| permissions.get(&(tag, NO_ID)).is_none_or(|allowed| allowed & READ != 0);
     let loses_owner = ![0, now.uid()].contains(&old.uid()) && reads(OWNER) && !reads(OTHERS);
     let loses_group = now.gid() != old.gid() && reads(OWNING_GROUP) && reads(MASK) && !reads(OTHERS);
@@ -55,7 +56,7 @@ pub(super) fn keep(model: &Path, new: &File) -> io::Result<()> {
         return Ok(());
     }
     match fsetxattr(new, ACL, &encode(&acl), XattrFlags::empty()) {
-        // Root reads it anyway.
+        // If only the group of root would lose access, that is no failure, because root can read any file.
         Err(error) if loses_owner || old.gid() != 0 => Err(io::Error::other(format!(
             "its readers would lose access ({error}): let all read it, or give it the router's user and group"
         ))),
@@ -75,6 +76,8 @@ fn of_mode(mode: u32) -> Acl {
     [(OWNER, 6), (OWNING_GROUP, 3), (OTHERS, 0)].map(entry).into()
 }
 
+/// Decodes the attribute. After its version, each entry has two bytes for the tag, two for the permissions and four for
+/// the id, all little-endian.
 fn decode(bytes: &[u8]) -> Acl {
     let entry = |&[tag, _, allowed, _, id @ ..]: &[u8; 8]| ((tag.into(), u32::from_le_bytes(id)), allowed.into());
     let entries = bytes.get(ACL_VERSION.len()..).unwrap_or_default();

@@ -6,7 +6,8 @@ use sha2::{Digest as _, Sha256};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::services::Address;
 
-/// It must not change between releases, or an upgrade would move the clients of every router.
+/// The weight of a server for a router. It must not change between releases, or an upgrade would move the clients of
+/// every router.
 pub(super) fn of(router: &RouterId, server: &Address) -> u64 {
     u64::from_be_bytes(Sha256::digest(format!("{router} {server}")).as_chunks().0[0])
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use tokio::net::TcpStream;
 use tracing::Span;
 
-/// It is unknown only for a client that had reset its connection before this process took it over.
+/// The address is unknown only for a client that had reset its connection before this process took it over.
 #[derive(Clone, Copy)]
 pub(super) struct ClientAddress(Option<SocketAddr>);
 

@@ -1,4 +1,5 @@
-//! The open connections of a forwarder. Each has a task that only passes bytes; all that ends one early happens here.
+//! The open connections of a forwarder. Each has a task that only passes bytes. Everything that ends a connection early
+//! is in this file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -25,13 +26,15 @@ use pilothouse_domain::services::steering::ResetReason;
 const QUIET_INTERVAL: Duration = Duration::from_millis(20);
 /// Period over which connections end, so that the clients of a fleet do not reconnect at the same moment.
 pub(super) const CLOSING_INTERVAL: Duration = Duration::from_millis(250);
-/// Least silence of a half-closed connection that gives way, and the longest use of one search for such connections.
+/// A half-closed connection that has been silent for this long may be evicted for a new client. The result of a search
+/// for such connections is used for as long.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(super) struct Connections {
     all: Mutex<Slab<Slot>>,
-    /// When the half-closed connections were found, and those not evicted since, the most silent last.
+    /// The result of the last search for half-closed connections: its time, and those that have not been evicted since,
+    /// with the most silent last.
     half_closed: Mutex<Option<(Instant, Vec<Slot>)>>,
 }
 
@@ -64,6 +67,12 @@ struct Connection {
 impl Connection {
     fn overdue(&self) -> Option<Retransmissions> {
         sockets::retransmissions(&self.relay.server).filter(|sent| sent.are_overdue())
+    }
+
+    /// When the last bytes passed, if the connection is half-closed and has been silent for long enough.
+    fn evictable_since(&self) -> Option<Instant> {
+        let relay = &self.relay;
+        (relay.moved_at.elapsed() >= EVICTION_INTERVAL && relay.is_half_closed()).then_some(relay.moved_at)
     }
 
     fn log_end(&self, reason: std::fmt::Arguments<'_>) {
@@ -110,7 +119,8 @@ impl Connections {
             stall: Stall::default(),
             _permit: permit,
         })));
-        let (key, this) = (self.all.lock().insert(slot.clone()), self.clone());
+        let key = self.all.lock().insert(slot.clone());
+        let connections = self.clone();
         poll_fn(move |cx| {
             let mut held = slot.lock();
             if let Some(connection) = &mut *held {
@@ -122,7 +132,7 @@ impl Connections {
                 connection.task.0 = Waker::noop().clone();
             }
             *held = None;
-            this.all.lock().remove(key);
+            connections.all.lock().remove(key);
             Poll::Ready(())
         })
     }
@@ -151,7 +161,7 @@ impl Connections {
     }
 
     /// The connections to a target that `choose` accepts.
-    fn to(&self, target: &Arc<Target>, choose: impl Fn(&mut Connection) -> bool) -> Vec<Slot> {
+    fn slots_to(&self, target: &Arc<Target>, choose: impl Fn(&mut Connection) -> bool) -> Vec<Slot> {
         let mut slots = self.slots();
         slots.retain(|slot| {
             slot.lock()
@@ -162,14 +172,14 @@ impl Connections {
     }
 
     pub(super) fn reset(&self, target: &Arc<Target>, reason: ResetReason) {
-        for slot in self.to(target, |_| true) {
+        for slot in self.slots_to(target, |_| true) {
             reset_if(&slot, reason, |_| true);
         }
     }
 
     /// Where the connections to a target have led.
     pub(super) fn peers(&self, target: &Arc<Target>) -> BTreeSet<SocketAddr> {
-        let slots = self.to(target, |_| true).into_iter();
+        let slots = self.slots_to(target, |_| true).into_iter();
         slots
             .filter_map(|slot| Some(slot.lock().as_ref()?.relay.link.peer))
             .collect()
@@ -189,7 +199,7 @@ impl Connections {
         patience: Duration,
         random: &dyn Fn() -> u32,
     ) {
-        let slots = self.to(target, |connection| {
+        let slots = self.slots_to(target, |connection| {
             !std::mem::replace(&mut connection.is_closing, true)
         });
         Self::close_these(slots, reason, patience, random);
@@ -200,8 +210,11 @@ impl Connections {
     }
 
     fn close_these(slots: Vec<Slot>, reason: ResetReason, patience: Duration, random: &dyn Fn() -> u32) {
-        let begin = |slot| (slot, Instant::now() + retry::spread(CLOSING_INTERVAL, random()));
-        let mut closing: Vec<(Slot, Instant)> = slots.into_iter().map(begin).collect();
+        let mut closing = Vec::new();
+        for slot in slots {
+            let from = Instant::now() + retry::spread(CLOSING_INTERVAL, random());
+            closing.push((slot, from));
+        }
         if closing.is_empty() {
             return;
         }
@@ -212,7 +225,7 @@ impl Connections {
                 closing.retain(|(slot, from)| {
                     let is_quiet = |relay: &Relay| relay.is_answered() && now >= relay.moved_at + QUIET_INTERVAL;
                     reset_if(slot, reason, |connection| {
-                        now >= *from + patience || now >= *from && is_quiet(&connection.relay)
+                        now >= *from + patience || (now >= *from && is_quiet(&connection.relay))
                     });
                     slot.lock().is_some()
                 });
@@ -222,22 +235,34 @@ impl Connections {
 
     /// Resets the half-closed connection that is silent longest. Returns whether there was one.
     pub(super) fn evict(&self) -> bool {
-        let silent_since = |Connection { relay, .. }: &Connection| {
-            (relay.moved_at.elapsed() >= EVICTION_INTERVAL && relay.is_half_closed()).then_some(relay.moved_at)
-        };
         let mut half_closed = self.half_closed.lock();
         half_closed.take_if(|(found_at, _)| found_at.elapsed() >= EVICTION_INTERVAL);
         let (_, slots) = half_closed.get_or_insert_with(|| {
-            let dated = |slot: Slot| Some((silent_since(slot.clone().lock().as_ref()?)?, slot));
-            let mut found: Vec<_> = self.slots().into_iter().filter_map(dated).collect();
-            found.sort_by_key(|(since, _)| std::cmp::Reverse(*since));
-            (Instant::now(), found.into_iter().map(|(_, slot)| slot).collect())
+            let slots = self.find_evictable();
+            (Instant::now(), slots)
         });
-        std::iter::from_fn(|| slots.pop()).any(|slot| {
-            reset_if(&slot, ResetReason::Evicted, |connection| {
-                silent_since(connection).is_some()
-            })
-        })
+        while let Some(slot) = slots.pop() {
+            // The connection may have passed bytes since the search.
+            if reset_if(&slot, ResetReason::Evicted, |connection| {
+                connection.evictable_since().is_some()
+            }) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The connections that may be evicted, with the most silent last.
+    fn find_evictable(&self) -> Vec<Slot> {
+        let mut found = Vec::new();
+        for slot in self.slots() {
+            let since = slot.lock().as_ref().and_then(Connection::evictable_since);
+            if let Some(since) = since {
+                found.push((since, slot));
+            }
+        }
+        found.sort_by_key(|(since, _)| std::cmp::Reverse(*since));
+        found.into_iter().map(|(_, slot)| slot).collect()
     }
 
     /// Resets the connections whose bytes have been ignored for `lost_after`. Returns the servers that ignore some.
@@ -284,8 +309,9 @@ impl Connections {
     pub(super) fn judge(&self, server: SocketAddr, path: Path) {
         for slot in self.slots() {
             reset_if(&slot, ResetReason::Lost, |Connection { relay, stall, .. }| {
-                let silence = (relay.link.peer == server).then(|| sockets::stalled_for(&relay.server));
-                if let Some(silence) = silence.flatten() {
+                if relay.link.peer == server
+                    && let Some(silence) = sockets::stalled_for(&relay.server)
+                {
                     let has_source = relay.server.local_addr().is_ok_and(|at| sockets::is_own(at.ip()));
                     *stall = stall.traced(path, silence, has_source);
                 }

@@ -18,7 +18,7 @@ use super::{Forwarder, sockets, trace};
 use pilothouse_domain::retry;
 use pilothouse_domain::services::silence::Alternative;
 
-/// Enough that a lossy link carries one. The first answer ends them.
+/// The number of probes, which is enough that a lossy link carries one. The first answer ends them.
 const PROBES: u32 = 10;
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -32,13 +32,13 @@ impl Forwarder {
         let Some(needed) = self.targets.lock().alternative_to(&suspect, self.config.is_patient()) else {
             return;
         };
-        let mut reachability = self.targets.lock().passing();
+        let mut alternatives = self.targets.lock().passing();
         if needed == Alternative::OnAnotherHost {
-            reachability.retain(|target| !target.known().iter().any(|at| sockets::is_own(at.ip())));
+            alternatives.retain(|target| !target.known().iter().any(|at| sockets::is_own(at.ip())));
         }
         let patience = round_trip + retry::spread(CLOSING_INTERVAL, (self.tasks.random)());
-        // In this order, the router's own link works while the server is probed.
-        if trace::any(reachability.into_iter().map(Target::probe)).await && !answers_within(server, patience).await {
+        // The alternatives are probed first. That shows that the router's own link works while the server is probed.
+        if trace::any(alternatives.into_iter().map(Target::probe)).await && !answers_within(server, patience).await {
             // The clients that reconnect need not wait for this host again.
             if suspect.known() == [server] {
                 suspect.failed(&"its host answers nothing");

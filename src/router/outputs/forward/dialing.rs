@@ -22,7 +22,8 @@ pub(super) enum Dialed {
 }
 
 impl Forwarder {
-    /// Gives up a slow attempt if the client has left without a byte: its server would count an aborted connection.
+    /// Finds a server for a client. A slow attempt is given up if the client has left without sending a byte, because
+    /// the server would count an aborted connection.
     pub(super) async fn connect_for(&self, client: &TcpStream) -> Dialed {
         let has_left = async {
             sleep(ATTEMPTS.interval).await;
@@ -55,7 +56,8 @@ impl Forwarder {
         Ok(connected)
     }
 
-    /// The saved primary may have been demoted while the router was off.
+    /// Waits for the first verdict since the start, because the saved primary may have been demoted while the router
+    /// was off.
     async fn await_first_verdict(&self) {
         if *self.has_had_verdict.borrow() {
             return;
@@ -68,7 +70,8 @@ impl Forwarder {
         }
     }
 
-    /// A primary refuses connections seconds before its check fails, so a client waits for a successor from then on.
+    /// Connects to the primary, and tries again until the deadline. A primary refuses connections seconds before its
+    /// check fails, so a client waits for a successor from the first refusal on.
     async fn connect_to_primary(&self, deadline: Instant) -> Result<(TcpStream, Link), Refusal> {
         let mut mode = self.mode.subscribe();
         loop {
@@ -102,19 +105,21 @@ impl Forwarder {
             match stagger::first(futures::stream::iter(attempts), ATTEMPTS).await {
                 Ok(((server, link), others)) => {
                     // Later connections need not wait for an address that hangs. A probe brings it back.
-                    let before = group
-                        .iter()
-                        .take_while(|(target, _)| !Arc::ptr_eq(target, &link.target));
-                    before
-                        .filter(|_| !others.is_empty())
-                        .for_each(|(target, _)| target.failed(&"another address answered first"));
+                    if !others.is_empty() {
+                        for (target, _) in group
+                            .iter()
+                            .take_while(|(target, _)| !Arc::ptr_eq(target, &link.target))
+                        {
+                            target.failed(&"another address answered first");
+                        }
+                    }
                     return Ok((server, link));
                 }
-                Err(all) => {
-                    refusal = all
-                        .into_iter()
-                        .find(|failure| *failure != Refusal::Unreachable)
-                        .unwrap_or(refusal)
+                Err(failures) => {
+                    // A shortage on this host tells the operator more than an unreachable server.
+                    if let Some(shortage) = failures.into_iter().find(|failure| *failure != Refusal::Unreachable) {
+                        refusal = shortage;
+                    }
                 }
             }
         }

@@ -32,7 +32,7 @@ use pilothouse_proto::router::ForwardedAddress;
 /// Descriptors that clients cannot take, so that the router can still reach controllers and save its list. At most half
 /// of all.
 const RESERVED_DESCRIPTORS: u64 = 256;
-/// Longest wait for attempts to connect. A successor repeats the others.
+/// Longest wait for attempts to connect when the forwarders are parked. A successor repeats those that have not ended.
 const CONNECTING_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a stop leaves connections alone. One that looks idle may be in the middle of a response.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
@@ -62,12 +62,14 @@ impl std::fmt::Debug for Forwarders {
 impl Forwarders {
     pub(in crate::outputs) fn new(
         router: &RouterConfig,
-        (lists, verdicts): (&Lists, &Arc<Verdicts>),
+        lists: &Lists,
+        verdicts: &Arc<Verdicts>,
         progress: &Progress,
         metrics: ForwardMetrics,
         tasks: &SideTasks,
     ) -> Self {
         let limit = descriptors::limit();
+        // Each connection takes two descriptors.
         let room = usize::try_from((limit - RESERVED_DESCRIPTORS.min(limit / 2)) / 2).unwrap_or(usize::MAX);
         if router.output.forward.iter().any(|config| config.connections_max > room) {
             tracing::info!(places = room, "the limit of open files lowers connections_max");
@@ -167,6 +169,8 @@ impl Forwarders {
                 );
                 continue;
             };
+            // The heir is the new forwarder at the same address, which gets the listener and the waiting clients. The
+            // owner gets the open connections, which must stay with their service.
             let heir = self.find(|config| config.listen == listen);
             let same = heir.clone().filter(|heir| heir.config.service == service);
             let owner = same
@@ -196,6 +200,7 @@ impl Forwarders {
         configured.find(|forwarder| is_wanted(&forwarder.config)).cloned()
     }
 
+    /// Creates a forwarder for connections whose own has left the configuration. They end after their grace.
     fn keep_removed(&mut self, config: Forward, grace_ms: u64) -> Arc<Forwarder> {
         let forwarder = Forwarder::new(&config, &self.shared);
         let until = Instant::now() + Duration::from_millis(grace_ms);
@@ -295,9 +300,10 @@ impl Forwarder {
         self.targets.lock().log_resets();
     }
 
-    async fn park(&self, grace: Duration, all: &mut Vec<(Socket, Vec<OwnedFd>)>) {
+    async fn park(&self, grace: Duration, sockets: &mut Vec<(Socket, Vec<OwnedFd>)>) {
         let listener = self.port.lock().await.release();
-        let (listen, service) = (self.config.listen.to_string(), self.config.service.to_string());
+        let listen = self.config.listen.to_string();
+        let service = self.config.service.to_string();
         let mut add = |listener, connection, descriptors: Vec<OwnedFd>| {
             let socket = Socket {
                 listen: listen.clone(),
@@ -307,7 +313,7 @@ impl Forwarder {
                 listener,
                 connection,
             };
-            all.push((socket, descriptors));
+            sockets.push((socket, descriptors));
         };
         if let Some((listener, is_shared)) = listener {
             add(Some(Listener { is_shared }), None, vec![listener]);
@@ -332,7 +338,8 @@ impl Forwarder {
         }
     }
 
-    /// Returns `None` if the record is malformed, or if the kernel has no memory for the sockets.
+    /// Takes up a parked connection. Returns `None` if the record is malformed, or if the kernel has no memory for the
+    /// sockets.
     fn resume(&self, parked: Connection, descriptors: Vec<OwnedFd>) -> Option<Relay> {
         let [client, server] = <[OwnedFd; 2]>::try_from(descriptors).ok()?;
         let backend = Backend::new(

@@ -1,6 +1,7 @@
 //! A TCP forwarder to the addresses of one service. `domain::services` has its decisions.
 //!
-//! One task follows the list and accepts connections, one watches them, and each has a task that passes its bytes.
+//! One task follows the list and accepts connections, and another one watches them. Each connection has a task that
+//! passes its bytes.
 //!
 //! | module | content |
 //! |---|---|
@@ -75,8 +76,9 @@ use pilothouse_ops::descriptors;
 
 /// Shortest time between two checks of the addresses. Up to a quarter is added, so that routers do not probe together.
 const CHECK_INTERVAL: Duration = Duration::from_millis(900);
-/// Longest wait for a pause of a connection that has to end, because of the list and because of a verdict.
+/// Longest wait for a pause in a connection that has to end because of the list.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same wait for a connection that has to end because of a verdict.
 const FAILING_PAUSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Pause after a failed accept, for example without a free descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -100,7 +102,7 @@ struct Forwarder {
     connections: Arc<Connections>,
     own_limit: Arc<Semaphore>,
     shared_limit: Arc<Semaphore>,
-    /// The clients that have no server yet. After `gives_up`, they go to `unserved`.
+    /// The clients that have no server yet. Once `gives_up` is cancelled, they move to `unserved`, for a successor.
     connecting: TaskTracker,
     gives_up: CancellationToken,
     unserved: Mutex<Vec<TcpStream>>,
@@ -145,7 +147,8 @@ impl Forwarder {
                 ..tasks.clone()
             },
         });
-        let (ending, dropped) = (forwarder.clone(), tasks.stop.clone());
+        let ending = forwarder.clone();
+        let dropped = tasks.stop.clone();
         tokio::spawn(async move {
             dropped.cancelled().await;
             ending.end().await;
@@ -153,26 +156,33 @@ impl Forwarder {
         forwarder
     }
 
-    /// Returns the outcome of the first attempt to listen. The task repeats a failure, and reports it.
+    /// Starts the forwarder's tasks, and returns the outcome of the first attempt to listen. After a failure, the task
+    /// tries again and reports it.
     fn start(self: &Arc<Self>, lists: &Lists, reporter: &Reporter) -> Result<(), String> {
         let saved = lists.borrow().clone();
-        saved.iter().for_each(|held| self.follow(held));
+        if let Some(held) = &saved {
+            self.apply_list(held);
+        }
         self.steer();
         let listening = self.port.try_lock().map_or(Ok(()), |mut port| self.listen(&mut port));
-        let (running, watching) = (self.clone(), self.clone());
-        let (lists, reporter) = (lists.clone(), reporter.clone());
+        let running = self.clone();
+        let watching = self.clone();
+        let lists = lists.clone();
+        let reporter = reporter.clone();
         self.tasks.spawn("forwarder", move || {
             running.clone().run(lists.clone(), reporter.clone())
         });
         self.tasks.spawn("forwarder", move || watching.clone().watch());
-        listening.and(saved.map_or(Ok(()), |held| self.fits(&held.list)))
+        listening.and(saved.map_or(Ok(()), |held| self.check_service_is_listed(&held.list)))
     }
 
     /// Follows the list and accepts clients. The task outlasts the list's sender, until a successor takes over.
     async fn run(self: Arc<Self>, mut lists: Lists, reporter: Reporter) {
         let mut port = self.port.lock().await;
-        let (mut list, mut reported) = (None, None);
-        let (mut verdicts, mut pause) = (self.verdicts.merged.subscribe(), Box::pin(self.pause()));
+        let mut list = None;
+        let mut reported = None;
+        let mut verdicts = self.verdicts.merged.subscribe();
+        let mut pause = Box::pin(self.pause());
         let mut is_starting = true;
         lists.mark_changed();
         while !self.tasks.stop.is_cancelled() {
@@ -181,7 +191,9 @@ impl Forwarder {
                 biased;
                 Ok(()) = lists.changed() => {
                     let held = lists.borrow_and_update().clone();
-                    held.iter().for_each(|held| self.follow(held));
+                    if let Some(held) = &held {
+                        self.apply_list(held);
+                    }
                     list = held.map(|held| held.list.clone());
                     reported = None;
                 }
@@ -193,14 +205,16 @@ impl Forwarder {
                 }
                 () = self.accept(port.listener()) => {}
             }
-            let outcome = self
-                .listen(&mut port)
-                .and(list.as_deref().map_or(Ok(()), |list| self.fits(list)));
+            let outcome = self.listen(&mut port).and(
+                list.as_deref()
+                    .map_or(Ok(()), |list| self.check_service_is_listed(list)),
+            );
             self.steer();
             reporter.addresses(self.targets.lock().status());
             if reported.as_ref() != Some(&outcome) {
                 match (&outcome, list.clone()) {
-                    (Ok(()), list) => list.into_iter().for_each(|list| reporter.report(Ok(list))),
+                    (Ok(()), Some(list)) => reporter.report(Ok(list)),
+                    (Ok(()), None) => {}
                     (Err(error), list) => reporter.report_idle(error.clone(), list),
                 }
                 reported = Some(outcome);
@@ -212,8 +226,12 @@ impl Forwarder {
     fn steer(self: &Arc<Self>) {
         let is_vacant = self.targets.lock().judge(&self.config.service, &self.verdicts);
         self.vacancy.send_if_modified(|until| {
-            let before = until.take();
-            *until = is_vacant.then(|| before.unwrap_or(Instant::now() + SUCCESSOR_TIMEOUT));
+            let before = *until;
+            *until = if is_vacant {
+                before.or_else(|| Some(Instant::now() + SUCCESSOR_TIMEOUT))
+            } else {
+                None
+            };
             *until != before
         });
         let mode = self.targets.lock().mode.clone();
@@ -225,18 +243,21 @@ impl Forwarder {
         let ending = self.targets.lock().ending();
         for (target, reason) in ending {
             match reason {
-                // A write must not reach it.
+                // These connections end at once, because a write must not reach a server that is not the primary.
                 ResetReason::NotPrimary => self.connections.reset(&target, reason),
                 ResetReason::Drained | ResetReason::Removed => {
                     self.connections
                         .close(&target, reason, PAUSE_TIMEOUT, &*self.tasks.random)
                 }
-                _ => drop(tokio::spawn(self.clone().leave_failing(target, reason))),
+                _ => {
+                    tokio::spawn(self.clone().leave_failing(target, reason));
+                }
             }
         }
     }
 
-    /// A verdict ends connections only if their clients have another address to go to (P14).
+    /// Whether this router reaches a server that passes its check. A verdict ends connections only if their clients
+    /// have another address to go to (P14).
     async fn reaches_passing(&self) -> bool {
         let passing = self.targets.lock().passing();
         trace::any(passing.into_iter().map(Target::probe)).await
@@ -253,13 +274,15 @@ impl Forwarder {
         sleep(CHECK_INTERVAL + retry::spread(CHECK_INTERVAL / 4, (self.tasks.random)())).await;
     }
 
-    fn follow(&self, held: &HeldList) {
-        // The port may depend on where a name leads.
+    fn apply_list(&self, held: &HeldList) {
+        // Whether the forwarder may listen can depend on where a name leads, so new names are resolved at once.
         for target in self.targets.lock().update(&self.config.service, held) {
             tokio::spawn(async move { target.resolve().await.inspect_err(|error| target.failed(error)) });
         }
     }
 
+    /// Listens, unless a server on this host needs the port. Names that lead to the forwarder itself do not count, as
+    /// long as the service has another address.
     fn listen(&self, port: &mut Port) -> Result<(), String> {
         let mut listed = self.targets.lock().listed();
         if !listed.iter().all(|target| target.is_alias()) {
@@ -273,7 +296,7 @@ impl Forwarder {
     }
 
     /// Fails with a message for the operator if the list lacks the service.
-    fn fits(&self, list: &ControllerList) -> Result<(), String> {
+    fn check_service_is_listed(&self, list: &ControllerList) -> Result<(), String> {
         if !self.targets.lock().listed().is_empty() {
             Ok(())
         } else if list.services().retired().contains(&self.config.service) {
@@ -287,6 +310,7 @@ impl Forwarder {
         }
     }
 
+    /// Probes the addresses that need it, and logs what has happened since the last check.
     fn check(&self) {
         for target in self.targets.lock().listed() {
             if target.check() {
@@ -299,7 +323,8 @@ impl Forwarder {
 
     /// Looks for connections that have the wrong server, or whose bytes the server ignores.
     async fn watch(self: Arc<Self>) {
-        let (mut traces, mut traced) = (JoinSet::new(), BTreeSet::new());
+        let mut traces = JoinSet::new();
+        let mut traced = BTreeSet::new();
         loop {
             self.pause().await;
             strays::reset(&self.targets, &self.connections);
@@ -325,7 +350,8 @@ impl Forwarder {
         }
     }
 
-    /// Dropping a client resets it, so that it does not take a refusal for an empty response.
+    /// Accepts clients for as long as it is polled. A client that is refused is reset, so that it does not take the
+    /// refusal for an empty response.
     async fn accept(self: &Arc<Self>, listener: Option<&TcpListener>) {
         let Some(listener) = listener else {
             return std::future::pending().await;
@@ -356,12 +382,9 @@ impl Forwarder {
             permit = self.permit();
         }
         match permit {
-            Some(permit) => drop(tokio::spawn(self.clone().serve(
-                client,
-                from,
-                permit,
-                self.connecting.token(),
-            ))),
+            Some(permit) => {
+                tokio::spawn(self.clone().serve(client, from, permit, self.connecting.token()));
+            }
             None => self.refuse(from, Refusal::Limit),
         }
     }
@@ -372,6 +395,7 @@ impl Forwarder {
         self.refusals.add(refusal);
     }
 
+    /// Connects a client to a server, and passes their bytes until the connection ends.
     async fn serve(
         self: Arc<Self>,
         client: TcpStream,

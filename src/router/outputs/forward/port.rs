@@ -43,7 +43,7 @@ impl Port {
         Some((self.listener.take()?.into_std().ok()?.into(), self.is_shared))
     }
 
-    /// After a failure, the next update listens again.
+    /// Takes over the listener of an earlier forwarder. If that fails, the next update listens again.
     pub(super) fn inherit(&mut self, listener: OwnedFd, is_shared: bool) {
         let _ = sockets::keep_alive(&listener, self.keepalive);
         self.listener = TcpListener::from_std(listener.into()).ok();
@@ -57,7 +57,9 @@ impl Port {
         let own: Vec<_> = service.iter().filter(is_own).copied().collect();
         let is_running = || own.iter().any(|at| sockets::is_in_use(*at));
         let covered = own.iter().find(|at| covers(self.at, **at));
-        if let Some(at) = covered.or(own.first().filter(|_| !self.is_shared && !is_running())) {
+        // An application that has not started yet may want to bind the port on all addresses.
+        let awaited = own.first().filter(|_| !self.is_shared && !is_running());
+        if let Some(at) = covered.or(awaited) {
             self.listener = None;
             return Err(format!(
                 "the port is left to the application on this host, at {at}: start it, or change `listen`"
@@ -81,7 +83,7 @@ pub(super) fn covers(listen: SocketAddr, at: SocketAddr) -> bool {
         ip => ip,
     };
     let takes_family = listen.ip().is_unspecified() && (listen.is_ipv6() || ip.is_ipv4());
-    at.port() == listen.port() && (ip == listen.ip().to_canonical() || takes_family && sockets::is_own(ip))
+    at.port() == listen.port() && (ip == listen.ip().to_canonical() || (takes_family && sockets::is_own(ip)))
 }
 
 fn remedy(error: &std::io::Error) -> &'static str {

@@ -38,11 +38,13 @@ pub(super) fn check(
         .collect())
 }
 
-fn contains(all: &[Forward], wanted: &Forward) -> bool {
-    all.iter()
+fn contains(forwarders: &[Forward], wanted: &Forward) -> bool {
+    forwarders
+        .iter()
         .any(|other| other.service == wanted.service && other.listen == wanted.listen)
 }
 
+/// Why an added forwarder cannot work, once the `removed` ones have given up their ports.
 fn obstacle(added: &Forward, removed: &[&Forward], list: &ControllerList) -> Option<String> {
     let catalog = Catalog::of(list);
     let Some(backends) = catalog.get(&added.service) else {

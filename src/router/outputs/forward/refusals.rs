@@ -54,6 +54,7 @@ impl Refusals {
         }
     }
 
+    /// Counts a refusal. A shortage on this host also raises a condition, and any other refusal is only logged.
     pub(super) fn add(&self, refusal: Refusal) {
         let (label, reason, hint) = match refusal {
             Refusal::Unreachable => return self.log("unreachable", "`pilothouse status` shows the addresses"),

@@ -28,7 +28,7 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BUFFER_BYTES]);
 }
 
-/// One direction.
+/// One direction of a connection.
 #[derive(Default)]
 struct Pipe {
     unsent: Vec<u8>,
@@ -49,6 +49,7 @@ pub(super) struct Relay {
     pub(super) link: Link,
     up: Pipe,
     down: Pipe,
+    /// Whether the client has sent the last bytes.
     awaits_server: bool,
     /// When the last bytes passed.
     pub(super) moved_at: Instant,
@@ -102,8 +103,11 @@ impl Relay {
         if was_unused && let Some(opening) = self.opening(up.is_ready(), down.is_ready()) {
             self.link.opened(opening);
         }
-        self.count(before);
-        let has_ended = up?.is_ready() & down?.is_ready();
+        self.count_moved(before);
+        // Both directions are checked for an error, even if the first is still pending.
+        let has_up_ended = up?.is_ready();
+        let has_down_ended = down?.is_ready();
+        let has_ended = has_up_ended && has_down_ended;
         // A side that only writes would never learn that the other is gone.
         let is_stuck = |broken: &Pipe, other: &Pipe| broken.broken.is_some() && (has_ended || other.is_blocked());
         if is_stuck(&self.up, &self.down) || is_stuck(&self.down, &self.up) {
@@ -138,7 +142,8 @@ impl Relay {
         [self.up.read_bytes, self.down.read_bytes]
     }
 
-    fn count(&mut self, [sent, received]: [u64; 2]) {
+    /// Counts the bytes that have passed since [`Self::moved`] returned these numbers.
+    fn count_moved(&mut self, [sent, received]: [u64; 2]) {
         if self.moved() != [sent, received] {
             self.awaits_server = self.up.read_bytes > sent;
             self.moved_at = Instant::now();
@@ -158,7 +163,7 @@ impl Relay {
 
     /// Whether one side has ended. A client's end may wait behind bytes that the server does not read.
     pub(super) fn is_half_closed(&self) -> bool {
-        self.up.is_done || self.down.is_done || self.up.is_blocked() && sockets::has_ended(&self.client)
+        self.up.is_done || self.down.is_done || (self.up.is_blocked() && sockets::has_ended(&self.client))
     }
 }
 
@@ -176,16 +181,19 @@ impl From<Pipe> for Direction {
 
 impl From<Direction> for Pipe {
     fn from(parked: Direction) -> Self {
-        let error = |after_end| match after_end {
-            true => ErrorKind::BrokenPipe,
-            false => ErrorKind::ConnectionReset,
-        };
+        let broken = parked.broke_after_end.map(|after_end| {
+            if after_end {
+                ErrorKind::BrokenPipe
+            } else {
+                ErrorKind::ConnectionReset
+            }
+        });
         Self {
             unsent: parked.unsent,
             offset: 0,
             read_bytes: parked.read_bytes,
             is_done: parked.is_done,
-            broken: parked.broke_after_end.map(error),
+            broken,
             has_nagle: false,
         }
     }
@@ -196,7 +204,8 @@ impl Pipe {
         !self.is_done && self.offset < self.unsent.len()
     }
 
-    /// Fails if `from` was reset. If `to` was, it only ends: `to` may have sent a last answer, which `reverse` passes.
+    /// Passes bytes from `from` to `to`, and is ready when this direction has ended. It fails if `from` was reset. If
+    /// `to` was reset, it only ends, because `to` may have sent a last answer, which `reverse` still passes on.
     fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -207,16 +216,19 @@ impl Pipe {
         for _ in 0..READS_PER_TURN_MAX {
             while self.is_blocked() {
                 let written = ready!(Pin::new(&mut *to).poll_write(cx, &self.unsent[self.offset..]));
-                self.offset += self.count(written);
+                self.offset += self.record_write(written);
             }
             if self.is_done {
                 return Poll::Ready(Ok(()));
             }
-            (self.unsent, self.offset) = (Vec::new(), 0);
-            if ready!(BUFFER.with_borrow_mut(|buffer| self.pass(cx, from, to, buffer)))? > 0 {
+            self.unsent = Vec::new();
+            self.offset = 0;
+            let read_bytes = ready!(BUFFER.with_borrow_mut(|buffer| self.pass(cx, from, to, buffer)))?;
+            if read_bytes > 0 {
                 continue;
             }
-            // Once a write has taken a socket's error, a read finds an end. Only a broken pipe follows a real one.
+            // The read has found an end. But if a write to `from` has already taken that socket's error, a reset looks
+            // like an end too. Only the error `BrokenPipe` shows that the end was an orderly one.
             if let Some(error) = reverse.broken.filter(|error| *error != ErrorKind::BrokenPipe) {
                 return Poll::Ready(Err(error.into()));
             }
@@ -250,12 +262,13 @@ impl Pipe {
             self.read_bytes += bytes.len() as u64;
             // Sending the FIN with the bytes saves a short connection a packet. On a long connection, looking for a FIN
             // at every read would cost more than that.
-            let write = match are_first && sockets::has_fin(from) {
-                true => Poll::Ready(sockets::write_before_fin(to, bytes)),
-                false => Pin::new(to).poll_write(cx, bytes),
+            let write = if are_first && sockets::has_fin(from) {
+                Poll::Ready(sockets::write_before_fin(to, bytes))
+            } else {
+                Pin::new(to).poll_write(cx, bytes)
             };
             let written = match write {
-                Poll::Ready(written) => self.count(written),
+                Poll::Ready(written) => self.record_write(written),
                 Poll::Pending => 0,
             };
             self.unsent.extend_from_slice(&bytes[written..]);
@@ -270,8 +283,8 @@ impl Pipe {
         }
     }
 
-    /// The bytes that a write has taken. A failed one ends this direction.
-    fn count(&mut self, written: io::Result<usize>) -> usize {
+    /// Returns the number of bytes that a write has taken. A failed write ends this direction.
+    fn record_write(&mut self, written: io::Result<usize>) -> usize {
         self.broken = written.as_ref().err().map(io::Error::kind);
         self.is_done = self.broken.is_some();
         written.unwrap_or(0)

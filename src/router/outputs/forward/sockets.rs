@@ -1,6 +1,6 @@
 //! The sockets of a forwarder: their options, what the kernel knows about them, and probes.
 //!
-//! Each has zero linger from its start, so that it is reset however it ends, also with the process. Only
+//! Each socket has zero linger from its start, so that it is reset however it ends, even when the process dies. Only
 //! [`end_in_order`] takes that back.
 
 use std::io::{self, ErrorKind};
@@ -55,7 +55,8 @@ sockopt_impl!(
     [u32; 5]
 );
 
-/// `None` under QEMU's user mode. It cuts every TCP option to four bytes, and nix panics at a short result.
+/// What the kernel knows about a connection. It is `None` under QEMU's user mode, which cuts every TCP option to four
+/// bytes, because nix panics at a short result.
 fn info(stream: &TcpStream) -> Option<TcpInfo> {
     static IS_CUT: OnceLock<bool> = OnceLock::new();
     // The kernel refuses this option either way, but it checks the length first.
@@ -88,7 +89,7 @@ pub(super) fn bind(at: SocketAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
-/// Accepted connections inherit the options.
+/// Listens at an address. Accepted connections inherit the listener's options.
 pub(super) fn listen(at: SocketAddr, keepalive: Keepalive) -> io::Result<TcpListener> {
     let socket = bind(at)?;
     socket.set_nodelay(true)?;
@@ -111,7 +112,8 @@ pub(super) fn listeners_at(port: u16) -> usize {
         .count()
 }
 
-/// Unlike tokio's, it asks for the socket's error only if there is one. The relay turns Nagle's algorithm off.
+/// Connects to an address. Unlike tokio's `connect`, this asks for the socket's error only if there is one, which saves
+/// a system call. The relay turns Nagle's algorithm off later.
 pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {
     let socket = socket(at)?;
     match rustix::net::connect(&socket, &at) {
@@ -175,7 +177,7 @@ pub(super) fn end_in_order(stream: &TcpStream) {
 pub(super) fn stalled_for(stream: &TcpStream) -> Option<Duration> {
     let info = info(stream)?;
     // One probe may be on its way. Keepalives count as probes too, but have no backoff.
-    let is_ignored = info.retransmits > 0 || info.probes > 1 && info.backoff > 0;
+    let is_ignored = info.retransmits > 0 || (info.probes > 1 && info.backoff > 0);
     let silence_ms = info.last_ack_recv_ms.min(info.last_data_recv_ms);
     is_ignored.then(|| Duration::from_millis(silence_ms.into()))
 }
@@ -202,7 +204,8 @@ fn source(from: IpAddr, to: IpAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
-/// Whether an address belongs to this host. That it can be bound does not show it: keepalived's hosts allow any.
+/// Whether an address belongs to this host. Binding it would not show that, because hosts with keepalived allow binding
+/// any address.
 pub(super) fn is_own(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     // IPv4 refuses to send from a foreign address. IPv6 does not, but it sends to an own address from that address.

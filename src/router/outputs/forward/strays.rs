@@ -8,7 +8,8 @@ use super::targets::Targets;
 use pilothouse_domain::services::steering::ResetReason;
 use pilothouse_net::ServerName;
 
-/// A name may also answer with changing addresses of one server. So an address must belong to another server by now.
+/// Resets the connections to the primary whose peer address now belongs to another server. It is not enough that the
+/// primary's name no longer has the address, because a name may answer with changing addresses of one server.
 pub(super) fn reset(targets: &Mutex<Targets>, connections: &Connections) {
     let primary = targets.lock().passing_primary();
     let Some(primary) = primary.filter(|primary| primary.connections() > 0) else {
@@ -16,9 +17,9 @@ pub(super) fn reset(targets: &Mutex<Targets>, connections: &Connections) {
     };
     let Some(name) = &primary.name else { return };
     name.keep_fresh();
-    let own = primary.known();
+    let primary_addresses = primary.known();
     let mut strays = connections.peers(&primary);
-    strays.retain(|peer| !own.contains(peer));
+    strays.retain(|peer| !primary_addresses.contains(peer));
     if strays.is_empty() {
         return;
     }

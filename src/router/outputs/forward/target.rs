@@ -85,7 +85,7 @@ impl Target {
             .saturating_sub(Duration::from_millis(self.received_ms.load(Relaxed)))
     }
 
-    /// The health check passes again, so what the forwarder saw during the fault is out of date.
+    /// Forgets what the forwarder saw during a fault, because the health check passes again.
     pub(super) fn recovered(self: &Arc<Self>) {
         self.signs.fetch_and(RECEIVED, Relaxed);
         self.observations.lock().stop_waiting();
@@ -102,22 +102,23 @@ impl Target {
         ips.map(|ip| SocketAddr::new(ip, at.port())).collect()
     }
 
-    /// Whether the address is a name that the operator has pointed at the forwarder, so that clients can verify certificates.
+    /// Whether the address is a name that the operator has pointed at the forwarder, so that clients can verify
+    /// certificates.
     pub(super) fn is_alias(&self) -> bool {
         self.name.is_some() && self.listen.ip().is_loopback() && self.known().contains(&self.listen)
     }
 
-    /// Where the address leads now, except to the forwarder: one connection there would open all the others.
+    /// Where the address leads now. The forwarder's own address is left out, because a connection to it would loop.
     pub(super) async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         if let Some(name) = &self.name {
             Box::pin(name.addresses()).await.map_err(io::Error::other)?;
         }
-        let mut all = self.known();
-        all.retain(|at| !port::covers(self.listen, *at));
-        if all.is_empty() {
+        let mut addresses = self.known();
+        addresses.retain(|at| !port::covers(self.listen, *at));
+        if addresses.is_empty() {
             return Err(io::Error::other("it leads to the forwarder itself"));
         }
-        Ok(all)
+        Ok(addresses)
     }
 
     /// Connects for a client.
@@ -151,18 +152,19 @@ impl Target {
     where
         F: Future<Output = io::Result<T>>,
     {
-        let all = self.resolve().await?;
+        let addresses = self.resolve().await?;
         let attempt_at = async |at| io::Result::Ok((attempt(at).await?, at));
-        let (result, at) = match all[..] {
+        let (result, at) = match addresses[..] {
             [only] => attempt_at(only).await?,
             _ => {
-                let attempts = stream::iter((0..all.len()).map(|index| attempt_at(all[index])));
+                let attempts = stream::iter((0..addresses.len()).map(|index| attempt_at(addresses[index])));
                 let won = Box::pin(stagger::first(attempts, ATTEMPTS)).await;
-                won.map_err(|mut errors| errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into()))?
-                    .0
+                let (first, _others) =
+                    won.map_err(|mut errors| errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into()))?;
+                first
             }
         };
-        if let Some(name) = self.name.as_ref().filter(|_| at != all[0]) {
+        if let Some(name) = self.name.as_ref().filter(|_| at != addresses[0]) {
             name.prefer(at.ip());
         }
         if self.record(Attempt::Connected) == Health::Down {
@@ -171,6 +173,7 @@ impl Target {
         Ok((result, at))
     }
 
+    /// Records a failed attempt, and logs it unless the address was already down.
     pub(super) fn failed(&self, reason: &dyn Display) {
         self.doubt_name();
         if self.record(Attempt::Failed) != Health::Down {

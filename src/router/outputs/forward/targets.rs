@@ -22,7 +22,8 @@ use pilothouse_domain::services::steering::{Candidate, Failure, Mode, ResetReaso
 use pilothouse_domain::services::verdicts::{RoutingVerdict, Verdict};
 use pilothouse_domain::services::{Address, ServiceName};
 
-/// Former addresses whose counters of resets stay. A removal resets connections, and a scrape must still see that.
+/// Most former addresses whose counters of resets are kept. A removal resets connections, and a scrape must still see
+/// that.
 const FORMER_COUNTERS_MAX: usize = 16;
 
 /// The listed addresses, and former ones that still have connections.
@@ -39,7 +40,8 @@ pub(super) struct Targets {
     pub(super) mode: Mode,
     /// Until the first verdict, the mode is the saved one, which may be outdated.
     pub(super) has_had_verdict: bool,
-    /// The list that has the service; `None` while the router only keeps it.
+    /// The digest of the list that has the service; `None` while the list lacks it, and the router only keeps its last
+    /// addresses.
     listed_in: Option<Digest>,
     began: Instant,
     former: VecDeque<Address>,
@@ -96,17 +98,23 @@ impl Targets {
         for backend in backends {
             let entry = self.entry_for(backend);
             entry.backend.clone_from(backend);
-            added.extend(Some(entry.target.clone()).filter(|target| target.known().is_empty()));
+            if entry.target.known().is_empty() {
+                added.push(entry.target.clone());
+            }
         }
         for entry in &mut self.entries {
             if entry.standing == Standing::Serving {
                 entry.since = Instant::now();
             }
-            entry.standing = match backends.contains(&entry.backend) {
-                true if entry.backend.drained => Standing::Drained,
-                true => Standing::Serving,
-                false if list.get(entry.backend.controller).is_some() => Standing::Withdrawn,
-                false => Standing::Removed,
+            let is_listed = backends.contains(&entry.backend);
+            entry.standing = if is_listed && entry.backend.drained {
+                Standing::Drained
+            } else if is_listed {
+                Standing::Serving
+            } else if list.get(entry.backend.controller).is_some() {
+                Standing::Withdrawn
+            } else {
+                Standing::Removed
             };
         }
         // The listed addresses come first, in their order.
@@ -237,7 +245,8 @@ impl Targets {
             .collect()
     }
 
-    /// What it takes to leave the host of a target early; `None` if nothing does.
+    /// What alternative the router must reach before it leaves the host of a target early; `None` if it must not leave
+    /// it.
     pub(super) fn alternative_to(&self, target: &Arc<Target>, is_patient: bool) -> Option<Alternative> {
         let entry = self
             .entries
@@ -246,6 +255,7 @@ impl Targets {
         Alternative::needed(entry.verdict() == Some(Verdict::Failing), is_patient, target.silence())
     }
 
+    /// Why the connections to an address have to end now, if they have to.
     fn reset_reason(&self, entry: &Entry) -> Option<ResetReason> {
         let has_alternative = self.entries.iter().any(|other| {
             other.standing == Standing::Serving
@@ -253,21 +263,25 @@ impl Targets {
                 && other.verdict() != Some(Verdict::Failing)
         });
         if self.is_primary(entry) {
-            None
-        } else if self.has_passing_primary() {
-            Some(ResetReason::NotPrimary)
-        } else if !entry
+            return None;
+        }
+        if self.has_passing_primary() {
+            return Some(ResetReason::NotPrimary);
+        }
+        if entry
             .standing
             .ends_connections(entry.since.elapsed(), self.grace, has_alternative)
         {
-            entry
-                .failure
-                .reset_reason(entry.status?, entry.target.silence(), self.grace, self.began.elapsed())
-        } else if entry.standing == Standing::Drained {
-            Some(ResetReason::Drained)
-        } else {
-            Some(ResetReason::Removed)
+            let is_drained = entry.standing == Standing::Drained;
+            return Some(if is_drained {
+                ResetReason::Drained
+            } else {
+                ResetReason::Removed
+            });
         }
+        entry
+            .failure
+            .reset_reason(entry.status?, entry.target.silence(), self.grace, self.began.elapsed())
     }
 
     pub(super) fn log_resets(&self) {
@@ -297,7 +311,8 @@ impl Targets {
         listed.map(|entry| entry.target.clone()).collect()
     }
 
-    /// Forgets former addresses without connections.
+    /// Forgets former addresses that have no connections left. Once any server has answered a client, all are expected
+    /// to.
     pub(super) fn settle(&mut self) {
         self.entries.retain(|entry| {
             // Attempts in progress and connections hold the other references.

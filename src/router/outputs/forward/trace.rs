@@ -16,9 +16,10 @@ use super::sockets;
 use super::target::Target;
 use pilothouse_domain::services::silence::{Path, TRACE_TIMEOUT};
 
-/// Time between two probes of the server, which gets the first alone.
+/// Time between two probes of the server. The other servers are probed only after the first interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Another address must answer this early. A link that has just returned then carries some probes of the server too.
+/// Another server must answer within this time. If the link has only just returned, some probes of the server then
+/// still follow.
 const ALTERNATIVE_TIMEOUT: Duration = Duration::from_millis(4_500);
 
 pub(super) async fn trace(server: SocketAddr, listed: Vec<Arc<Target>>) -> Path {
@@ -28,9 +29,11 @@ pub(super) async fn trace(server: SocketAddr, listed: Vec<Arc<Target>>) -> Path 
     };
     let connects = async |target: Arc<Target>| {
         sleep(PROBE_INTERVAL).await;
-        let all = target.resolve().await.unwrap_or_default();
+        let addresses = target.resolve().await.unwrap_or_default();
         // An address of this host says nothing about its link.
-        let others = all.into_iter().filter(|at| *at != server && !sockets::is_own(at.ip()));
+        let others = addresses
+            .into_iter()
+            .filter(|at| *at != server && !sockets::is_own(at.ip()));
         any(others.map(async |at| sockets::probe(at).await.is_ok())).await
     };
     let is_silent = async {
@@ -48,7 +51,7 @@ pub(super) async fn trace(server: SocketAddr, listed: Vec<Arc<Target>>) -> Path 
     }
 }
 
-/// Runs all at once, until one is true.
-pub(super) fn any(all: impl Iterator<Item = impl Future<Output = bool>>) -> impl Future<Output = bool> {
-    all.collect::<FuturesUnordered<_>>().any(std::future::ready)
+/// Runs the futures at once, until one of them returns true.
+pub(super) fn any(futures: impl Iterator<Item = impl Future<Output = bool>>) -> impl Future<Output = bool> {
+    futures.collect::<FuturesUnordered<_>>().any(std::future::ready)
 }

@@ -57,17 +57,19 @@ struct Change<'a> {
 pub async fn resolve_and_render(source: &TemplateSource, list: &ListView) -> Result<String, TemplateError> {
     let mut names = Names::default();
     if rendering::needs_names(source) {
-        names.follow(list);
+        names.set_names(list);
     }
     rendering::render_with(source, list, &names.resolve().await)
 }
 
 impl Program {
+    /// Groups the templates into programs.
     pub(super) fn all(templates: impl Iterator<Item = (Template, Reporter)>, events: &Events) -> Vec<Self> {
         let mut groups: Vec<Vec<(Template, Reporter)>> = Vec::new();
         for (new, reporter) in templates {
             let shares = |(other, _): &(Template, _)| {
-                new.check.is_some() && new.check == other.check || new.reload.is_some() && new.reload == other.reload
+                (new.check.is_some() && new.check == other.check)
+                    || (new.reload.is_some() && new.reload == other.reload)
             };
             let mut joined: Vec<_> = groups
                 .extract_if(.., |group| group.iter().any(shares))
@@ -96,7 +98,9 @@ impl Program {
         };
         let mut waiting = Vec::new();
         for (template, reporter) in &self.templates {
-            let (owned, view, resolved) = (template.clone(), view.clone(), self.resolved.clone());
+            let owned = template.clone();
+            let view = view.clone();
+            let resolved = self.resolved.clone();
             let accepted = self.accepted.get(&template.destination).cloned();
             match blocking(move || begin(&owned, &view, &resolved, accepted.as_ref())).await {
                 Ok((written, trial)) => {
@@ -123,11 +127,15 @@ impl Program {
     }
 
     async fn resolve(&mut self, view: &ListView) {
-        let sources: Vec<_> = self.templates.iter().map(|(one, _)| one.source.clone()).collect();
+        let sources: Vec<_> = self
+            .templates
+            .iter()
+            .map(|(template, _)| template.source.clone())
+            .collect();
         if !blocking(move || sources.iter().any(rendering::needs_names)).await {
             return;
         }
-        self.names.follow(view);
+        self.names.set_names(view);
         self.resolved = self.names.resolve().await;
         match self.resolved.values().find_map(|found| found.clone().err()) {
             Some(message) => self.events.raise(Event::NameUnresolved { message }),
@@ -150,6 +158,7 @@ impl Program {
     }
 }
 
+/// Renders a template, and replaces its destination if the text differs from what the program has accepted.
 fn begin(
     template: &Template,
     view: &ListView,
@@ -175,38 +184,40 @@ impl Drop for Unchecked<'_> {
 }
 
 impl Change<'_> {
-    /// Fails with a message for the operator.
+    /// Has the program check and reload the new files, and goes back to the previous ones if it refuses them. An error
+    /// is a message for the operator.
     async fn install(&self, rejected: &mut Option<u32>) -> Result<(), String> {
         let mut unchecked = Unchecked(Some(self));
         let checked = self.check().await;
         unchecked.0 = None;
         if let Err(failure) = checked {
-            return Err(with_cause(failure, self.each(Trial::undo).await));
+            return Err(with_cause(failure, self.for_each_file(Trial::undo).await));
         }
         match self.reload().await {
             Ok(()) => self
-                .each(Trial::end)
+                .for_each_file(Trial::end)
                 .await
                 .map_err(|error| format!("cannot remove the previous file: {error}")),
             Err(failure) => Err(with_cause(failure, self.go_back_if_it_helps(rejected).await)),
         }
     }
 
-    /// A program that does not run reloads nothing, and may need the new files to start.
+    /// After a failed reload, goes back to the previous files, but only if the program reloads those. A program that
+    /// does not run reloads nothing, and may need the new files to start.
     async fn go_back_if_it_helps(&self, rejected: &mut Option<u32>) -> io::Result<()> {
         let trials = || self.trials.iter().map(|(_, trial)| trial);
         if trials().any(Trial::has_previous) {
-            self.each(Trial::put_previous).await?;
+            self.for_each_file(Trial::put_previous).await?;
             let checksum = trials().fold(0, |sum, trial| crc32c::crc32c_append(sum, &trial.new));
             // Each reload of a running proxy leaves processes behind, so the retries do not repeat it.
             if *rejected == Some(checksum) || self.reload().await.is_ok() {
                 *rejected = Some(checksum);
-                return self.each(Trial::end).await;
+                return self.for_each_file(Trial::end).await;
             }
-            self.each(Trial::put_new).await?;
+            self.for_each_file(Trial::put_new).await?;
         }
         if self.trials.iter().any(|(template, _)| template.check.is_some()) {
-            self.each(Trial::forget_previous).await?;
+            self.for_each_file(Trial::forget_previous).await?;
         }
         Ok(())
     }
@@ -244,7 +255,7 @@ impl Change<'_> {
     }
 
     /// Takes a step with every file, even if it fails for one.
-    async fn each(&self, step: fn(&Trial) -> io::Result<()>) -> io::Result<()> {
+    async fn for_each_file(&self, step: fn(&Trial) -> io::Result<()>) -> io::Result<()> {
         let trials: Vec<_> = self.trials.iter().map(|(_, trial)| trial.clone()).collect();
         let outcomes: Vec<_> = blocking(move || trials.iter().map(step).collect()).await;
         outcomes.into_iter().collect()
@@ -261,10 +272,11 @@ fn with_cause(failure: String, restored: io::Result<()>) -> String {
 /// The end of a command's output, on one line.
 fn end_of(output: &str) -> String {
     let output = output.trim();
-    let cut = output.char_indices().rev().nth(SHOWN_CHARS_MAX).map(|(at, _)| at);
-    match cut {
-        _ if output.is_empty() => String::new(),
-        Some(at) => format!(": …{}", excerpt(&output[at..], usize::MAX)),
+    if output.is_empty() {
+        return String::new();
+    }
+    match output.char_indices().rev().nth(SHOWN_CHARS_MAX) {
+        Some((start, _)) => format!(": …{}", excerpt(&output[start..], usize::MAX)),
         None => format!(": {}", excerpt(output, usize::MAX)),
     }
 }

@@ -1,8 +1,8 @@
-//! Resolves the host names of services for templates. nginx and HAProxy do that only when they load a file: one does not
-//! start without an answer, and the other never asks again.
+//! Resolves the host names of services for templates. nginx and HAProxy resolve names only when they load a file. If a
+//! name has no address then, nginx does not start, and HAProxy never asks again.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::outputs::ListView;
@@ -17,31 +17,38 @@ pub(super) type Resolved = BTreeMap<Address, Result<Vec<SocketAddr>, String>>;
 pub(super) struct Names(BTreeMap<Address, Arc<CachedName>>);
 
 impl Names {
-    pub(super) fn follow(&mut self, list: &ListView) {
-        let addresses = list.services.values().flatten().filter(|one| one.ip.is_none());
-        let cached = |address: &Address| {
-            let new = || {
-                Arc::new(CachedName::new(
+    /// Keeps the host names of this list's services, and forgets all others.
+    pub(super) fn set_names(&mut self, list: &ListView) {
+        let mut names = BTreeMap::new();
+        for server in list.services.values().flatten().filter(|server| server.ip.is_none()) {
+            let address = &server.backend.address;
+            let name = match self.0.get(address) {
+                Some(name) => name.clone(),
+                None => Arc::new(CachedName::new(
                     Resolver::system(),
                     address.endpoint().name_to_resolve(),
-                ))
+                )),
             };
-            (address.clone(), self.0.get(address).cloned().unwrap_or_else(new))
-        };
-        self.0 = addresses.map(|one| cached(&one.backend.address)).collect();
+            names.insert(address.clone(), name);
+        }
+        self.0 = names;
     }
 
     pub(super) async fn resolve(&self) -> Resolved {
         let found = join_all(self.0.values().map(|name| name.addresses())).await;
-        let with_port = |address: &Address, mut ips: Vec<_>| {
-            // Another order must not reload the program.
-            ips.sort_unstable();
-            ips.into_iter()
-                .map(|ip| SocketAddr::new(ip, address.endpoint().port()))
-                .collect()
-        };
-        let each = self.0.keys().zip(found);
-        each.map(|(address, ips)| (address.clone(), ips.map(|ips| with_port(address, ips))))
-            .collect()
+        let mut resolved = Resolved::new();
+        for (address, ips) in self.0.keys().zip(found) {
+            resolved.insert(
+                address.clone(),
+                ips.map(|ips| with_port(ips, address.endpoint().port())),
+            );
+        }
+        resolved
     }
+}
+
+/// The addresses are sorted, because another order alone must not reload the program.
+fn with_port(mut ips: Vec<IpAddr>, port: u16) -> Vec<SocketAddr> {
+    ips.sort_unstable();
+    ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()
 }

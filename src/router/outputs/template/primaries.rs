@@ -26,12 +26,22 @@ struct PrimaryWatch {
 }
 
 pub(in crate::outputs) fn start(config: &RouterConfig, lists: &Lists, verdicts: &Verdicts, tasks: &SideTasks) {
-    let Some(template) = config.output.template.iter().find(|one| spreads_clients(&one.source)) else {
+    let Some(template) = config
+        .output
+        .template
+        .iter()
+        .find(|template| spreads_clients(&template.source))
+    else {
         return;
     };
     let watch = PrimaryWatch {
         path: template.destination.display().to_string(),
-        forwarded: config.output.forward.iter().map(|one| one.service.clone()).collect(),
+        forwarded: config
+            .output
+            .forward
+            .iter()
+            .map(|forward| forward.service.clone())
+            .collect(),
         lists: lists.clone(),
         verdicts: verdicts.merged.subscribe(),
         events: tasks.events.clone(),
@@ -39,7 +49,8 @@ pub(in crate::outputs) fn start(config: &RouterConfig, lists: &Lists, verdicts: 
     tasks.spawn("output", move || watch.clone().run());
 }
 
-/// Prometheus should scrape every server, and an operator's own template may check the roles itself.
+/// Whether a template spreads clients over all servers. That of Prometheus should name every server, and an operator's
+/// own template may check the roles itself.
 const fn spreads_clients(source: &TemplateSource) -> bool {
     matches!(
         source,
@@ -66,7 +77,8 @@ impl PrimaryWatch {
         }
     }
 
-    /// Only the verdicts say which services have a primary, so the answer is unknown without a session.
+    /// The services with a primary that have no forwarder. Only the verdicts say which services have a primary, so the
+    /// answer is `None` without a session.
     fn affected_services(&self) -> Option<Vec<String>> {
         let catalog = Catalog::of(&self.lists.borrow().as_ref()?.list);
         let mut names = Vec::new();

@@ -1,6 +1,6 @@
 //! Renders a template with the list, and explains its mistakes. Only this module and `variables` use minijinja.
 
-use std::io::{self, Read as _};
+use std::io::Read as _;
 use std::sync::Arc;
 
 use minijinja::syntax::SyntaxConfig;
@@ -51,35 +51,74 @@ pub(super) fn render_with(source: &TemplateSource, list: &ListView, names: &Reso
     let variables = variables::of(list, names, &notes);
     let rendered = environment(&text, notes.clone()).and_then(|jinja| jinja.render_str(&text, variables));
     let failed_at = rendered.as_ref().err().and_then(Error::line);
-    let first_use = |words: [&str; 2]| {
-        let uses = |line: &str| words.iter().all(|word| line.contains(word));
-        failed_at.or(text.lines().position(uses).map(|at| at + 1))
-    };
     let notes = notes.lock();
-    let (line, reason) = match (rendered, &notes.service, misspelt(&notes, &text)) {
-        (_, Some(name), _) if name.is_empty() && list.services.is_empty() => {
-            (None, "the list has no service".to_owned())
-        }
-        (_, Some(name), _) => (first_use(["services", name]), no_service(name, list)),
-        (Ok(_), None, Some(name)) => {
-            let quoted = first_use([&format!("\"{name}\""), ""]).or(first_use([&format!("'{name}'"), ""]));
-            let reason = format!("there is no attribute {:?}", excerpt(name, LINE_CHARS_MAX));
-            (quoted.or(first_use([name, ""])), reason)
-        }
-        (Ok(rendered), None, None) if rendered.len() <= RENDERED_BYTES_MAX => return Ok(rendered),
-        (Ok(_), None, None) => (None, format!("the result has more than {RENDERED_BYTES_MAX} bytes")),
-        (Err(error), None, _) => {
-            let shown = failed_at.and_then(|line| text.lines().nth(line.saturating_sub(1)));
-            let shown = excerpt(shown.unwrap_or_default().trim(), LINE_CHARS_MAX);
-            let what = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
-            match source {
-                TemplateSource::File(_) => (failed_at, format!("{what}, in `{shown}`")),
-                _ => (None, what),
-            }
+    let mistake = if let Some(name) = &notes.service {
+        missing_service(name, list, &text, failed_at)
+    } else {
+        match (rendered, misspelt(&notes, &text)) {
+            (Err(error), _) => failed_rendering(&error, source, &text),
+            (Ok(_), Some(name)) => missing_attribute(name, &text),
+            (Ok(rendered), None) if rendered.len() <= RENDERED_BYTES_MAX => return Ok(rendered),
+            (Ok(_), None) => Mistake {
+                line: None,
+                reason: format!("the result has more than {RENDERED_BYTES_MAX} bytes"),
+            },
         }
     };
-    let line = line.map(|line| format!(":{line}")).unwrap_or_default();
-    Err(TemplateError(format!("{source}{line}: {reason}")))
+    let line = mistake.line.map(|line| format!(":{line}")).unwrap_or_default();
+    Err(TemplateError(format!("{source}{line}: {}", mistake.reason)))
+}
+
+/// What is wrong with a template, and in which line.
+struct Mistake {
+    line: Option<usize>,
+    reason: String,
+}
+
+fn missing_service(name: &str, list: &ListView, text: &str, failed_at: Option<usize>) -> Mistake {
+    if name.is_empty() && list.services.is_empty() {
+        return Mistake {
+            line: None,
+            reason: "the list has no service".to_owned(),
+        };
+    }
+    Mistake {
+        line: failed_at.or(first_line_with(text, &["services", name])),
+        reason: no_service(name, list),
+    }
+}
+
+fn missing_attribute(name: &str, text: &str) -> Mistake {
+    let spellings = [format!("\"{name}\""), format!("'{name}'"), name.to_owned()];
+    Mistake {
+        line: spellings.iter().find_map(|spelling| first_line_with(text, &[spelling])),
+        reason: format!("there is no attribute {:?}", excerpt(name, LINE_CHARS_MAX)),
+    }
+}
+
+fn failed_rendering(error: &Error, source: &TemplateSource, text: &str) -> Mistake {
+    let what = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
+    // The lines of a built-in template would tell the operator nothing.
+    if !matches!(source, TemplateSource::File(_)) {
+        return Mistake {
+            line: None,
+            reason: what,
+        };
+    }
+    let shown = error.line().and_then(|line| text.lines().nth(line.saturating_sub(1)));
+    let shown = excerpt(shown.unwrap_or_default().trim(), LINE_CHARS_MAX);
+    Mistake {
+        line: error.line(),
+        reason: format!("{what}, in `{shown}`"),
+    }
+}
+
+/// The number of the first line that contains all these words.
+fn first_line_with(text: &str, words: &[&str]) -> Option<usize> {
+    let index = text
+        .lines()
+        .position(|line| words.iter().all(|word| line.contains(word)))?;
+    Some(index + 1)
 }
 
 /// A missing attribute that the template does not test for.
@@ -93,7 +132,8 @@ fn misspelt<'a>(notes: &'a Notes, text: &str) -> Option<&'a str> {
         .find(|name| !is_guarded(name, &dense))
 }
 
-/// `dense` is the template without spaces, and with double quotes only.
+/// Whether the template tests for an attribute before it uses it. `dense` is the template without spaces, and with
+/// double quotes only.
 fn is_guarded(name: &str, dense: &str) -> bool {
     let tested = GUARDS
         .iter()
@@ -145,13 +185,13 @@ fn read(source: &TemplateSource) -> Result<String, TemplateError> {
         TemplateSource::File(path) => path,
     };
     let mut bytes = Vec::new();
-    let read = open_regular(path).and_then(|file| match file.take(SOURCE_BYTES_MAX + 1).read_to_end(&mut bytes)? {
-        length if length as u64 > SOURCE_BYTES_MAX => {
-            Err(io::Error::other(format!("it has more than {SOURCE_BYTES_MAX} bytes")))
-        }
-        _ => Ok(()),
-    });
-    read.map_err(|error| TemplateError(format!("cannot read {source}: {error}")))?;
+    let read = open_regular(path).and_then(|file| file.take(SOURCE_BYTES_MAX + 1).read_to_end(&mut bytes));
+    let length = read.map_err(|error| TemplateError(format!("cannot read {source}: {error}")))?;
+    if length as u64 > SOURCE_BYTES_MAX {
+        return Err(TemplateError(format!(
+            "cannot read {source}: it has more than {SOURCE_BYTES_MAX} bytes"
+        )));
+    }
     let text = str::from_utf8(&bytes).map_err(|error| {
         let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
         TemplateError(format!("{source}:{line}: it is not UTF-8: save it as UTF-8"))

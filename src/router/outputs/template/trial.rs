@@ -1,4 +1,4 @@
-//! A destination with content that the data plane has not accepted yet.
+//! A trial is a destination whose new content the data plane has not accepted yet.
 //!
 //! Until it has, a hidden file beside the destination holds the previous content. So a router that is killed in between
 //! runs the commands again, and can still go back.
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use crate::outputs::files::{Written, read, replace, replace_like};
 use pilothouse_ops::files::replaceable;
 
-/// Precedes the previous content. Without it the hidden file is empty: there was no destination.
+/// In the hidden file, this precedes the previous content. If there was no destination before, that file is empty.
 const EXISTED: &[u8] = b"# previous content:\n";
 
 #[derive(Clone)]

@@ -1,4 +1,5 @@
-//! The variables of a template. They note what it asks for in vain, because filters hide that even in strict mode.
+//! The variables of a template. They note each service and attribute that the template asks for in vain, because
+//! filters hide such mistakes even in minijinja's strict mode.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,34 +40,37 @@ struct Record {
 }
 
 pub(super) fn of(list: &ListView, names: &Resolved, notes: &Arc<Mutex<Notes>>) -> Value {
-    fn record(fields: &impl Serialize, resolved: Option<Value>, notes: &Arc<Mutex<Notes>>) -> Value {
-        let (fields, notes) = (Value::from(Serde(fields)), notes.clone());
-        Value::from_object(Record {
-            fields,
-            resolved,
-            notes,
-        })
+    let mut all = BTreeMap::new();
+    for (name, addresses) in &list.services {
+        let records = addresses.iter().map(|address| address_record(address, names, notes));
+        all.insert(name.to_string(), records.collect());
     }
-    let address = |one: &AddressView| {
-        let resolved = match names.get(&one.backend.address) {
-            Some(found) => found.iter().flatten().map(ToString::to_string).collect(),
-            None => vec![one.backend.address.to_string()],
-        };
-        record(one, Some(resolved.into()), notes)
-    };
-    let services = list.services.iter();
     let services = Services {
-        all: services
-            .map(|(name, all)| (name.to_string(), all.iter().map(address).collect()))
-            .collect(),
+        all,
         notes: notes.clone(),
     };
     context! {
         cluster => list.cluster.to_string(),
         version => &list.version,
-        controllers => list.controllers.iter().map(|one| record(one, None, notes)).collect::<Value>(),
+        controllers => list.controllers.iter().map(|controller| record(controller, None, notes)).collect::<Value>(),
         services => Value::from_object(services),
     }
+}
+
+fn address_record(address: &AddressView, names: &Resolved, notes: &Arc<Mutex<Notes>>) -> Value {
+    let resolved = match names.get(&address.backend.address) {
+        Some(found) => found.iter().flatten().map(ToString::to_string).collect(),
+        None => vec![address.backend.address.to_string()],
+    };
+    record(address, Some(resolved.into()), notes)
+}
+
+fn record(fields: &impl Serialize, resolved: Option<Value>, notes: &Arc<Mutex<Notes>>) -> Value {
+    Value::from_object(Record {
+        fields: Value::from(Serde(fields)),
+        resolved,
+        notes: notes.clone(),
+    })
 }
 
 impl Object for Services {
@@ -91,7 +95,9 @@ impl Object for Record {
         let field = self.fields.get_item(key).ok().filter(|value| !value.is_undefined());
         let found = field.or_else(|| self.resolved.clone().filter(|_| key.as_str() == Some(RESOLVED)));
         match &found {
-            None => drop(self.notes.lock().attributes.insert(key.to_string())),
+            None => {
+                self.notes.lock().attributes.insert(key.to_string());
+            }
             Some(value) if value.is_none() => self.notes.lock().null = Some(key.to_string()),
             Some(_) => {}
         }

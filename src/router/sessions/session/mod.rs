@@ -1,5 +1,5 @@
-//! An open session until it ends. Passes offers to the keeper and returns its responses, exchanges heartbeats, and
-//! searches for a better controller while this one still serves.
+//! Runs an open session until it ends. It passes offers to the keeper and returns its responses, and exchanges
+//! heartbeats. `staying` searches for a better controller while this one still serves.
 
 mod staying;
 
@@ -65,17 +65,19 @@ type PendingAnswer = BoxFuture<'static, (u64, Result<Answer, oneshot::error::Rec
 struct Session {
     context: Arc<Context>,
     live: OpenSession,
-    verdicts: FuturesOrdered<PendingAnswer>,
+    /// The keeper's answers to the offers in flight, in their order.
+    answers: FuturesOrdered<PendingAnswer>,
     heartbeat: Interval,
     last_message: Instant,
     /// When the controller last was a member with leader contact, or else when the session began.
     last_good: Instant,
     /// Since when the controller has published another list than the held one, without a successful offer.
     differs_since: Option<Instant>,
+    /// What the search beside this session looks for; `None` without a search.
     searching_for: Option<Requirement>,
     /// The current requirement, for the search in progress.
     wanted: watch::Sender<Requirement>,
-    /// Resolves to `None` if the search gives up.
+    /// The search for a better session. It resolves to `None` if it gives up.
     better: BoxFuture<'static, Option<OpenSession>>,
     /// Number of consecutive moves to another controller before this session.
     searches: u32,
@@ -91,7 +93,7 @@ struct Session {
     hurried: bool,
     /// The controller to which this one has asked the router to move.
     suggested: Option<ControllerId>,
-    /// What the controller says about the applications; `None` if it cannot, or has closed the stream.
+    /// The verdicts of this session's controller; `None` if it sends none, or has closed the stream.
     view: Option<SessionView>,
 }
 
@@ -102,7 +104,7 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut session = Session {
         context: context.clone(),
-        verdicts: FuturesOrdered::new(),
+        answers: FuturesOrdered::new(),
         heartbeat,
         last_message: Instant::now(),
         last_good: Instant::now(),
@@ -142,8 +144,8 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
 impl Session {
     async fn run(&mut self) -> End {
         let mut known = self.context.known.clone();
-        let mut happened = self.context.event_reporter.events().newest();
-        let mut applied = self.context.telemetry.outputs.subscribe();
+        let mut new_events = self.context.event_reporter.events().newest();
+        let mut outputs = self.context.telemetry.outputs.subscribe();
         let mut copies = self.context.telemetry.verdicts.copies();
         self.reconsider();
         for message in std::mem::take(&mut self.live.unhandled) {
@@ -151,19 +153,19 @@ impl Session {
                 return end;
             }
         }
-        while !(self.leaving && self.verdicts.is_empty()) {
+        while !(self.leaving && self.answers.is_empty()) {
             let open = !self.closed.is_cancelled();
-            let has_room = self.verdicts.len() < OFFERS_IN_FLIGHT_MAX && !self.leaving && open;
-            let silent = self.last_message + patience(self.live.heartbeat);
+            let has_room = self.answers.len() < OFFERS_IN_FLIGHT_MAX && !self.leaving && open;
+            let silence_deadline = self.last_message + patience(self.live.heartbeat);
             let end = tokio::select! {
                 message = self.live.incoming.message(), if has_room => match message {
                     Ok(Some(message)) => self.handle_message(message.kind).await,
                     Ok(None) => self.handle_loss("the controller ended the stream"),
                     Err(status) => self.handle_stream_error(&status).await,
                 },
-                Some((nonce, answer)) = self.verdicts.next() => self.send_verdict(nonce, answer).await,
+                Some((nonce, answer)) = self.answers.next() => self.send_answer(nonce, answer).await,
                 _ = self.heartbeat.tick(), if open => self.send_heartbeat(false).await,
-                () = tokio::time::sleep_until(silent), if has_room => self.handle_loss("it sent no heartbeat in time"),
+                () = tokio::time::sleep_until(silence_deadline), if has_room => self.handle_loss("it sent no heartbeat in time"),
                 () = self.live.reservation.displaced(), if open => self.handle_displacement(),
                 better = &mut self.better => Some(better.map_or(End::OVER, |better| End::Moved(Box::new(better)))),
                 () = &mut self.registration => {
@@ -174,9 +176,9 @@ impl Session {
                     self.reconsider();
                     None
                 }
-                Ok(()) = applied.changed(), if open => self.send_heartbeat(false).await,
+                Ok(()) = outputs.changed(), if open => self.send_heartbeat(false).await,
                 Ok(()) = copies.changed(), if self.view.is_some() => self.send_heartbeat(false).await,
-                Ok(()) = happened.changed(), if self.live.takes_events && open => {
+                Ok(()) = new_events.changed(), if self.live.takes_events && open => {
                     self.send_events();
                     None
                 }
@@ -204,7 +206,9 @@ impl Session {
                 None
             }
             Some(Kind::Verdicts(verdicts)) => {
-                self.view.iter().for_each(|view| view.replace(&verdicts));
+                if let Some(view) = &self.view {
+                    view.replace(&verdicts);
+                }
                 None
             }
             Some(Kind::Welcome(_) | Kind::Refused(_)) => self.handle_loss("it responded to the hello twice"),
@@ -213,12 +217,14 @@ impl Session {
         }
     }
 
+    /// Passes an offer to the keeper. The acknowledgement waits for as long as the controller has asked, so that a
+    /// fleet does not answer at once.
     async fn forward_offer(&mut self, update: ListUpdate) {
         let nonce = update.nonce;
         let ack_at = Instant::now() + Duration::from_millis(update.ack_after_ms.min(ACK_AFTER_MS_MAX).into());
-        let verdict = self.context.keeper.offer(update, self.live.peer.clone()).await;
-        self.verdicts.push_back(Box::pin(async move {
-            let answer = verdict.await;
+        let answer = self.context.keeper.offer(update, self.live.peer.clone()).await;
+        self.answers.push_back(Box::pin(async move {
+            let answer = answer.await;
             if matches!(answer, Ok(Answer::Ack { .. })) && Instant::now() < ack_at {
                 tokio::time::sleep_until(ack_at).await;
             }
@@ -226,7 +232,7 @@ impl Session {
         }));
     }
 
-    async fn send_verdict(&mut self, nonce: u64, answer: Result<Answer, oneshot::error::RecvError>) -> Option<End> {
+    async fn send_answer(&mut self, nonce: u64, answer: Result<Answer, oneshot::error::RecvError>) -> Option<End> {
         // The keeper is gone only if the whole agent restarts.
         let Ok(answer) = answer else { return Some(End::OVER) };
         // A controller of another cluster is useless and would occupy a session.
@@ -258,6 +264,24 @@ impl Session {
             let mailbox = &self.context.telemetry.upkeep;
             mailbox.lock().hints.hear(upkeep, self.live.reconnect_spread);
         }
+        self.leave_seed_if_useless();
+        self.update_search();
+        self.adjust_intervals(heartbeat);
+        if let Some(view) = &self.view {
+            view.publishes(digest_in(heartbeat));
+        }
+        // If an update was lost, the router's heartbeat states the held version, so the controller sends the list
+        // again.
+        let has_missed_update = published == PublishedList::Other && self.answers.is_empty();
+        if has_missed_update || heartbeat.diagnose {
+            self.send_heartbeat(heartbeat.diagnose).await
+        } else {
+            None
+        }
+    }
+
+    /// Ends a session through a seed that has not led to a good member for a while.
+    fn leave_seed_if_useless(&mut self) {
         if Requirement::Member.accepts(PeerStatus::of(&self.live, &self.context.known())) {
             self.last_good = Instant::now();
         } else if self.live.reservation.tier() == Tier::Seeds
@@ -266,6 +290,10 @@ impl Session {
             tracing::info!(endpoint = %self.live.reservation.endpoint(), "reconnecting: this seed may lead elsewhere by now");
             self.leaving = true;
         }
+    }
+
+    /// Starts or stops the search for a better controller, according to what the heartbeat has shown.
+    fn update_search(&mut self) {
         if let Some(wanted) = self.unmet_by_its_list() {
             self.start_search(wanted);
         } else if !self.live.sees_leader {
@@ -276,14 +304,6 @@ impl Session {
             self.stop_search();
         } else if self.searching_for.is_none() {
             self.searches = 0;
-        }
-        self.adjust_intervals(heartbeat);
-        self.view.iter().for_each(|view| view.publishes(digest_in(heartbeat)));
-        // An update was lost. The router's heartbeat states the held version, so the controller sends the list again.
-        if published == PublishedList::Other && self.verdicts.is_empty() || heartbeat.diagnose {
-            self.send_heartbeat(heartbeat.diagnose).await
-        } else {
-            None
         }
     }
 
@@ -304,7 +324,8 @@ impl Session {
     fn handle_goodbye(&mut self, goodbye: &Goodbye) -> Option<End> {
         let retry_after = Duration::from_millis(goodbye.retry_after_ms.into()).min(self.context.timing.retry_after_max);
         let endpoint = self.live.reservation.endpoint().clone();
-        let (reason, hint) = (goodbye.reason.as_str(), excerpt(&goodbye.hint, TEXT_CHARS_MAX));
+        let reason = goodbye.reason.as_str();
+        let hint = excerpt(&goodbye.hint, TEXT_CHARS_MAX);
         tracing::info!(%endpoint, reason = excerpt(reason, TEXT_CHARS_MAX), hint, "the controller announced the end of the session");
         self.context.registry.failed(&endpoint);
         match reason {
@@ -358,8 +379,10 @@ impl Session {
     async fn send(&mut self, kind: FromRouter) -> Option<End> {
         let message = RouterMessage { kind: Some(kind) };
         let sent = self.live.outgoing.send_timeout(message, self.context.timing.send).await;
-        sent.err()
-            .and_then(|_| self.handle_loss("it does not read its messages"))
+        match sent {
+            Ok(()) => None,
+            Err(_) => self.handle_loss("it does not read its messages"),
+        }
     }
 
     /// Handles a broken stream. If the controller had announced its end, the session's place is kept until the search

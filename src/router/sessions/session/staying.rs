@@ -1,4 +1,4 @@
-//! Whether a session stays with its controller, and the search for a better controller beside it.
+//! Decides whether a session stays with its controller, and runs the search for a better controller beside it.
 
 use tokio::time::Instant;
 
@@ -53,7 +53,8 @@ impl Session {
         }
     }
 
-    /// Another session often brings a new list first, so a controller may lag behind the router for a moment.
+    /// Notes which list the controller publishes. Another session often brings a new list first, so a controller counts
+    /// as flawed only after it has differed for a while.
     pub(super) fn note_published(&mut self, published: PublishedList) {
         if published == PublishedList::Held {
             self.set_flaw(None);
@@ -67,7 +68,8 @@ impl Session {
 
     /// Whether the held list does not name this controller. A controller without an id counts as unlisted.
     pub(super) fn is_on_outsider(&self) -> bool {
-        let (known, peer) = (self.context.known(), &self.live.peer);
+        let known = self.context.known();
+        let peer = &self.live.peer;
         known.list.is_some() && !peer.id.is_some_and(|id| known.is_member(peer.cluster, id))
     }
 
@@ -89,12 +91,14 @@ impl Session {
         log_search(&self.live, wanted);
         self.wanted.send_replace(wanted);
         // A search for the own zone may have run for days, and its long pauses must not delay an urgent one.
-        if self.searching_for == Some(Requirement::Near) && !std::mem::replace(&mut self.hurried, true) {
+        if self.searching_for == Some(Requirement::Near) && !self.hurried {
+            self.hurried = true;
             self.searching_for = None;
         }
         // A search in progress continues, so that a controller cannot delay it by changing its status in each
         // heartbeat.
-        if self.searching_for.replace(wanted).is_none() || wanted == Requirement::Any {
+        let was_searching = self.searching_for.replace(wanted).is_some();
+        if !was_searching || wanted == Requirement::Any {
             let wanted = self.wanted.subscribe();
             self.better = Box::pin(find_better(
                 self.context.clone(),
@@ -116,8 +120,8 @@ impl Session {
         self.better = Box::pin(std::future::pending());
     }
 
-    /// A newer session of this router uses the controller. This session's search may be opening it, and gets a moment to
-    /// finish.
+    /// Ends this session, because a newer one of this router uses the controller. This session's own search may be
+    /// opening that one, and gets a moment to finish.
     pub(super) fn handle_displacement(&mut self) -> Option<End> {
         if self.searching_for.is_none() {
             return Some(End::OVER);
