@@ -65,6 +65,12 @@
 //! | administer a cluster | [`rpc::client`], with the messages of [`proto`] |
 //! | test a router of your own | [`conformance`], with the default feature `lab` |
 //!
+//! This function makes one admin call:
+//!
+//! ```ignore
+#![doc = include_str!("admin_example.rs")]
+//! ```
+//!
 //! # For the binary
 //!
 //! All other items are public so that the crates of the `pilothouse` binary can use each other. Released ones stay

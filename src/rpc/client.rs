@@ -1,10 +1,7 @@
-//! The client for operators. It finds a controller that responds, and every error names the controller.
+//! The client for operators. It finds a controller that responds, and every error names the controller. Controllers
 //!
-//! Controllers forward requests to the leader, so any live member can receive a change.
-//!
-//! ```ignore
-#![doc = include_str!("client/example.rs")]
-//! ```
+//! forward requests to the leader, so any live member can receive a change. The front page of the crate `pilothouse`
+//! shows a whole call.
 
 mod best;
 mod calls;
@@ -63,7 +60,8 @@ pub const HOPS_METADATA: &str = "pilothouse-hops";
 pub const OPERATOR_METADATA: &str = "pilothouse-operator";
 /// Metadata: the controller that received the request from the operator.
 pub const THROUGH_METADATA: &str = "pilothouse-through";
-/// Metadata: the id of the cluster that the request is meant for. A controller of another one refuses it, with the next.
+/// Metadata: the id of the cluster that the request is meant for. A controller of another cluster refuses the request
+/// with the reason [`OTHER_CLUSTER`].
 #[doc(hidden)]
 pub const CLUSTER_METADATA: &str = "pilothouse-cluster";
 #[doc(hidden)]
@@ -77,9 +75,12 @@ type Connection = Option<(Target, Wire<Channel>)>;
 pub struct AdminClient {
     targets: Vec<Target>,
     connection: Arc<Mutex<Connection>>,
+    /// How often the request has been forwarded; 0 for an operator's own client.
     hops: u32,
+    /// The time limit for each response.
     patience: Duration,
     security: Security,
+    /// The only controller that may respond, if one is required.
     whom: Option<ControllerId>,
     cluster: Option<MetadataValue<Ascii>>,
     /// Whether the connection leads to the controller with the best view.
@@ -142,7 +143,7 @@ impl AdminClient {
         }
     }
 
-    /// Passes over the controllers of other clusters.
+    /// Skips the controllers of other clusters.
     #[doc(hidden)]
     #[must_use]
     pub fn in_cluster(self, id: ClusterId) -> Self {
@@ -224,7 +225,7 @@ impl AdminClient {
         self.ask(page, calls::list_routers).await
     }
 
-    /// The same for the routers that match a filter.
+    /// Like [`Self::list_routers`], for the routers that match a filter.
     pub async fn find_routers(&mut self, request: FindRoutersRequest) -> Result<ListRoutersResponse, ClientError> {
         if request.after.is_empty() {
             return self.ask_all(request, calls::find_routers).await;
@@ -302,7 +303,8 @@ impl AdminClient {
     /// Sends an operator's request to the controller with the best view, because the first that responds may be cut off.
     async fn ask<Q: Clone, A>(&mut self, question: Q, call: Call<Q, A>) -> Result<A, ClientError> {
         if self.targets.len() > 1 && self.hops == 0 && !self.has_chosen {
-            // Each has to respond itself: one that is cut off may still reach the admin port of the leader.
+            // A status request chooses that controller. It must not be forwarded, because a controller that is cut off
+            // may still reach the admin port of the leader.
             self.hops = NO_HOPS_LEFT;
             let _ = Box::pin(self.status()).await;
             self.hops = 0;
@@ -339,7 +341,7 @@ impl AdminClient {
         metadata
     }
 
-    /// Leaves the connection of a failed request, or returns its error if no other connection can help.
+    /// Prepares another connection after a failed request, or returns the error if no other connection can help.
     async fn prepare_repeat(
         &mut self,
         at: Target,
@@ -376,26 +378,11 @@ impl AdminClient {
         if self.targets.is_empty() {
             return Err(ClientError::NoTarget);
         }
-        let forwards = !matches!(self.hops, 0 | NO_HOPS_LEFT);
-        // If there are other controllers, first check that this one responds.
-        let several = self.targets.len() > 1 && !forwards;
         let attempts = self.targets.iter().map(|target| async {
-            let channel = async {
-                let channel = dial(&self.security, self.whom, target).await?;
-                if several { alive(channel).await } else { Ok(channel) }
-            };
-            // The client that is waiting for the forwarded response has a time limit that is shorter than a DNS lookup
-            // may take.
-            let patience = if forwards {
-                FORWARDED_CONNECT_TIMEOUT
-            } else {
-                Duration::MAX
-            };
-            let late = || Err(format!("no connection within {FORWARDED_CONNECT_TIMEOUT:?}"));
-            let channel = tokio::time::timeout(patience, channel).await.unwrap_or_else(|_| late());
-            channel
-                .map(|channel| (target.clone(), channel))
-                .map_err(|why| (target.clone(), why))
+            match self.connect_to(target).await {
+                Ok(channel) => Ok((target.clone(), channel)),
+                Err(why) => Err((target.clone(), why)),
+            }
         });
         let (target, channel) = match stagger::first(futures::stream::iter(attempts), TARGETS).await {
             Ok((first, _)) => first,
@@ -404,6 +391,23 @@ impl AdminClient {
         let wire = Wire::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
         *self.connection() = Some((target.clone(), wire.clone()));
         Ok((target, wire))
+    }
+
+    async fn connect_to(&self, target: &Target) -> Result<Channel, String> {
+        let is_forwarding = !matches!(self.hops, 0 | NO_HOPS_LEFT);
+        if is_forwarding {
+            // The client that waits for the forwarded response has a time limit that is shorter than a DNS lookup may
+            // take.
+            let dialed = tokio::time::timeout(FORWARDED_CONNECT_TIMEOUT, dial(&self.security, self.whom, target)).await;
+            return dialed.unwrap_or_else(|_| Err(format!("no connection within {FORWARDED_CONNECT_TIMEOUT:?}")));
+        }
+        let channel = dial(&self.security, self.whom, target).await?;
+        // If there are other controllers, first check that this one responds.
+        if self.targets.len() > 1 {
+            alive(channel).await
+        } else {
+            Ok(channel)
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Filters and counts routers. Pure.
+//! Filters and counts routers, for the commands and pages that show a fleet. Nothing here does I/O.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -64,6 +64,7 @@ pub fn matches(filter: &RouterFilter, router: &RouterStatus, silent_ms: u64) -> 
         && silent_ms >= filter.silent_ms
 }
 
+/// Counts routers by one property, such as their version.
 #[derive(Default)]
 struct Groups(Vec<RouterGroup>);
 
@@ -95,18 +96,16 @@ impl Groups {
 /// Counts routers. The caller adds the committed list, and which controller responds.
 #[must_use]
 pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
-    let (mut summary, mut groups) = (RouterSummary::default(), <[Groups; 8]>::default());
+    let mut summary = RouterSummary::default();
     let mut controllers = BTreeMap::<u64, Groups>::new();
-    let [
-        states,
-        lists,
-        refusals,
-        sources,
-        software,
-        protocols,
-        conditions,
-        certificates,
-    ] = &mut groups;
+    let mut states = Groups::default();
+    let mut lists = Groups::default();
+    let mut refusals = Groups::default();
+    let mut sources = Groups::default();
+    let mut software = Groups::default();
+    let mut protocols = Groups::default();
+    let mut conditions = Groups::default();
+    let mut certificates = Groups::default();
     for router in routers {
         let state = RouterState::of(&router);
         summary.total += 1;
@@ -142,25 +141,15 @@ pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
                 .map(|group| RouterGroup { controller, ..group }),
         );
     }
-    let [
-        by_state,
-        by_list,
-        by_refusal,
-        by_source,
-        by_software,
-        by_protocol,
-        by_condition,
-        by_certificate,
-    ] = groups.map(Groups::by_size);
     RouterSummary {
-        by_state,
-        by_list,
-        by_refusal,
-        by_source,
-        by_software,
-        by_protocol,
-        by_condition,
-        by_certificate,
+        by_state: states.by_size(),
+        by_list: lists.by_size(),
+        by_refusal: refusals.by_size(),
+        by_source: sources.by_size(),
+        by_software: software.by_size(),
+        by_protocol: protocols.by_size(),
+        by_condition: conditions.by_size(),
+        by_certificate: certificates.by_size(),
         ..summary
     }
 }

@@ -1,4 +1,5 @@
-//! Asks `domain::services::readiness` with the facts in a status and in fresh trials. Pure.
+//! Decides whether a server is ready, by giving `domain::services::readiness` the facts in a status and in fresh
+//! trials.
 //!
 //! The leader does that. The command line does it only for a leader before 0.11, which sends no answer.
 
@@ -51,7 +52,7 @@ impl ReadinessFacts<'_> {
     }
 
     fn service_report(&self, service: &ServiceStatus, address: &str) -> Option<ServiceReport> {
-        let own = service.addresses.iter().find(|server| server.address == address)?;
+        let server = service.addresses.iter().find(|server| server.address == address)?;
         let others = service.addresses.iter().filter(|server| server.address != address);
         let check = if !service.checked {
             CheckKind::Unchecked
@@ -62,7 +63,7 @@ impl ReadinessFacts<'_> {
         };
         Some(ServiceReport {
             check,
-            server: self.server_report(&service.name, own),
+            server: self.server_report(&service.name, server),
             others: others.map(|other| self.server_report(&service.name, other)).collect(),
         })
     }

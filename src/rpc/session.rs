@@ -202,7 +202,13 @@ impl LiveSession {
     /// Ends the session. Returns whether it was not ending before; the first reason is the one that the router
     /// receives.
     pub fn end(&self, farewell: Farewell) -> bool {
-        self.request(|requests| requests.farewell.is_none() && requests.farewell.replace(farewell).is_none())
+        self.request(|requests| {
+            if requests.farewell.is_some() {
+                return false;
+            }
+            requests.farewell = Some(farewell);
+            true
+        })
     }
 
     /// The reason why this session ends, once it has to.
@@ -221,7 +227,7 @@ impl LiveSession {
         self.request(|requests| requests.reset_trust = true);
     }
 
-    /// Asks the router for its diagnosis. It needs a deadline, because a router may ignore the request.
+    /// Asks the router for its diagnosis. The caller must set a deadline, because a router may ignore the request.
     pub async fn diagnose(&self) -> Diagnosis {
         let mut diagnosis = self.diagnosis.get_or_init(Default::default).subscribe();
         self.request(|requests| requests.diagnose = true);

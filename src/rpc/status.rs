@@ -43,8 +43,9 @@ const RETRY_AFTER: &str = "pilothouse-retry-after-ms";
 const SUPPORTED: &str = "pilothouse-supported";
 /// Router protocols that the router supports.
 const OFFERED: &str = "pilothouse-offered";
-/// Hint for controllers without certificates.
+/// Hint for a controller that already serves as many snapshots as it may.
 const COPIES: &str = "wait for one of them, or ask another controller";
+/// Hint for controllers without certificates.
 const NO_TRUST: &str =
     "give the controllers certificates (`pilothouse pki init`): a token contains the certificates to trust";
 /// Hint for banned routers.
@@ -232,7 +233,8 @@ fn registration_refused(why: &RegistrationRefusal) -> Status {
 
 impl From<EnrolmentError> for Status {
     fn from(error: EnrolmentError) -> Self {
-        let (message, code) = (error.to_string(), error.code());
+        let message = error.to_string();
+        let code = error.code();
         match error {
             EnrolmentError::Invalid { .. } => refusal(Code::InvalidArgument, code, message, ""),
             EnrolmentError::Refused(why) => refusal(Code::PermissionDenied, why.public_code(), message, why.hint()),
@@ -270,8 +272,8 @@ impl From<EnrolmentError> for Status {
     }
 }
 
-/// The protocols of both sides are also in the metadata `pilothouse-supported` and `pilothouse-offered`, each as
-/// `MIN-MAX`.
+/// The status for a router that is incompatible with the cluster. The protocols of both sides are also in the metadata
+/// `pilothouse-supported` and `pilothouse-offered`, each as `MIN-MAX`.
 pub fn incompatible(why: &Incompatible) -> Status {
     let mut status = refusal(Code::FailedPrecondition, why.code(), why.to_string(), why.hint());
     if let Incompatible::Protocol { ours, theirs } = why {

@@ -27,7 +27,7 @@ impl AdminClient {
         if self.targets.len() < 2 {
             return self.ask_connected(question, call).await;
         }
-        let each = self.targets.iter().map(|target| {
+        let clients = self.targets.iter().map(|target| {
             let connected = self.connection().clone().filter(|(at, _)| at == target);
             Self {
                 targets: vec![target.clone()],
@@ -35,45 +35,45 @@ impl AdminClient {
                 ..self.clone()
             }
         });
-        let mut asked: FuturesUnordered<_> = each
+        let mut asked: FuturesUnordered<_> = clients
             .map(|mut client| {
                 let question = question.clone();
                 async move { (client.ask_connected(question, call).await, client.connection) }
             })
             .collect();
-        let (mut best, mut failures) = (None::<(A, _)>, Vec::new());
-        let settled = Instant::now() + BETTER_WITHIN;
+        let mut best: Option<(A, _)> = None;
+        let mut failures = Vec::new();
+        let deadline = Instant::now() + BETTER_WITHIN;
         loop {
+            // The deadline applies only once there is a response to fall back on.
             let next = match &best {
-                Some(_) => timeout_at(settled, asked.next()).await.unwrap_or(None),
+                Some(_) => timeout_at(deadline, asked.next()).await.unwrap_or(None),
                 None => asked.next().await,
             };
             match next {
                 Some((Ok(answer), connection)) => {
-                    let last = answer.respondent() == Respondent::Leader;
+                    let is_from_leader = answer.respondent() == Respondent::Leader;
                     if best.as_ref().is_none_or(|(held, _)| rank(&answer) > rank(held)) {
                         best = Some((answer, connection));
                     }
-                    if !last {
-                        continue;
+                    if is_from_leader {
+                        break;
                     }
                 }
-                Some((Err(failure), _)) => {
-                    failures.push(failure);
-                    continue;
-                }
-                None => {}
+                Some((Err(failure), _)) => failures.push(failure),
+                None => break,
             }
-            drop(asked);
-            let (answer, connection) = best.ok_or_else(|| most_telling(failures))?;
-            self.connection = connection;
-            self.has_chosen = true;
-            return Ok(answer);
         }
+        drop(asked);
+        let (answer, connection) = best.ok_or_else(|| most_telling(failures))?;
+        self.connection = connection;
+        self.has_chosen = true;
+        Ok(answer)
     }
 }
 
-/// Without a leader, the newest state counts: a snapshot of it may be the last copy.
+/// Orders responses, the best last. Without a leader, the newest state counts, because a snapshot of it may be the last
+/// copy.
 fn rank(answer: &impl HasView) -> (Respondent, u64, bool) {
     (answer.respondent(), answer.applied_index(), answer.is_founding())
 }

@@ -18,9 +18,11 @@ const ALIVE_WITHIN: Duration = Duration::from_secs(2);
 pub(super) async fn dial(security: &Security, whom: Option<ControllerId>, target: &Target) -> Result<Channel, String> {
     match target {
         Target::Endpoint(endpoint) => {
-            let (security, to) = (security.clone(), endpoint.clone());
+            let security = security.clone();
+            let to = endpoint.clone();
             let connector = tower::service_fn(move |_| {
-                let (security, to) = (security.clone(), to.clone());
+                let security = security.clone();
+                let to = to.clone();
                 async move {
                     let dialed = security
                         .dial_expecting(&to, ADDRESS_TIMEOUT, pilothouse_tls::expect_controller(whom))

@@ -56,6 +56,6 @@ pub enum ClientError {
 }
 
 fn attempts(tried: &[(Target, String)]) -> String {
-    let each: Vec<_> = tried.iter().map(|(target, why)| format!("{target}: {why}")).collect();
-    each.join("; ")
+    let attempts: Vec<_> = tried.iter().map(|(target, why)| format!("{target}: {why}")).collect();
+    attempts.join("; ")
 }

@@ -8,7 +8,7 @@ use tonic::Code;
 
 use super::{AdminClient, ClientError, Target};
 
-/// A controller that accepts the certificate sends nothing.
+/// How long to wait for a rejection. A controller that accepts the certificate sends nothing.
 const REJECTED_WITHIN: Duration = Duration::from_millis(700);
 const REJECTED: &str = "use the admin port, usually 7003, and not the peer port 7001; if it is that, the certificate has expired, \
                         was made with a wrong clock, or its issuer was replaced: check the clock, then run \
@@ -18,7 +18,7 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const TLS_ALERT: u8 = 21;
 
 impl AdminClient {
-    /// The same error, unless TLS is its cause.
+    /// Replaces an error with a clearer one if TLS is its cause.
     pub(super) async fn explained(&self, error: ClientError) -> ClientError {
         let targets = match &error {
             _ if self.hops != 0 => return error,
@@ -32,10 +32,10 @@ impl AdminClient {
             ClientError::Unreachable { tried } if self.targets.len() > 1 => tried.iter().map(|(at, _)| at).collect(),
             _ => return error,
         };
-        let each = targets
+        let probes = targets
             .into_iter()
             .map(|at| tokio::time::timeout(REJECTED_WITHIN, self.rejection(at)));
-        let answers = futures::future::join_all(each).await;
+        let answers = futures::future::join_all(probes).await;
         answers.into_iter().flatten().flatten().next().unwrap_or(error)
     }
 

@@ -29,13 +29,13 @@ pub fn install(
         .iter()
         .try_for_each(|update| store.install(update))
         .map_err(refused)?;
-    let own = store.current();
+    let credentials = store.current();
     Ok(InstalledCertificates {
-        anchors: own.anchors_number(),
-        trusted: own.trusted().to_vec(),
-        certificate: own.chain_pem(),
+        anchors: credentials.anchors_number(),
+        trusted: credentials.trusted().to_vec(),
+        certificate: credentials.chain_pem(),
         request: store.request().unwrap_or_default(),
-        router_issuer_request: own.router_issuer_request().unwrap_or_default(),
+        router_issuer_request: credentials.router_issuer_request().unwrap_or_default(),
     })
 }
 

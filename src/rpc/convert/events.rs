@@ -73,10 +73,9 @@ pub fn conditions_from_wire(conditions: wire::Conditions, source: &str, now: Dur
 /// Creates the message for an operator, with the controller that the event was reported to.
 #[must_use]
 pub fn to_admin(record: EventRecord, reported_by: u64) -> admin::Event {
-    let (instance, source) = (record.instance, record.source.clone());
     admin::Event {
-        instance,
-        source,
+        instance: record.instance,
+        source: record.source.clone(),
         reported_by,
         told: Some(to_wire(record)),
     }
@@ -120,14 +119,17 @@ fn within_reason(at: Duration, now: Duration) -> Duration {
 
 /// Returns `None` if the event has no number or no code.
 fn from_wire(event: wire::ReportedEvent, instance: u64, source: &str) -> Option<EventRecord> {
+    if event.number == 0 || event.code.is_empty() {
+        return None;
+    }
     let record = EventRecord {
         instance,
-        number: Some(event.number).filter(|number| *number > 0)?,
+        number: event.number,
         at: Duration::from_millis(event.at_ms),
         // A newer build may use other names. The event is still worth showing.
         phase: Phase::from_name(&event.phase).unwrap_or(Phase::Occurred),
         severity: Severity::from_name(&event.severity).unwrap_or(Severity::Warning),
-        code: Some(event.code).filter(|code| !code.is_empty())?,
+        code: event.code,
         source: source.to_owned(),
         subject: event.subject,
         message: event.message,

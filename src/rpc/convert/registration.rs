@@ -1,4 +1,4 @@
-//! Converts registrations.
+//! Converts the registrations of routers, and the responses to them.
 
 use super::InvalidRequest;
 use crate::list_codec::{public_key_from_wire, public_key_to_wire};

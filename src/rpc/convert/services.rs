@@ -24,27 +24,29 @@ pub fn to_wire(services: &ServiceAddresses) -> Vec<Service> {
     services.texts().map(service).collect()
 }
 
-/// Leaves out what is malformed.
+/// Converts services from a message, and leaves out what is malformed.
 #[must_use]
 pub fn from_wire(services: &[Service]) -> ServiceAddresses {
-    ServiceAddresses::lenient(services.iter().map(|one| (one.name.as_str(), &one.addresses[..])))
+    ServiceAddresses::lenient(
+        services
+            .iter()
+            .map(|service| (service.name.as_str(), &service.addresses[..])),
+    )
 }
 
-/// The report of a router whose oldest output uses this list.
+/// The report of a router whose oldest output uses this list. It names the sets of members that the router depends on:
+/// for each service those that provide it, and the controllers themselves.
 #[must_use]
 pub fn outputs(applied: &ControllerList) -> Outputs {
-    let ids = |ids: &mut dyn Iterator<Item = ControllerId>| ids.map(ControllerId::get).collect::<BTreeSet<_>>();
-    // A catalog has an address once, also if several members list it.
     let listed = applied.services().providers();
-    let mut sets: Vec<_> = Catalog::of(applied)
-        .iter()
-        .map(|(name, backends)| match listed.get(name) {
-            Some(members) => ids(&mut members.iter().copied()),
-            None => ids(&mut backends.iter().map(|backend| backend.controller)),
-        })
-        .chain([ids(&mut applied.controllers().iter().map(|listed| listed.id))])
-        .map(Vec::from_iter)
-        .collect();
+    let mut sets = vec![sorted_ids(applied.controllers().iter().map(|listed| listed.id))];
+    for (name, backends) in Catalog::of(applied).iter() {
+        // A catalog has an address only once, even if several members list it, so the list's own record comes first.
+        sets.push(match listed.get(name) {
+            Some(members) => sorted_ids(members.iter().copied()),
+            None => sorted_ids(backends.iter().map(|backend| backend.controller)),
+        });
+    }
     sets.sort_by_key(|set| (set.len(), set.clone()));
     sets.dedup();
     bounded(Outputs {
@@ -52,6 +54,10 @@ pub fn outputs(applied: &ControllerList) -> Outputs {
         providers: sets.into_iter().map(|ids| Providers { ids }).collect(),
         followed: None,
     })
+}
+
+fn sorted_ids(ids: impl Iterator<Item = ControllerId>) -> Vec<u64> {
+    Vec::from_iter(ids.map(ControllerId::get).collect::<BTreeSet<_>>())
 }
 
 /// A report within the limits.
@@ -70,12 +76,17 @@ pub fn bounded(outputs: Outputs) -> Outputs {
 #[must_use]
 pub fn gravest(conditions: &Conditions) -> Vec<ReportedEvent> {
     let graded = [Severity::Error, Severity::Warning].map(Severity::as_str).into_iter();
-    let ordered = graded.flat_map(|severity| conditions.events.iter().filter(move |one| one.severity == severity));
-    let shortened = |one: &ReportedEvent| ReportedEvent {
-        severity: one.severity.clone(),
-        code: excerpt(&one.code, CODE_CHARS_MAX),
-        message: excerpt(&one.message, TEXT_CHARS_MAX),
-        hint: excerpt(&one.hint, TEXT_CHARS_MAX),
+    let ordered = graded.flat_map(|severity| {
+        conditions
+            .events
+            .iter()
+            .filter(move |condition| condition.severity == severity)
+    });
+    let shortened = |condition: &ReportedEvent| ReportedEvent {
+        severity: condition.severity.clone(),
+        code: excerpt(&condition.code, CODE_CHARS_MAX),
+        message: excerpt(&condition.message, TEXT_CHARS_MAX),
+        hint: excerpt(&condition.hint, TEXT_CHARS_MAX),
         ..ReportedEvent::default()
     };
     ordered.take(CONDITIONS_MAX).map(shortened).collect()

@@ -89,14 +89,11 @@ pub fn incompatible(why: &Incompatible, served: ProtocolRange) -> Kind {
             offered_max: theirs.max().get(),
             ..refused
         },
-        Incompatible::Capability { missing, ours } => {
-            let (missing, ours) = (missing.iter().cloned().collect(), ours.iter().cloned().collect());
-            wire::Refused {
-                missing_capabilities: missing,
-                capabilities: ours,
-                ..refused
-            }
-        }
+        Incompatible::Capability { missing, ours } => wire::Refused {
+            missing_capabilities: missing.iter().cloned().collect(),
+            capabilities: ours.iter().cloned().collect(),
+            ..refused
+        },
     })
 }
 
@@ -235,6 +232,7 @@ pub fn heartbeat(
     })
 }
 
+/// Stores in the session what a router's heartbeat says.
 pub fn record_heartbeat(live: &LiveSession, heartbeat: wire::RouterHeartbeat) {
     if let Some(diagnosis) = heartbeat.diagnosis {
         live.diagnosed(bounded(diagnosis));
@@ -259,7 +257,7 @@ fn wire_ms(duration: Duration) -> u32 {
     u32::try_from(timing::millis(duration)).unwrap_or(u32::MAX)
 }
 
-/// A session keeps its last diagnosis, so a router must not decide its size.
+/// Cuts a diagnosis to its limits. A session keeps its last diagnosis, so a router must not decide its size.
 fn bounded(mut diagnosis: wire::Diagnosis) -> wire::Diagnosis {
     diagnosis.candidates.truncate(DIAGNOSED_CANDIDATES_MAX);
     diagnosis.candidates.shrink_to_fit();

@@ -29,7 +29,7 @@ pub enum MemberState {
 }
 
 impl MemberState {
-    /// A state that only a newer build knows is unknown.
+    /// The state in a member's status. One that only a newer build knows counts as unknown.
     #[doc(hidden)]
     #[must_use]
     pub fn of(member: &admin::MemberStatus) -> Self {
@@ -93,17 +93,11 @@ pub fn member(member: &Member, role: Role, health: MemberHealth) -> admin::Membe
         conditions: health.conditions,
         services: Vec::new(),
         awaits_promotion: false,
-        transfer: health.transfer.map(
-            |Transfer {
-                 received_bytes,
-                 total_bytes,
-                 bytes_per_second,
-             }| admin::Transfer {
-                received_bytes,
-                total_bytes,
-                bytes_per_second,
-            },
-        ),
+        transfer: health.transfer.map(|transfer| admin::Transfer {
+            received_bytes: transfer.received_bytes,
+            total_bytes: transfer.total_bytes,
+            bytes_per_second: transfer.bytes_per_second,
+        }),
     }
 }
 
@@ -177,6 +171,7 @@ pub fn router(
         .map(|(_, session)| &session.last_refusal)
         .find(|refusal| !refusal.is_empty());
     let outputs = latest.and_then(|session| session.outputs.as_ref());
+    // The outer option says whether the router has outputs, and the inner one whether they have applied a list.
     let applied = outputs.map(|outputs| outputs.applied.as_ref().and_then(list_version_from_wire));
     let is_applied = applied.is_none_or(|applied| applied == held.map(|held| held.version));
     let forwarding = sessions.iter().find_map(|(_, session)| session.forwarding.as_ref());

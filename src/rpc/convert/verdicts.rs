@@ -18,15 +18,15 @@ pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> View {
     let mut view = View::new();
     for service in &verdicts.services {
         let Ok(name) = service.name.parse() else { continue };
-        let own = view.entry(name).or_default();
-        own.primary = service.primary;
-        own.named = service.primary_address.parse().ok().map(|address| Primary {
+        let service_view = view.entry(name).or_default();
+        service_view.primary = service.primary;
+        service_view.named = service.primary_address.parse().ok().map(|address| Primary {
             term: service.primary_term,
             address,
         });
         for verdict in &service.verdicts {
             if let Ok(address) = verdict.address.parse() {
-                own.verdicts.insert(
+                service_view.verdicts.insert(
                     address,
                     (status(verdict), now_ms.saturating_sub_unsigned(verdict.age_ms)),
                 );
@@ -104,25 +104,16 @@ pub fn named(name: &str) -> Option<Verdict> {
 /// A report within the limits, whose texts are safe to show and which has each address once.
 #[must_use]
 pub fn bounded(report: Forwarding) -> Forwarding {
-    let valid = |one: ForwardedAddress| {
-        Some(ForwardedAddress {
-            service: one.service.parse::<ServiceName>().ok()?.to_string(),
-            address: one.address.parse::<Address>().ok()?.to_string(),
-            health: <&str>::from(one.health.parse().unwrap_or(Health::Unknown)).to_owned(),
-            connections: one.connections.min(CONNECTIONS_MAX),
-            verdict: name(named(&one.verdict)),
-        })
-    };
     let first = report.addresses.into_iter().take(REPORTED_ADDRESSES_MAX);
-    let mut addresses: Vec<_> = first.filter_map(valid).collect();
+    let mut addresses: Vec<_> = first.filter_map(validated).collect();
     addresses.sort_by(|one, other| (&one.service, &one.address).cmp(&(&other.service, &other.address)));
     // Two forwarders may have the same service.
-    addresses.dedup_by(|other, one| {
-        let is_same = one.service == other.service && one.address == other.address;
+    addresses.dedup_by(|duplicate, kept| {
+        let is_same = kept.service == duplicate.service && kept.address == duplicate.address;
         if is_same {
-            one.connections = CONNECTIONS_MAX.min(one.connections + other.connections);
-            if one.health.parse() == Ok(Health::Unknown) {
-                one.health.clone_from(&other.health);
+            kept.connections = CONNECTIONS_MAX.min(kept.connections + duplicate.connections);
+            if kept.health.parse() == Ok(Health::Unknown) {
+                kept.health.clone_from(&duplicate.health);
             }
         }
         is_same
@@ -133,4 +124,15 @@ pub fn bounded(report: Forwarding) -> Forwarding {
         copies: report.copies.max(1),
         partial: report.partial,
     }
+}
+
+/// One address of a report with canonical texts; `None` if its service or its address is malformed.
+fn validated(reported: ForwardedAddress) -> Option<ForwardedAddress> {
+    Some(ForwardedAddress {
+        service: reported.service.parse::<ServiceName>().ok()?.to_string(),
+        address: reported.address.parse::<Address>().ok()?.to_string(),
+        health: <&str>::from(reported.health.parse().unwrap_or(Health::Unknown)).to_owned(),
+        connections: reported.connections.min(CONNECTIONS_MAX),
+        verdict: name(named(&reported.verdict)),
+    })
 }

@@ -23,7 +23,7 @@ pub fn endorsement_to_wire(endorsement: &Endorsement) -> proto::Endorsement {
         certificates: endorsement
             .chain
             .iter()
-            .map(|one| Bytes::copy_from_slice(one))
+            .map(|certificate| Bytes::copy_from_slice(certificate))
             .collect(),
     }
 }
@@ -35,13 +35,20 @@ pub fn endorsement_from_wire(endorsement: &proto::Endorsement) -> Option<Endorse
         controller: ControllerId::new(endorsement.controller_id)?,
         scheme: endorsement.scheme.try_into().ok()?,
         signature: endorsement.signature.to_vec(),
-        chain: endorsement.certificates.iter().map(|one| one.to_vec()).collect(),
+        chain: endorsement
+            .certificates
+            .iter()
+            .map(|certificate| certificate.to_vec())
+            .collect(),
     })
 }
 
 /// Selects the endorsements that are sent with a list: as many as its rank requires, and one more.
 pub(super) fn sent(list: &ControllerList, endorsements: &[Endorsement]) -> Vec<proto::Endorsement> {
-    let by_signer: BTreeMap<_, _> = endorsements.iter().map(|one| (one.controller, one)).collect();
+    let by_signer: BTreeMap<_, _> = endorsements
+        .iter()
+        .map(|endorsement| (endorsement.controller, endorsement))
+        .collect();
     let signers = signers_sent(list, &by_signer.keys().copied().collect());
     signers
         .iter()

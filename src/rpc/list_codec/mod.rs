@@ -103,7 +103,7 @@ pub fn judge(list: &ControllerList, published: Option<&HeldList>) -> Result<(), 
         .flat_map(|held| held.list.voters())
         .chain(list.voters())
         .collect();
-    Codec::default().examined(list, published, &signers).map(|_| ())
+    Codec::default().encode_and_check(list, published, &signers).map(|_| ())
 }
 
 /// A list in one encoding.
@@ -159,12 +159,13 @@ impl Publication {
     /// Adds the lists that routers may need, given the previously published list.
     #[must_use]
     pub fn after(self, last: Option<&Arc<Self>>) -> Self {
-        let Some(last) = last.filter(|_| !self.stands_alone() && self.held.rank == Rank::Majority) else {
+        let needs_bridge = !self.stands_alone() && self.held.rank == Rank::Majority;
+        let Some(last) = last.filter(|_| needs_bridge) else {
             return self;
         };
         let mut bridge = last.bridge.clone();
-        let same = last.held.list.version() == self.held.list.version();
-        if !same && (last.stands_alone() || bridge.len() == 1) {
+        let is_same_version = last.held.list.version() == self.held.list.version();
+        if !is_same_version && (last.stands_alone() || bridge.len() == 1) {
             bridge.push(Arc::clone(last));
         }
         Self { bridge, ..self }
@@ -175,7 +176,7 @@ impl Publication {
         rank(&self.held.list, None, &self.held.signers) == Rank::Majority
     }
 
-    /// Whether the list and its endorsements are the same.
+    /// Whether this publication has the same list and the same endorsements.
     #[must_use]
     pub fn says(&self, list: &ControllerList, endorsements: &[Endorsement]) -> bool {
         let newest = self
@@ -233,8 +234,8 @@ impl Codec {
         published: Option<&HeldList>,
         endorsements: &[Endorsement],
     ) -> Result<Publication, Refusal> {
-        let signers: BTreeSet<_> = endorsements.iter().map(|one| one.controller).collect();
-        let mut encodings = self.examined(list, published, &signers)?;
+        let signers: BTreeSet<_> = endorsements.iter().map(|endorsement| endorsement.controller).collect();
+        let mut encodings = self.encode_and_check(list, published, &signers)?;
         let newest = encodings
             .last_mut()
             .expect("the range of supported protocols is never inverted");
@@ -259,7 +260,7 @@ impl Codec {
         })
     }
 
-    fn examined(
+    fn encode_and_check(
         &self,
         list: &ControllerList,
         published: Option<&HeldList>,
@@ -277,7 +278,7 @@ impl Codec {
         };
         let encodings: Vec<_> = ProtocolRange::SUPPORTED.versions().map(encode).collect();
         for encoded in &encodings {
-            examine(list, encoded, &held, signers)?;
+            check_encoding(list, encoded, &held, signers)?;
         }
         Ok(encodings)
     }
@@ -285,7 +286,7 @@ impl Codec {
 
 /// Checks that a router would accept the bytes, and that they decode to the same list. Otherwise an encoder could lose
 /// a controller and still produce a list that routers accept.
-fn examine(
+fn check_encoding(
     list: &ControllerList,
     encoded: &Encoded,
     held: &Held,

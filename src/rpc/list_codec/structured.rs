@@ -3,6 +3,8 @@
 //! The encoding is canonical, so each list has only one. Fields are in the order of their numbers, which prost ensures.
 //! Controllers, voters and removed ids are ascending, which the domain ensures. Endpoints are in order of preference.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use prost::Message;
 
@@ -23,7 +25,8 @@ pub const DOMAIN_TAG: &str = "pilothouse.list.2";
 const TAG_EXCERPT_CHARS_MAX: usize = 32;
 
 pub(super) fn encode(list: &ControllerList) -> Bytes {
-    let (identity, services) = (list.identity(), list.services());
+    let identity = list.identity();
+    let services = list.services();
     proto::ControllerList {
         domain_tag: DOMAIN_TAG.to_owned(),
         cluster_id: identity.cluster.to_bytes().to_vec(),
@@ -35,14 +38,14 @@ pub(super) fn encode(list: &ControllerList) -> Bytes {
         controllers: list
             .controllers()
             .iter()
-            .map(|one| controller_to_wire(one, services))
+            .map(|controller| controller_to_wire(controller, services))
             .collect(),
         voter_sets: list
             .voter_sets()
             .iter()
-            .map(|set| proto::VoterSet { ids: bare(set) })
+            .map(|set| proto::VoterSet { ids: numbers(set) })
             .collect(),
-        retired_ids: bare(list.retired()),
+        retired_ids: numbers(list.retired()),
         predecessor_version: list.predecessor().map(list_version_to_wire),
         predecessor_digest: None,
         digest_scheme: DigestScheme::SHA256.0,
@@ -74,18 +77,23 @@ pub(super) fn decode(bytes: &[u8]) -> Result<OfferedList, String> {
 pub(super) fn decode_services(bytes: &[u8]) -> Option<Services> {
     elements::check::<proto::ControllerList>(bytes).ok()?;
     let list = proto::ControllerList::decode(bytes).ok()?;
-    let listed = || {
-        list.controllers
+    let mut services = Services::default();
+    let mut drained = BTreeSet::new();
+    for controller in &list.controllers {
+        let Some(id) = ControllerId::new(controller.id) else {
+            continue;
+        };
+        let addresses = controller
+            .services
             .iter()
-            .filter_map(|one| Some((ControllerId::new(one.id)?, one)))
-    };
-    let services = listed().fold(Services::default(), |all, (id, one)| {
-        let own = one.services.iter().map(|one| (one.name.as_str(), &one.addresses[..]));
-        all.with_addresses(id, ServiceAddresses::lenient(own))
-    });
-    let drained = listed().filter(|(_, one)| one.drained).map(|(id, _)| id);
+            .map(|service| (service.name.as_str(), &service.addresses[..]));
+        services = services.with_addresses(id, ServiceAddresses::lenient(addresses));
+        if controller.drained {
+            drained.insert(id);
+        }
+    }
     let retired = list.retired_services.iter().filter_map(|name| name.parse().ok());
-    Some(services.with_drained(drained.collect()).with_retired(retired.collect()))
+    Some(services.with_drained(drained).with_retired(retired.collect()))
 }
 
 /// Returns `None` if the cluster id or the epoch is missing or malformed, or the recovery id is malformed.
@@ -137,6 +145,6 @@ fn controller_from_wire(controller: proto::ListedController) -> OfferedControlle
     }
 }
 
-fn bare<'a>(ids: impl IntoIterator<Item = &'a ControllerId>) -> Vec<u64> {
+fn numbers<'a>(ids: impl IntoIterator<Item = &'a ControllerId>) -> Vec<u64> {
     ids.into_iter().map(|id| id.get()).collect()
 }

@@ -34,19 +34,24 @@ pub fn label(member: &MemberStatus) -> String {
     with_current_address(&member.name, &peers)
 }
 
-/// Such a member is one problem, whatever else follows from it.
+/// Whether a member is silent, or has withdrawn. Such a member is reported as one problem, whatever else follows from
+/// it.
 pub(super) fn is_out(member: &MemberStatus) -> bool {
     MemberState::of(member).is_silent() || has_withdrawn(member)
 }
 
 fn add_majority(status: &StatusResponse, findings: &mut Findings) {
     if let Some(obstacle) = &status.founding_obstacle {
-        return findings.fail("quorum", &obstacle.message, &obstacle.hint);
+        findings.fail("quorum", &obstacle.message, &obstacle.hint);
+        return;
     }
     let hint = match status.respondent() {
         Respondent::Blank => "start all controllers of a new cluster; this controller's log says what it waits for",
         Respondent::Removed => "ask a controller that is still a member",
-        _ if status.leader == 0 => return findings.fail("quorum", majority::message(status), majority::hint(status)),
+        _ if status.leader == 0 => {
+            findings.fail("quorum", majority::message(status), majority::hint(status));
+            return;
+        }
         _ => "if this lasts, check that the leader runs, and that the other controllers reach its admin port",
     };
     if let Some(warning) = warning_of(status) {
@@ -180,5 +185,5 @@ fn has_own_check(condition: &ReportedEvent, status: &StatusResponse) -> bool {
         return out.any(|member| is_about(condition, member));
     }
     Kind::is_of_a_service(code)
-        || status.leader == 0 && [Kind::NoLeader, Kind::QuorumLost].map(Kind::as_str).contains(&code)
+        || (status.leader == 0 && [Kind::NoLeader, Kind::QuorumLost].map(Kind::as_str).contains(&code))
 }

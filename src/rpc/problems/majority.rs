@@ -16,7 +16,7 @@ pub fn message(status: &StatusResponse) -> String {
     )
 }
 
-/// As in `only 1 of 3 voters is up`.
+/// Why there is no leader, as in `only 1 of 3 voters is up`.
 #[must_use]
 pub fn cause(status: &StatusResponse) -> String {
     shortage(status).unwrap_or_else(|| "an election is pending".to_owned())
@@ -54,6 +54,7 @@ pub fn has_withdrawn(member: &MemberStatus) -> bool {
     has_lost_its_data(member) || conditions.any(|condition| condition.code == Kind::StorageReturned.as_str())
 }
 
+/// Describes a voter set in which no majority can vote; `None` if there is none.
 fn shortage(status: &StatusResponse) -> Option<String> {
     for set in &status.voter_sets {
         let voters = status.members.iter().filter(|member| set.ids.contains(&member.id));
@@ -63,13 +64,13 @@ fn shortage(status: &StatusResponse) -> Option<String> {
         if voting > set.ids.len() / 2 {
             continue;
         }
-        let all = counted(set.ids.len(), "voter");
+        let voters_in_words = counted(set.ids.len(), "voter");
         return Some(match (lost, up.len()) {
-            (0, up) if voting < up => format!("{voting} of {all} can vote"),
-            (0, 1) => format!("only 1 of {all} is up"),
-            (0, up) => format!("only {up} of {all} are up"),
+            (0, up) if voting < up => format!("{voting} of {voters_in_words} can vote"),
+            (0, 1) => format!("only 1 of {voters_in_words} is up"),
+            (0, up) => format!("only {up} of {voters_in_words} are up"),
             (lost, _) => format!(
-                "the data of {} is lost, and {voting} of {all} can vote",
+                "the data of {} is lost, and {voting} of {voters_in_words} can vote",
                 counted(lost, "controller"),
             ),
         });

@@ -1,4 +1,4 @@
-//! Answers whether anything needs repair, from what the controllers report. Pure.
+//! Answers whether anything needs repair, from what the controllers report. Nothing here does I/O.
 //!
 //! `check` and the dashboard both show the result of [`list`]. The command calls it itself, so the reports may come from
 //! older controllers. A message says what is wrong and whom that affects, and its hint says what to do.

@@ -72,7 +72,7 @@ pub fn found_by_controllers(status: &StatusResponse) -> Vec<Finding> {
     findings.0
 }
 
-/// A router must never change the exit code of a plain `check`.
+/// Adds the problems of routers as warnings, because a router must never change the exit code of a plain `check`.
 pub(super) fn add_as_warnings(fleet: Option<&Fleet>, status: &StatusResponse, findings: &mut Findings) {
     let Some(fleet) = fleet else {
         if has_confirmed_leader(status) {
@@ -148,7 +148,7 @@ fn add_conditions(fleet: &Fleet, findings: &mut Findings) {
         let asked = fleet.examples.iter().filter(|router| router.id == example(group));
         let cause = asked
             .flat_map(|router| &router.conditions)
-            .find(|one| one.code == group.name);
+            .find(|condition| condition.code == group.name);
         match cause {
             None => findings.warn("conditions", message, show(group, "")),
             Some(cause) if group.count == 1 => {

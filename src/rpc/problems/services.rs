@@ -22,7 +22,7 @@ pub fn conditions(status: &StatusResponse) -> impl Iterator<Item = &ReportedEven
     super::conditions(status).filter(|condition| Kind::is_of_a_service(&condition.code))
 }
 
-/// Controllers before 0.9 send only the state.
+/// A service's summary. Controllers before 0.9 send only its state.
 #[must_use]
 pub fn summary(service: &ServiceStatus) -> String {
     if service.summary.is_empty() {

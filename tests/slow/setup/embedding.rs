@@ -12,7 +12,7 @@ use support::{SOON, eventually, expect};
 mod example;
 
 #[allow(unreachable_pub, reason = "it is a part of another program")]
-#[path = "../../../src/rpc/client/example.rs"]
+#[path = "../../../src/admin_example.rs"]
 mod admin_example;
 
 #[tokio::test]
