@@ -21,7 +21,7 @@ const TTL_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub struct CachedName {
     name: String,
-    /// Has the last good addresses, which outlast a restart.
+    /// Holds the last good addresses, which outlast a restart.
     server: ServerName,
     resolver: Resolver,
     latest: Mutex<Option<LookUp>>,
@@ -76,7 +76,10 @@ impl CachedName {
             match progress.outcome {
                 None => return before.clone(),
                 Some(_) if before.began.elapsed() < ttl => return before.clone(),
-                Some(Ok(())) => drop(self.found_by(before)),
+                Some(Ok(())) => {
+                    // This remembers the addresses, in case no caller has waited for them.
+                    self.found_by(before);
+                }
                 // A silent nameserver must not delay every caller.
                 Some(Err(_)) => patience = Duration::ZERO,
             }

@@ -63,11 +63,11 @@ pub async fn connect<T>(
     let name = to.name_to_resolve();
     let progress = resolver.resolve(&name);
     let addresses = Addresses::new(progress.clone(), resolver.last_good(&name));
-    let each = stream::unfold(addresses, |mut addresses: Addresses| async move {
+    let arriving = stream::unfold(addresses, |mut addresses: Addresses| async move {
         let next = addresses.next().await?;
         Some((next, addresses))
     });
-    match stagger::first(Box::pin(each.map(attempt)), schedule).await {
+    match stagger::first(Box::pin(arriving.map(attempt)), schedule).await {
         Ok(((won, address), _)) => {
             resolver.answered(&name, address, &progress.borrow().addresses);
             Ok(won)
@@ -147,20 +147,18 @@ impl Addresses {
         while self.given.len() < ADDRESSES_MAX {
             // A look-up whose runtime has shut down is closed without an outcome.
             let closed = self.progress.has_changed().is_err();
-            let (resolved, over) = {
+            let (resolved, is_over) = {
                 let progress = self.progress.borrow_and_update();
-                (
-                    choose(&progress.addresses, &self.given),
-                    closed || progress.outcome.is_some(),
-                )
+                let resolved = choose(&progress.addresses, &self.given);
+                (resolved, closed || progress.outcome.is_some())
             };
             let late = Instant::now() >= self.late;
-            let remembered = || choose(&self.remembered, &self.given).filter(|_| over || late);
+            let remembered = || choose(&self.remembered, &self.given).filter(|_| is_over || late);
             if let Some(address) = resolved.or_else(remembered) {
                 self.given.push(address);
                 return Some(address);
             }
-            if over {
+            if is_over {
                 return None;
             }
             tokio::select! {

@@ -66,11 +66,11 @@ impl DialError {
 
 fn failures_in_words(failures: &[Failure], unresolved: Option<&str>) -> String {
     let known = unresolved.map(|why| format!("resolve: {why}, the last good addresses were tried"));
-    let each: Vec<_> = known
+    let parts: Vec<_> = known
         .into_iter()
         .chain(failures.iter().map(Failure::to_string))
         .collect();
-    each.join("; ")
+    parts.join("; ")
 }
 
 impl From<DialError> for io::Error {

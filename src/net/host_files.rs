@@ -59,7 +59,7 @@ impl ResolvConf {
         parsed
     }
 
-    /// Without search domains, glibc uses the domain in the name of the host.
+    /// Adds the search domain that glibc uses if there is none: the domain in the name of the host.
     pub(super) fn on_host(mut self, host_name: &str) -> Self {
         let domain = host_name.trim().split_once('.').filter(|_| self.search.is_empty());
         self.search.extend(domain.map(|(_, domain)| domain.to_owned()));
@@ -79,6 +79,7 @@ impl ResolvConf {
     }
 }
 
+/// The addresses that the text of a hosts file gives a name.
 pub(super) fn in_hosts_file(text: &str, name: &str) -> Vec<IpAddr> {
     let name = name.trim_end_matches('.');
     let address = |line: &str| {

@@ -59,54 +59,60 @@ impl Default for HostLookup {
 impl Lookup for HostLookup {
     fn resolve(&self, name: String, found: AddressSink) -> BoxFuture<'static, Result<(), String>> {
         let host = self.clone();
-        Box::pin(async move {
-            // One blocking task for all files: each such task may start another thread.
-            let files = tokio::task::spawn_blocking({
-                let shortcuts = host.shortcuts.clone();
-                let name = name.clone();
-                move || (shortcuts.listed(&host.hosts, &name), read(&host.resolv_conf))
-            });
-            let (listed, resolv_conf) = files.await.map_err(|why| why.to_string())?;
-            if !listed.is_empty() {
-                found.add(&listed);
-                return Ok(());
-            }
-            // Not from /proc/sys, which the router's unit hides.
-            let host_name = nix::unistd::gethostname().unwrap_or_default();
-            let conf = ResolvConf::parse(&resolv_conf).on_host(&host_name.to_string_lossy());
-            let servers: Vec<_> = conf
-                .nameservers
-                .iter()
-                .map(|ip| server(*ip, host.port, conf.only_tcp))
-                .collect();
-            let search_order = conf.absolute(&name);
-            let names = host.shortcuts.order(&name, &search_order);
-            let mut refused = None;
-            // A domain without answers must leave time for the names after it.
-            let share = Duration::from_millis(RESOLVE_MS_MAX / names.len() as u64).max(NAME_TIMEOUT_MIN);
-            for (at, absolute) in names.iter().enumerate() {
-                let within = if at + 1 == names.len() { Duration::MAX } else { share };
-                let late = |_| Err(format!("no nameserver answered for {absolute} within {share:?}"));
-                match timeout(within, ask_both(&servers, absolute, &found))
-                    .await
-                    .unwrap_or_else(late)
-                {
-                    Ok(true) => {
-                        // After a failed query, an earlier domain may be the right one.
-                        if refused.is_none() {
-                            host.shortcuts.answered(&name, absolute, &search_order);
-                        }
-                        return Ok(());
+        Box::pin(host.look_up(name, found))
+    }
+}
+
+impl HostLookup {
+    async fn look_up(self, name: String, found: AddressSink) -> Result<(), String> {
+        // All files are read in one blocking task, because each such task may start another thread.
+        let files = tokio::task::spawn_blocking({
+            let host = self.clone();
+            let name = name.clone();
+            move || (host.shortcuts.listed(&host.hosts, &name), read(&host.resolv_conf))
+        });
+        let (listed, resolv_conf) = files.await.map_err(|why| why.to_string())?;
+        if !listed.is_empty() {
+            found.add(&listed);
+            return Ok(());
+        }
+        // The host's name is not read from /proc/sys, which the router's unit hides.
+        let host_name = nix::unistd::gethostname().unwrap_or_default();
+        let conf = ResolvConf::parse(&resolv_conf).on_host(&host_name.to_string_lossy());
+        self.ask_nameservers(&conf, &name, &found).await
+    }
+
+    /// Asks for each full name that `name` may stand for, until one has addresses.
+    async fn ask_nameservers(&self, conf: &ResolvConf, name: &str, found: &AddressSink) -> Result<(), String> {
+        let servers: Vec<_> = conf
+            .nameservers
+            .iter()
+            .map(|ip| server(*ip, self.port, conf.only_tcp))
+            .collect();
+        let search_order = conf.absolute(name);
+        let names = self.shortcuts.order(name, &search_order);
+        let mut refused = None;
+        // A domain without answers must leave time for the names after it.
+        let share = Duration::from_millis(RESOLVE_MS_MAX / names.len() as u64).max(NAME_TIMEOUT_MIN);
+        for (index, absolute) in names.iter().enumerate() {
+            let within = if index + 1 == names.len() { Duration::MAX } else { share };
+            match timeout(within, ask_both(&servers, absolute, found)).await {
+                Ok(Ok(true)) => {
+                    // After a failed query, an earlier domain may be the right one.
+                    if refused.is_none() {
+                        self.shortcuts.answered(name, absolute, &search_order);
                     }
-                    Ok(false) => {}
-                    Err(why) => refused = Some(why),
+                    return Ok(());
                 }
+                Ok(Ok(false)) => {}
+                Ok(Err(why)) => refused = Some(why),
+                Err(_late) => refused = Some(format!("no nameserver answered for {absolute} within {share:?}")),
             }
-            if refused.is_none() {
-                found.deny();
-            }
-            Err(refused.unwrap_or_else(|| "the nameservers know no address of this name".to_owned()))
-        })
+        }
+        if refused.is_none() {
+            found.deny();
+        }
+        Err(refused.unwrap_or_else(|| "the nameservers know no address of this name".to_owned()))
     }
 }
 
@@ -137,18 +143,10 @@ fn server(ip: IpAddr, port: u16, only_tcp: bool) -> NameServerConfig {
 /// addresses.
 async fn ask_both(servers: &[NameServerConfig], name: &str, found: &AddressSink) -> Result<bool, String> {
     let name = Name::from_ascii(name).map_err(|why| why.to_string())?;
-    let one = async |kind| {
-        let records = ask(servers, &name, kind).await?;
-        let addresses: Vec<_> = records.iter().filter_map(|record| record.data.ip_addr()).collect();
-        // An alias expires too.
-        for record in &records {
-            found.limit(Duration::from_secs(record.ttl.into()));
-        }
-        found.add(&addresses);
-        Ok::<_, String>(!addresses.is_empty())
-    };
-    let named = async |kind| (kind, one(kind).await);
-    let mut answers: FuturesUnordered<_> = [RecordType::AAAA, RecordType::A].into_iter().map(named).collect();
+    let questions = [RecordType::AAAA, RecordType::A].into_iter();
+    let mut answers: FuturesUnordered<_> = questions
+        .map(async |kind| (kind, ask_family(servers, &name, kind, found).await))
+        .collect();
     let (kind, first) = answers.next().await.expect("two questions were asked");
     let second = match (kind, &first) {
         // That a name has no IPv6 address says nothing about IPv4.
@@ -173,6 +171,23 @@ async fn ask_both(servers: &[NameServerConfig], name: &str, found: &AddressSink)
         (Ok(true), Some(Err(_))) | (Err(_), Some(Ok(true))) => Ok(true),
         (Err(why), _) | (_, Some(Err(why))) => Err(why),
     }
+}
+
+/// Queries the addresses of one family, and returns whether there are any.
+async fn ask_family(
+    servers: &[NameServerConfig],
+    name: &Name,
+    kind: RecordType,
+    found: &AddressSink,
+) -> Result<bool, String> {
+    let records = ask(servers, name, kind).await?;
+    let addresses: Vec<_> = records.iter().filter_map(|record| record.data.ip_addr()).collect();
+    // An alias expires too.
+    for record in &records {
+        found.limit(Duration::from_secs(record.ttl.into()));
+    }
+    found.add(&addresses);
+    Ok(!addresses.is_empty())
 }
 
 /// Queries the nameservers, staggered, and returns the first answer.

@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
-/// The kernel holds back the last packet of the handshake, and a reset follows instead.
+/// Begins a handshake without finishing it. The kernel holds back the last packet, and a reset follows instead.
 ///
 /// # Errors
-/// That of the attempt to connect.
+/// The error of the attempt to connect.
 pub async fn probe(at: SocketAddr, within: Duration) -> io::Result<()> {
     let socket = if at.is_ipv4() {
         TcpSocket::new_v4()

@@ -108,7 +108,7 @@ pub(super) struct NameInUse {
     pub(super) used: Mutex<Instant>,
     pub(super) doubts: Notify,
     pub(super) unresolved: Mutex<Option<Unresolved>>,
-    /// That of the last look-up; `None` during the first.
+    /// The outcome of the last look-up; `None` during the first.
     pub(super) outcome: watch::Sender<Option<Result<(), String>>>,
 }
 
@@ -168,12 +168,12 @@ impl Resolver {
     pub(super) fn resolve(&self, name: &str) -> watch::Receiver<Progress> {
         if is_localhost(name) {
             let addresses = vec![IpAddr::from([127, 0, 0, 1]), IpAddr::V6(std::net::Ipv6Addr::LOCALHOST)];
-            return watch::channel(Progress {
+            let (_, finished) = watch::channel(Progress {
                 addresses,
                 outcome: Some(Ok(())),
                 ..Progress::default()
-            })
-            .1;
+            });
+            return finished;
         }
         let mut running = self.running();
         // A look-up whose runtime has shut down is closed without an outcome.
@@ -223,14 +223,14 @@ impl Resolver {
         });
     }
 
-    /// Remembers the addresses in `resolved`, because a connection to the address `by` succeeded.
-    pub(super) fn answered(&self, name: &str, by: IpAddr, resolved: &[IpAddr]) {
-        // `by` may come from an earlier look-up, and then it says nothing about the addresses of this one.
-        if !resolved.contains(&by) || is_localhost(name) {
+    /// Remembers the addresses in `resolved`, with `working` first, because a connection to it has succeeded.
+    pub(super) fn answered(&self, name: &str, working: IpAddr, resolved: &[IpAddr]) {
+        // `working` may come from an earlier look-up, and then it says nothing about the addresses of this one.
+        if !resolved.contains(&working) || is_localhost(name) {
             return;
         }
-        let others = resolved.iter().copied().filter(|other| *other != by);
-        let addresses: Vec<_> = std::iter::once(by).chain(others).take(ADDRESSES_MAX).collect();
+        let others = resolved.iter().copied().filter(|other| *other != working);
+        let addresses: Vec<_> = std::iter::once(working).chain(others).take(ADDRESSES_MAX).collect();
         let name = key(name);
         self.0.remembered.send_if_modified(|known| {
             if known.get(&name) == Some(&addresses) {

@@ -22,12 +22,13 @@ const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 /// Time without a use after which the look-ups end.
 const UNUSED_AFTER: Duration = Duration::from_secs(30);
 
-/// All values with the same name and resolver share their look-ups.
+/// The host name of a server. All values with the same name and resolver share their look-ups.
 #[derive(Debug, Clone)]
 pub struct ServerName {
     name: String,
-    /// Its key among the last good addresses. A connection to a controller of that name has its own, which only change
-    /// once a controller answers there. These sort first, so they are dropped first.
+    /// Its key among the last good addresses. A connection to a controller of that name has another key, whose
+    /// addresses change only once a controller answers there. The keys of servers sort first, so they are dropped first
+    /// at the limit.
     key: String,
     resolver: Resolver,
 }
@@ -106,7 +107,7 @@ impl ServerName {
         self.in_use();
     }
 
-    /// `None` if the last look-up found an address. It counts as a use.
+    /// Why the name does not resolve; `None` if the last look-up found an address. The call counts as a use.
     #[must_use]
     pub fn unresolved(&self) -> Option<Unresolved> {
         self.in_use().unresolved.lock().clone()

@@ -15,7 +15,7 @@ use super::resolver::REMEMBERED_MAX;
 
 /// Most bytes read of a file. Hosts files that block advertisements have a few MiB.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// A smaller hosts file is read each time, because two quick changes may have the same time.
+/// A smaller hosts file is read each time, because two quick changes may have the same modification time.
 const LARGE_FILE_BYTES: u64 = 64 * 1024;
 /// Time after which all search domains are tried in their order again, because an earlier one may have got the name.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
@@ -65,25 +65,26 @@ impl Shortcuts {
         order
     }
 
-    /// A later domain never replaces an earlier one. Its host is another, and answers only during a gap in DNS.
+    /// Remembers the full name that has answered. A later search domain never replaces an earlier one, because it names
+    /// another host, and answers only during a gap in DNS.
     pub(super) fn answered(&self, name: &str, full_name: &str, search_order: &[String]) {
-        let mut all = self.full_names.lock();
+        let mut full_names = self.full_names.lock();
         let mut earlier = search_order.iter().take_while(|other| *other != full_name);
-        if let Some(known) = all.get_mut(name) {
+        if let Some(known) = full_names.get_mut(name) {
             if !earlier.any(|other| *other == known.name) {
                 full_name.clone_into(&mut known.name);
             }
             return;
         }
-        if all.len() >= REMEMBERED_MAX {
-            all.retain(|_, known| known.searched_at.elapsed() < SEARCH_INTERVAL);
+        if full_names.len() >= REMEMBERED_MAX {
+            full_names.retain(|_, known| known.searched_at.elapsed() < SEARCH_INTERVAL);
         }
-        if all.len() < REMEMBERED_MAX {
+        if full_names.len() < REMEMBERED_MAX {
             let known = FullName {
                 name: full_name.to_owned(),
                 searched_at: Instant::now(),
             };
-            all.insert(name.to_owned(), known);
+            full_names.insert(name.to_owned(), known);
         }
     }
 }

@@ -22,14 +22,16 @@ pub async fn first<T, E, F: Future<Output = Result<T, E>>>(
     mut attempts: impl Stream<Item = F> + Unpin,
     schedule: Schedule,
 ) -> Result<(T, FuturesUnordered<F>), Vec<E>> {
-    let (mut running, mut failures) = (FuturesUnordered::new(), Vec::new());
-    let (mut more, mut next) = (true, Instant::now());
-    while more || !running.is_empty() {
-        let may_start = more && running.len() < schedule.concurrent_max;
+    let mut running = FuturesUnordered::new();
+    let mut failures = Vec::new();
+    let mut has_more = true;
+    let mut next_start = Instant::now();
+    while has_more || !running.is_empty() {
+        let may_start = has_more && running.len() < schedule.concurrent_max;
         let attempt = async {
             // A timer fires at the next tick at the earliest, which would delay each connection by a millisecond or two.
-            if next > Instant::now() {
-                sleep_until(next).await;
+            if next_start > Instant::now() {
+                sleep_until(next_start).await;
             }
             attempts.next().await
         };
@@ -39,15 +41,15 @@ pub async fn first<T, E, F: Future<Output = Result<T, E>>>(
                 Ok(success) => return Ok((success, running)),
                 Err(why) => {
                     failures.push(why);
-                    next = Instant::now();
+                    next_start = Instant::now();
                 }
             },
             attempt = attempt, if may_start => match attempt {
                 Some(attempt) => {
                     running.push(attempt);
-                    next = Instant::now() + schedule.interval;
+                    next_start = Instant::now() + schedule.interval;
                 }
-                None => more = false,
+                None => has_more = false,
             },
         }
     }
