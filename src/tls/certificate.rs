@@ -50,7 +50,7 @@ pub struct Leaf {
 }
 
 impl Leaf {
-    /// When it was issued, in Unix seconds. Our issuers back-date certificates by [`CLOCK_SKEW`].
+    /// When the certificate was issued, in Unix seconds. Our issuers back-date certificates by [`CLOCK_SKEW`].
     #[must_use]
     pub fn made_s(&self) -> u64 {
         u64::try_from(self.not_before)
@@ -65,8 +65,8 @@ impl Leaf {
         }
     }
 
-    /// The time for verifying others, if the own clock shows `clock`. It is wrong if it is before the start of the own
-    /// certificate: a device without a battery starts in 1970, when no controller is valid yet.
+    /// The time at which this process verifies its peers: `clock`, but never before the start of its own certificate. A
+    /// device without a battery starts in 1970, when no controller's certificate is valid yet.
     pub(super) fn present(&self, clock: UnixTime) -> UnixTime {
         clock.max(unix_time(self.not_before))
     }
@@ -95,12 +95,9 @@ pub fn read_leaf(der: &[u8]) -> Result<Leaf, InvalidLeaf> {
     let names = names.map_or(&[][..], |names| &names.value.general_names);
     let uris: Vec<&str> = names
         .iter()
-        .filter_map(|name| {
-            if let GeneralName::URI(uri) = name {
-                Some(*uri)
-            } else {
-                None
-            }
+        .filter_map(|name| match name {
+            GeneralName::URI(uri) => Some(*uri),
+            _ => None,
         })
         .collect();
     let [uri] = uris[..] else {
@@ -119,11 +116,10 @@ pub fn read_leaf(der: &[u8]) -> Result<Leaf, InvalidLeaf> {
         why,
     })?;
     let validity = certificate.validity();
-    let (not_before, not_after) = (validity.not_before.timestamp(), validity.not_after.timestamp());
     Ok(Leaf {
         principal,
-        not_before,
-        not_after,
+        not_before: validity.not_before.timestamp(),
+        not_after: validity.not_after.timestamp(),
     })
 }
 
@@ -139,17 +135,16 @@ pub(super) fn allows_clients(der: &[u8]) -> bool {
 
 /// Whether `issuer` is a CA whose key has signed `certificate` (both DER).
 pub(super) fn has_signed(issuer: &[u8], certificate: &[u8]) -> bool {
-    parsed(issuer)
-        .zip(parsed(certificate))
-        .is_some_and(|(issuer, certificate)| {
-            issuer.is_ca() && certificate.verify_signature(Some(issuer.public_key())).is_ok()
-        })
+    let (Some(issuer), Some(certificate)) = (parsed(issuer), parsed(certificate)) else {
+        return false;
+    };
+    issuer.is_ca() && certificate.verify_signature(Some(issuer.public_key())).is_ok()
 }
 
 /// Whether a certificate (DER) is its own issuer, by name and by key. An issuer that its predecessor has signed may have
 /// the same name, but is no root.
 pub(super) fn is_root(der: &[u8]) -> bool {
-    let names_itself = parsed(der).is_some_and(|one| one.subject().as_raw() == one.issuer().as_raw());
+    let names_itself = parsed(der).is_some_and(|x509| x509.subject().as_raw() == x509.issuer().as_raw());
     names_itself && has_signed(der, der)
 }
 
@@ -175,7 +170,10 @@ pub fn validity(der: &[u8]) -> Option<Validity> {
 
 /// The common name of the issuer that a certificate (DER) names, for messages.
 pub(super) fn issuer_name(der: &[u8]) -> String {
-    X509Certificate::from_der(der).map_or_else(|_| String::new(), |(_, certificate)| common_name(certificate.issuer()))
+    match X509Certificate::from_der(der) {
+        Ok((_, certificate)) => common_name(certificate.issuer()),
+        Err(_) => String::new(),
+    }
 }
 
 /// The common name in a distinguished name, for messages.

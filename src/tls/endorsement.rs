@@ -98,10 +98,11 @@ impl Credentials {
             signature,
             chain: self.chain_below_root().map(<[u8]>::to_vec).collect(),
         };
-        match endorsement.bytes() {
-            bytes if bytes > ENDORSEMENT_BYTES_MAX => Err(EndorsementError::Oversized { bytes }.to_string()),
-            _ => Ok(endorsement),
+        let bytes = endorsement.bytes();
+        if bytes > ENDORSEMENT_BYTES_MAX {
+            return Err(EndorsementError::Oversized { bytes }.to_string());
         }
+        Ok(endorsement)
     }
 
     /// Verifies an endorsement of the canonical bytes of a list. The certificates must be valid at `now`.
@@ -148,10 +149,13 @@ impl CredentialStore {
     ) -> (BTreeSet<ControllerId>, Vec<(ControllerId, EndorsementError)>) {
         let credentials = self.current();
         let now = unix_time(self.now_s());
-        let (mut signers, mut rejected) = (BTreeSet::new(), Vec::new());
+        let mut signers = BTreeSet::new();
+        let mut rejected = Vec::new();
         for endorsement in endorsements {
             match credentials.verify_endorsement(list, endorsement, now) {
-                Ok(signer) => _ = signers.insert(signer),
+                Ok(signer) => {
+                    signers.insert(signer);
+                }
                 Err(why) => rejected.push((endorsement.controller, why)),
             }
         }

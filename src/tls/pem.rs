@@ -28,17 +28,21 @@ pub(crate) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>,
     let text = tidy(bytes);
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let read = read.map_err(|why| why.to_string())?;
-    let marks = |word| {
-        let is_mark = |line: &&str| line.contains(word) && line.contains("CERTIFICATE-");
-        text.lines().filter(is_mark).count()
-    };
-    match marks("BEGIN ").max(marks("END ")) {
-        marked if marked > read.len() => Err(format!(
+    let marked = count_marks(&text, "BEGIN ").max(count_marks(&text, "END "));
+    if marked > read.len() {
+        return Err(format!(
             "{} of {marked} certificates can be read: each needs the lines BEGIN CERTIFICATE and END CERTIFICATE",
             read.len()
-        )),
-        _ => Ok(read),
+        ));
     }
+    Ok(read)
+}
+
+/// Counts the lines that begin or end a certificate, as `word` says.
+fn count_marks(text: &str, word: &str) -> usize {
+    text.lines()
+        .filter(|line| line.contains(word) && line.contains("CERTIFICATE-"))
+        .count()
 }
 
 #[cfg(test)]

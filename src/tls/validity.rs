@@ -22,20 +22,22 @@ pub enum Expiry {
 }
 
 const DAY_S: i64 = 24 * 60 * 60;
-/// Time before the end at which to report, and the fraction of the validity period that it may cover at most: a
-/// certificate that is valid for one day should not raise an alert as soon as it is issued. The last tenth always counts,
-/// because an issuer takes longer to replace.
+/// The steps at which an expiry is reported. Each has a time before the end, and a divisor: the step covers at most
+/// that fraction of the validity period, so that a certificate for one day raises no alert as soon as it is issued. The
+/// last tenth always counts, because an issuer takes longer to replace.
 const STEPS: [(i64, i64); 4] = [(DAY_S, 12), (7 * DAY_S, 6), (30 * DAY_S, 3), (i64::MAX, 10)];
 
 impl Validity {
     /// How close the end is at `now`, in Unix seconds.
     #[must_use]
     pub fn expiry(self, now: i64) -> Expiry {
-        let left = self.not_after.saturating_sub(now);
-        let life = self.not_after.saturating_sub(self.not_before);
-        let steps = STEPS.map(|(most, part)| most.min(life / part));
-        match steps.into_iter().find(|step| left <= *step) {
-            _ if left <= 0 => Expiry::Expired,
+        let left_s = self.not_after.saturating_sub(now);
+        if left_s <= 0 {
+            return Expiry::Expired;
+        }
+        let lifetime_s = self.not_after.saturating_sub(self.not_before);
+        let steps = STEPS.map(|(longest_s, divisor)| longest_s.min(lifetime_s / divisor));
+        match steps.into_iter().find(|step| left_s <= *step) {
             Some(step) => Expiry::Within(step),
             None => Expiry::Far,
         }

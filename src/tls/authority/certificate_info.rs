@@ -60,29 +60,26 @@ pub(crate) fn parsed(der: &[u8]) -> Option<X509Certificate<'_>> {
 pub(super) fn uris(certificate: &X509Certificate<'_>) -> Option<Vec<String>> {
     let names = certificate.subject_alternative_name().ok()?;
     let names = names.iter().flat_map(|names| &names.value.general_names);
-    Some(
-        names
-            .filter_map(|name| {
-                if let GeneralName::URI(uri) = name {
-                    Some((*uri).to_owned())
-                } else {
-                    None
-                }
-            })
-            .collect(),
-    )
+    let uris = names.filter_map(|name| match name {
+        GeneralName::URI(uri) => Some((*uri).to_owned()),
+        _ => None,
+    });
+    Some(uris.collect())
 }
 
 /// Reads all certificates of a PEM text, in order. The text may have none.
 pub fn describe(pem: &str) -> Result<Vec<CertificateInfo>, CertificateError> {
-    let described =
-        |(number, der): (usize, CertificateDer<'_>)| one(&der).ok_or(CertificateError::Unreadable { number });
-    (1..).zip(certificates(pem)?).map(described).collect()
+    let mut described = Vec::new();
+    for (number, der) in (1..).zip(certificates(pem)?) {
+        described.push(describe_der(&der).ok_or(CertificateError::Unreadable { number })?);
+    }
+    Ok(described)
 }
 
-fn one(der: &[u8]) -> Option<CertificateInfo> {
+fn describe_der(der: &[u8]) -> Option<CertificateInfo> {
     let certificate = parsed(der)?;
-    let (mut dns, mut ips) = (Vec::new(), Vec::new());
+    let mut dns = Vec::new();
+    let mut ips = Vec::new();
     let names = certificate.subject_alternative_name().ok()?;
     for name in names.iter().flat_map(|names| &names.value.general_names) {
         match name {
@@ -124,7 +121,7 @@ fn address(octets: &[u8]) -> Option<IpAddr> {
 pub fn leaf_issued_by(chain_pem: &str, anchors_pem: &str) -> Result<CertificateInfo, CertificateError> {
     let chain = certificates(chain_pem)?;
     let leaf = chain.first().ok_or(CertificateError::None)?;
-    let described = one(leaf).ok_or(CertificateError::Unreadable { number: 1 })?;
+    let described = describe_der(leaf).ok_or(CertificateError::Unreadable { number: 1 })?;
     let leaf = parsed(leaf).ok_or(CertificateError::Unreadable { number: 1 })?;
     let anchors = certificates(anchors_pem)?;
     let signed =
@@ -138,7 +135,10 @@ pub fn leaf_issued_by(chain_pem: &str, anchors_pem: &str) -> Result<CertificateI
 
 /// Each certificate of a PEM text as a text of its own.
 pub fn split_bundle(pem: &str) -> Result<Vec<String>, CertificateError> {
-    Ok(certificates(pem)?.iter().map(|one| certificate_text(one)).collect())
+    Ok(certificates(pem)?
+        .iter()
+        .map(|certificate| certificate_text(certificate))
+        .collect())
 }
 
 /// Joins PEM bundles into one. Keeps the order and drops duplicates.

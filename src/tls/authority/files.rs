@@ -36,7 +36,8 @@ pub enum FileError {
     },
 }
 
-/// Some callers show this error without the system's.
+/// What follows the message of an error. Some callers show that message without the system's error, so this names the
+/// usual causes.
 fn advice(why: &io::Error) -> &'static str {
     match why.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ", because the disk is full",

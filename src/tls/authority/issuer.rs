@@ -35,7 +35,8 @@ pub struct Issuer {
     domain: TrustDomain,
     kind: RoleKind,
     valid: ValidityPeriod,
-    /// This issuer as its predecessor signed it, then that one as its predecessor signed it, and so on.
+    /// The cross-certificates: this issuer as its predecessor signed it, then the predecessor as its own predecessor
+    /// signed it, and so on.
     crosses: Vec<CertificateDer<'static>>,
 }
 
@@ -98,67 +99,56 @@ pub enum SignError {
 impl Issuer {
     /// Creates a new key and its self-signed certificate.
     pub fn create(domain: &TrustDomain, kind: RoleKind, valid: ValidityPeriod) -> Result<Self, IssuerError> {
-        let create = || {
-            let key = generate_key()?;
-            let params = issuer_params(domain, kind, valid)?;
-            Ok((
-                certificate_text(params.self_signed(&key)?.der()),
-                PrivateKey::from_pem(key.serialize_pem()),
-            ))
-        };
-        let (certificate, key) =
-            create().map_err(|error: rcgen::Error| IssuerError::Creation { why: error.to_string() })?;
+        let (certificate, key) = create_self_signed(domain, kind, valid).map_err(creation_failed)?;
         Self::open(&certificate, &key)
     }
 
     /// Opens an existing issuer, if the key matches the certificate.
     pub fn open(certificate_pem: &str, key: &PrivateKey) -> Result<Self, IssuerError> {
         let certificate = single_certificate(certificate_pem)?;
-        let read = parsed(&certificate).ok_or(IssuerError::Unreadable)?;
-        let (domain, kind) = scope(&read).map_err(|why| IssuerError::NotAnIssuer { why })?;
-        let (from, until) = (read.validity().not_before, read.validity().not_after);
-        let (from, until) = (from.to_datetime(), until.to_datetime());
-        // The library's error may quote a part of the key, so it is dropped.
-        let text = crate::pem::tidy(key.pem().as_bytes());
-        let sections = text.split_inclusive("END PRIVATE KEY-----\n");
-        let mut keys = sections.filter_map(|one| KeyPair::from_pem(one).ok()).peekable();
-        keys.peek().ok_or(IssuerError::Key)?;
-        let key = keys.find(|key| key.subject_public_key_info() == read.public_key().raw);
-        let key = key.ok_or(IssuerError::Mismatch)?;
+        let x509 = parsed(&certificate).ok_or(IssuerError::Unreadable)?;
+        let (domain, kind) = scope(&x509).map_err(|why| IssuerError::NotAnIssuer { why })?;
+        let valid = ValidityPeriod {
+            from: x509.validity().not_before.to_datetime(),
+            until: x509.validity().not_after.to_datetime(),
+        };
+        let key = find_key(key, x509.public_key().raw)?;
         let signing = rcgen::Issuer::from_ca_cert_der(&certificate, key).map_err(|_| IssuerError::Unreadable)?;
         Ok(Self {
             signing,
             certificate,
             domain,
             kind,
-            valid: ValidityPeriod { from, until },
+            valid,
             crosses: Vec::new(),
         })
     }
 
     /// Adds the certificates that [`Issuer::cross_sign`] has returned for this issuer. Those of a successor are skipped.
     pub fn with_cross_certificates(self, pem: &str) -> Result<Self, IssuerError> {
-        let own = self.signing.key().subject_public_key_info();
-        let is_other = |one: &CertificateDer<'_>| parsed(one).is_none_or(|one| one.public_key().raw != own);
-        let all = certificates(pem).map_err(|_| IssuerError::Unreadable)?;
-        let crosses = all.into_iter().skip_while(is_other).take(INTERMEDIATES_MAX).collect();
+        let own_key = self.signing.key().subject_public_key_info();
+        let crosses = certificates(pem)
+            .map_err(|_| IssuerError::Unreadable)?
+            .into_iter()
+            .skip_while(|cross| parsed(cross).is_none_or(|x509| x509.public_key().raw != own_key))
+            .take(INTERMEDIATES_MAX)
+            .collect();
         Ok(Self { crosses, ..self })
     }
 
     /// Signs a successor, so that hosts which trust this issuer or a predecessor verify what the successor signs.
-    /// Returns that certificate and those of this issuer, as PEM.
+    /// Returns that cross-certificate, followed by the cross-certificates of this issuer, as PEM.
     pub fn cross_sign(&self, successor: &Self) -> Result<String, IssuerError> {
-        let create = || {
-            let mut params = issuer_params(&successor.domain, successor.kind, successor.valid)?;
-            params.use_authority_key_identifier_extension = true;
-            params.signed_by(successor.signing.key(), &self.signing)
-        };
-        let cross = create().map_err(|error| IssuerError::Creation { why: error.to_string() })?;
-        let all = std::iter::once(cross.der()).chain(&self.crosses);
-        Ok(all.map(|one| certificate_text(one)).collect())
+        let mut params = issuer_params(&successor.domain, successor.kind, successor.valid).map_err(creation_failed)?;
+        params.use_authority_key_identifier_extension = true;
+        let cross = params
+            .signed_by(successor.signing.key(), &self.signing)
+            .map_err(creation_failed)?;
+        let chain = std::iter::once(cross.der()).chain(&self.crosses);
+        Ok(chain.map(|der| certificate_text(der)).collect())
     }
 
-    /// To how many predecessors its certificates lead; at most [`INTERMEDIATES_MAX`].
+    /// The number of predecessors that this issuer's cross-certificates lead to; at most [`INTERMEDIATES_MAX`].
     #[must_use]
     pub fn predecessors_reached(&self) -> usize {
         self.crosses.len()
@@ -173,8 +163,7 @@ impl Issuer {
     }
 
     pub(crate) fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, IssuerError> {
-        let signed = self.signing.key().sign(message);
-        signed.map_err(|error| IssuerError::Creation { why: error.to_string() })
+        self.signing.key().sign(message).map_err(creation_failed)
     }
 
     /// The certificate, which verifiers install as a trust anchor.
@@ -202,39 +191,43 @@ impl Issuer {
     /// cross-certificates.
     pub fn sign(&self, request: &Request, leaf: &LeafSpec) -> Result<String, SignError> {
         self.check(leaf)?;
-        let create = || {
-            let mut params = CertificateParams::default();
-            let id = match &leaf.principal.role {
-                Role::Controller(id) => id.to_string(),
-                Role::Router(id) => id.to_string(),
-                Role::Admin(id) | Role::Viewer(id) => id.to_string(),
-            };
-            params.distinguished_name = subject(id, &self.kind.to_string());
-            params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(leaf.principal.to_string())?)];
-            for name in &leaf.dns {
-                params
-                    .subject_alt_names
-                    .push(SanType::DnsName(Ia5String::try_from(name.as_str())?));
-            }
-            if self.kind == RoleKind::Controller && !leaf.dns.iter().any(|name| name == NAME_OF_EVERY_CONTROLLER) {
-                params
-                    .subject_alt_names
-                    .push(SanType::DnsName(Ia5String::try_from(NAME_OF_EVERY_CONTROLLER)?));
-            }
-            params
-                .subject_alt_names
-                .extend(leaf.ips.iter().copied().map(SanType::IpAddress));
-            params.is_ca = IsCa::ExplicitNoCa;
-            params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-            params.extended_key_usages = usages(self.kind);
-            // After a rollover two issuers have the same name. This extension tells verifiers which of them signed.
-            params.use_authority_key_identifier_extension = true;
-            params.serial_number = Some(serial());
-            (params.not_before, params.not_after) = (leaf.valid.from, leaf.valid.until.min(self.valid.until));
-            Ok(certificate_text(params.signed_by(&request.key, &self.signing)?.der()))
+        let certificate = self
+            .create_leaf(request, leaf)
+            .map_err(|error| SignError::Creation { why: error.to_string() })?;
+        Ok(certificate + &self.chain_pem())
+    }
+
+    /// Creates the certificate alone, as PEM.
+    fn create_leaf(&self, request: &Request, leaf: &LeafSpec) -> Result<String, rcgen::Error> {
+        let id = match &leaf.principal.role {
+            Role::Controller(id) => id.to_string(),
+            Role::Router(id) => id.to_string(),
+            Role::Admin(id) | Role::Viewer(id) => id.to_string(),
         };
-        let leaf = create().map_err(|error: rcgen::Error| SignError::Creation { why: error.to_string() })?;
-        Ok(leaf + &self.chain_pem())
+        let mut params = CertificateParams::default();
+        params.distinguished_name = subject(id, &self.kind.to_string());
+        params.subject_alt_names = self.alternative_names(leaf)?;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = usages(self.kind);
+        // After a rollover two issuers have the same name. This extension tells verifiers which of them signed.
+        params.use_authority_key_identifier_extension = true;
+        params.serial_number = Some(serial());
+        params.not_before = leaf.valid.from;
+        params.not_after = leaf.valid.until.min(self.valid.until);
+        Ok(certificate_text(params.signed_by(&request.key, &self.signing)?.der()))
+    }
+
+    fn alternative_names(&self, leaf: &LeafSpec) -> Result<Vec<SanType>, rcgen::Error> {
+        let mut names = vec![SanType::URI(Ia5String::try_from(leaf.principal.to_string())?)];
+        for name in &leaf.dns {
+            names.push(SanType::DnsName(Ia5String::try_from(name.as_str())?));
+        }
+        if self.kind == RoleKind::Controller && !leaf.dns.iter().any(|name| name == NAME_OF_EVERY_CONTROLLER) {
+            names.push(SanType::DnsName(Ia5String::try_from(NAME_OF_EVERY_CONTROLLER)?));
+        }
+        names.extend(leaf.ips.iter().copied().map(SanType::IpAddress));
+        Ok(names)
     }
 
     fn check(&self, leaf: &LeafSpec) -> Result<(), SignError> {
@@ -285,6 +278,38 @@ pub fn issuer_scope(certificate_pem: &str) -> Result<(TrustDomain, RoleKind), Is
     scope(&read).map_err(|why| IssuerError::NotAnIssuer { why })
 }
 
+/// Creates a key and the certificate of an issuer for it, as PEM.
+fn create_self_signed(
+    domain: &TrustDomain,
+    kind: RoleKind,
+    valid: ValidityPeriod,
+) -> Result<(String, PrivateKey), rcgen::Error> {
+    let key = generate_key()?;
+    let params = issuer_params(domain, kind, valid)?;
+    let certificate = certificate_text(params.self_signed(&key)?.der());
+    Ok((certificate, PrivateKey::from_pem(key.serialize_pem())))
+}
+
+fn creation_failed(error: rcgen::Error) -> IssuerError {
+    IssuerError::Creation { why: error.to_string() }
+}
+
+/// Finds the private key of `public_key`. The text has two keys while an issuer is being replaced.
+fn find_key(keys: &PrivateKey, public_key: &[u8]) -> Result<KeyPair, IssuerError> {
+    let text = crate::pem::tidy(keys.pem().as_bytes());
+    let sections = text.split_inclusive("END PRIVATE KEY-----\n");
+    // The library's error may quote a part of the key, so it is dropped.
+    let mut readable = sections
+        .filter_map(|section| KeyPair::from_pem(section).ok())
+        .peekable();
+    if readable.peek().is_none() {
+        return Err(IssuerError::Key);
+    }
+    readable
+        .find(|key| key.subject_public_key_info() == public_key)
+        .ok_or(IssuerError::Mismatch)
+}
+
 fn single_certificate(certificate_pem: &str) -> Result<CertificateDer<'static>, IssuerError> {
     let mut found = certificates(certificate_pem).map_err(|_| IssuerError::Unreadable)?;
     match (found.len(), found.pop()) {
@@ -303,15 +328,16 @@ fn issuer_params(
     params.distinguished_name = subject(name.chars().take(COMMON_NAME_MAX).collect(), plural(kind));
     params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(format!("spiffe://{domain}"))?)];
     // Only the issuer of controllers signs its successors.
-    let below = if kind == RoleKind::Controller {
+    let path_length_max = if kind == RoleKind::Controller {
         INTERMEDIATES_MAX
     } else {
         0
     };
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below as u8));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_length_max as u8));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.serial_number = Some(serial());
-    (params.not_before, params.not_after) = (valid.from, valid.until);
+    params.not_before = valid.from;
+    params.not_after = valid.until;
     Ok(params)
 }
 
@@ -368,13 +394,14 @@ fn scope(certificate: &X509Certificate<'_>) -> Result<(TrustDomain, RoleKind), &
 }
 
 fn is_host_name(name: &str) -> bool {
-    let label = |label: &str| {
-        (1..=HOST_LABEL_BYTES_MAX).contains(&label.len())
-            && label
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
-    name.len() <= HOST_NAME_BYTES_MAX && name.split('.').all(label) && name.parse::<IpAddr>().is_err()
+    name.len() <= HOST_NAME_BYTES_MAX && name.split('.').all(is_host_label) && name.parse::<IpAddr>().is_err()
+}
+
+fn is_host_label(label: &str) -> bool {
+    (1..=HOST_LABEL_BYTES_MAX).contains(&label.len())
+        && label
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        && !label.starts_with('-')
+        && !label.ends_with('-')
 }

@@ -11,7 +11,7 @@ use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, Error, RootCertStore};
+use rustls::{ClientConfig, RootCertStore};
 use sha2::{Digest, Sha256};
 
 use crate::authority::merge_bundles;
@@ -46,7 +46,7 @@ impl BootstrapClient {
     /// Accepts any server. The caller must not send secrets.
     pub fn accept_any_server_certificate() -> Result<Self, BootstrapError> {
         let provider = crate::provider::ring();
-        Self::with(&provider, ServerTrust::AnyCertificate)
+        Self::with_trust(&provider, ServerTrust::AnyCertificate)
     }
 
     /// Accepts controllers whose chain ends in one of the issuers in `pem`, ignoring those without a matching
@@ -60,18 +60,20 @@ impl BootstrapClient {
             .take(ANCHORS_MAX)
             .collect::<Result<_, _>>()
             .map_err(|_| BootstrapError::Unreadable)?;
-        let pinned = |issuer: &CertificateDer<'_>| fingerprints.contains(&Sha256::digest(issuer).into());
-        let count = sent.len();
-        let trusted: Vec<_> = sent.into_iter().filter(pinned).collect();
+        let sent_count = sent.len();
+        let trusted: Vec<_> = sent
+            .into_iter()
+            .filter(|issuer| fingerprints.contains(&Sha256::digest(issuer).into()))
+            .collect();
         if trusted.is_empty() {
-            return Err(BootstrapError::NoFingerprint { sent: count });
+            return Err(BootstrapError::NoFingerprint { sent: sent_count });
         }
-        let unusable = |why: Error| BootstrapError::Unusable(why.to_string());
         let mut roots = RootCertStore::empty();
-        trusted
-            .iter()
-            .try_for_each(|issuer| roots.add(issuer.clone()))
-            .map_err(unusable)?;
+        for issuer in &trusted {
+            roots
+                .add(issuer.clone())
+                .map_err(|why| BootstrapError::Unusable(why.to_string()))?;
+        }
         let provider = crate::provider::ring();
         let anchors = TrustAnchors::new(domain, &provider, roots, None, None).map_err(BootstrapError::Unusable)?;
         let texts: Vec<String> = trusted
@@ -80,10 +82,10 @@ impl BootstrapClient {
             .collect();
         let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
         let bundle = merge_bundles(&texts).map_err(|why| BootstrapError::Unusable(why.to_string()))?;
-        Ok((Self::with(&provider, ServerTrust::Controllers(anchors))?, bundle))
+        Ok((Self::with_trust(&provider, ServerTrust::Controllers(anchors))?, bundle))
     }
 
-    fn with(provider: &Arc<CryptoProvider>, trust: ServerTrust) -> Result<Self, BootstrapError> {
+    fn with_trust(provider: &Arc<CryptoProvider>, trust: ServerTrust) -> Result<Self, BootstrapError> {
         let servers = ServerVerifier {
             trust,
             algorithms: provider.signature_verification_algorithms,

@@ -29,7 +29,7 @@ impl CertificateMetrics {
     }
 }
 
-/// Follows the reloads of the credentials until `stop`. Returns at once over plain text.
+/// Reloads the credentials until `stop`, and raises events about them. Returns at once over plain text.
 pub async fn follow(security: Security, events: Events, metrics: CertificateMetrics, stop: CancellationToken) {
     let Some(store) = security.store() else { return };
     let mut reported = ReportedExpiry::default();
@@ -55,7 +55,7 @@ pub async fn follow(security: Security, events: Events, metrics: CertificateMetr
         .await;
 }
 
-/// The step last reported for each certificate.
+/// For each certificate, how close to its expiry it was at the last report.
 #[derive(Debug, Default)]
 struct ReportedExpiry(BTreeMap<&'static str, Expiry>);
 
@@ -63,19 +63,18 @@ impl ReportedExpiry {
     fn update(&mut self, credentials: &Credentials, now_s: i64, events: &Events, metrics: &CertificateMetrics) {
         metrics.set(credentials.validities());
         for (certificate, validity) in credentials.validities() {
-            let now = validity.expiry(now_s);
-            let before = self.0.insert(certificate, now);
-            if now == Expiry::Far {
+            let expiry = validity.expiry(now_s);
+            let reported = self.0.insert(certificate, expiry);
+            if expiry == Expiry::Far {
                 events.resolve(
                     Kind::CertificateExpires,
                     &Subject::Certificate((*certificate).to_owned()),
                 );
-            } else if before != Some(now) {
-                let (within, over) = (now.to_string(), now == Expiry::Expired);
+            } else if reported != Some(expiry) {
                 events.raise(Event::CertificateExpires {
                     certificate,
-                    within,
-                    over,
+                    within: expiry.to_string(),
+                    over: expiry == Expiry::Expired,
                 });
             }
         }

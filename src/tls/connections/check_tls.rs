@@ -22,9 +22,9 @@ use crate::provider::ring;
 #[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckTls {
-    /// The issuers of the servers. Without these and `stored_ca`, any certificate is accepted.
+    /// A PEM file with the issuers of the servers. Without this file and `stored_ca`, any certificate is accepted.
     pub ca: Option<PathBuf>,
-    /// The same in DER.
+    /// The issuers of the servers as the cluster stores them, in DER. They take precedence over `ca`.
     pub stored_ca: Vec<Vec<u8>>,
     /// A client certificate, and its key.
     pub identity: Option<(PathBuf, PathBuf)>,
@@ -56,19 +56,19 @@ impl CheckTls {
         // A check cannot choose its server, so it also speaks TLS 1.2.
         let builder = ClientConfig::builder_with_provider(ring()).with_safe_default_protocol_versions();
         let builder = builder.map_err(io::Error::other)?;
-        let builder = match &self.ca {
-            _ if !self.stored_ca.is_empty() => {
-                let mut roots = rustls::RootCertStore::empty();
-                roots.add_parsable_certificates(self.stored_ca.iter().map(|der| der.as_slice().into()));
-                builder.with_root_certificates(roots)
-            }
-            Some(ca) => builder.with_root_certificates(public_roots(ca).map_err(io::Error::other)?),
-            None => builder
+        let builder = if !self.stored_ca.is_empty() {
+            let mut roots = rustls::RootCertStore::empty();
+            roots.add_parsable_certificates(self.stored_ca.iter().map(|der| der.as_slice().into()));
+            builder.with_root_certificates(roots)
+        } else if let Some(ca) = &self.ca {
+            builder.with_root_certificates(public_roots(ca).map_err(io::Error::other)?)
+        } else {
+            builder
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(Unverified)),
+                .with_custom_certificate_verifier(Arc::new(Unverified))
         };
         let mut config = match &self.identity {
-            Some((certificate, key)) => builder.with_client_cert_resolver(Arc::new(identity(certificate, key)?)),
+            Some((certificate, key)) => builder.with_client_cert_resolver(Arc::new(load_identity(certificate, key)?)),
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
@@ -77,8 +77,9 @@ impl CheckTls {
     }
 }
 
-/// Only the server has to understand the certificate, which may be of version 1.
-fn identity(certificate: &Path, key: &Path) -> io::Result<SingleCertAndKey> {
+/// Loads a client certificate and its key. It is not parsed, because it may be of X.509 version 1, which only the
+/// server has to understand.
+fn load_identity(certificate: &Path, key: &Path) -> io::Result<SingleCertAndKey> {
     let signer = ring()
         .key_provider
         .load_private_key(private_key(key).map_err(io::Error::other)?);
@@ -129,7 +130,8 @@ fn describe(error: &io::Error) -> String {
     }
 }
 
-/// For `insecure`. It does not even parse the certificate: a signature by an unverified key proves nothing.
+/// The verifier of a check with `insecure`. It does not even parse the certificate, because a signature by an
+/// unverified key proves nothing.
 #[derive(Debug)]
 struct Unverified;
 

@@ -201,36 +201,58 @@ impl ControllerTlsFile {
     }
 
     fn names_files(&self) -> bool {
-        let others = [
+        let paths = [
+            &self.dir,
+            &self.certificate,
+            &self.key,
+            &self.ca_controllers,
             &self.ca_routers,
             &self.ca_admins,
             &self.router_issuer,
             &self.router_issuer_key,
         ];
-        let own = [&self.dir, &self.certificate, &self.key, &self.ca_controllers];
-        own.into_iter().chain(others).any(Option::is_some)
+        paths.into_iter().any(Option::is_some)
+    }
+
+    /// The path that `key` names, or else `default_name` in `tls.dir`. Reports a problem if there is neither.
+    fn required_path(
+        &self,
+        key: &str,
+        written: &Option<PathBuf>,
+        default_name: &str,
+        problems: &mut Problems,
+    ) -> Option<PathBuf> {
+        let path = written.clone().or_else(|| self.in_dir(default_name));
+        if path.is_none() {
+            problems.add(
+                key,
+                "is missing",
+                format!("name the file, or set tls.dir, where it is {default_name}"),
+            );
+        }
+        path
+    }
+
+    fn in_dir(&self, name: &str) -> Option<PathBuf> {
+        self.dir.as_ref().map(|dir| dir.join(name))
     }
 
     fn files(self, expected: RoleKind, problems: &mut Problems) -> Option<CredentialFiles> {
-        let usual = |name: &str| self.dir.as_ref().map(|dir| dir.join(name));
-        let mut needed = |key: &str, written: &Option<PathBuf>, name: &str| {
-            let path = written.clone().or_else(|| usual(name));
-            if path.is_none() {
-                problems.add(
-                    key,
-                    "is missing",
-                    format!("name the file, or set tls.dir, where it is {name}"),
-                );
-            }
-            path
-        };
-        let certificate = needed("tls.certificate", &self.certificate, file_names::CERTIFICATE);
-        let key = needed("tls.key", &self.key, file_names::KEY);
-        let ca_controllers = needed("tls.ca_controllers", &self.ca_controllers, file_names::CA_CONTROLLERS);
-        let (mut ca_routers, mut ca_admins, mut router_issuer) = (None, None, None);
+        let certificate = self.required_path("tls.certificate", &self.certificate, file_names::CERTIFICATE, problems);
+        let key = self.required_path("tls.key", &self.key, file_names::KEY, problems);
+        let ca_controllers = self.required_path(
+            "tls.ca_controllers",
+            &self.ca_controllers,
+            file_names::CA_CONTROLLERS,
+            problems,
+        );
+        let mut ca_routers = None;
+        let mut ca_admins = None;
+        let mut router_issuer = None;
         if expected == RoleKind::Controller {
-            ca_routers = Some(needed("tls.ca_routers", &self.ca_routers, file_names::CA_ROUTERS)?);
-            ca_admins = Some(needed("tls.ca_admins", &self.ca_admins, file_names::CA_ADMINS)?);
+            ca_routers =
+                Some(self.required_path("tls.ca_routers", &self.ca_routers, file_names::CA_ROUTERS, problems)?);
+            ca_admins = Some(self.required_path("tls.ca_admins", &self.ca_admins, file_names::CA_ADMINS, problems)?);
             router_issuer = self.issuer(problems)?;
         }
         let trust_domain = self.trust_domain.clone().map(TrustDomain::new).transpose();
@@ -249,15 +271,18 @@ impl ControllerTlsFile {
         })
     }
 
-    /// The router issuer and its key. Unlike the other files they are optional, so the defaults count only if they
-    /// exist.
+    /// The paths of the router issuer and its key. Unlike the other files they are optional, so the defaults count only
+    /// if they exist. Returns `Some(None)` without an issuer, and `None` if it reported a problem.
     fn issuer(&self, problems: &mut Problems) -> Option<Option<(PathBuf, PathBuf)>> {
-        let usual = |name: &str| self.dir.as_ref().map(|dir| dir.join(name)).filter(|path| path.exists());
-        let certificate = self.router_issuer.clone().or_else(|| usual(file_names::ROUTER_ISSUER));
+        let existing = |name: &str| self.in_dir(name).filter(|path| path.exists());
+        let certificate = self
+            .router_issuer
+            .clone()
+            .or_else(|| existing(file_names::ROUTER_ISSUER));
         let key = self
             .router_issuer_key
             .clone()
-            .or_else(|| usual(file_names::ROUTER_ISSUER_KEY));
+            .or_else(|| existing(file_names::ROUTER_ISSUER_KEY));
         if certificate.is_some() != key.is_some() {
             problems.add(
                 "tls.router_issuer",

@@ -33,11 +33,12 @@ impl Security {
     }
 }
 
-/// Nothing is written, so a broken pipe cannot hide the server's alert.
+/// Completes the handshake and reads one byte. It writes nothing, so a broken pipe cannot hide the server's alert.
 async fn first_byte(connector: TlsConnector, name: ServerName<'static>, stream: TcpStream) -> io::Result<u8> {
     connector.connect(name, stream).await?.read_u8().await
 }
 
+/// Turns an error into the failure of a handshake. If a certificate was refused, it also keeps the reason in `refusal`.
 fn note_refusal(error: io::Error, refusal: &OnceLock<String>) -> (Stage, String) {
     let reason = match readable(error).downcast::<HandshakeRejection>() {
         Ok(rejection) => refusal.get_or_init(|| rejection.to_string()).clone(),

@@ -80,8 +80,8 @@ impl Security {
         self.dial_expecting(to, ADDRESS_TIMEOUT, any_peer()).await
     }
 
-    /// Connects to the expected controller. An endpoint can resolve to several addresses: one where another controller
-    /// answers is skipped. `within` is the deadline of each address.
+    /// Connects to the expected controller. An endpoint can resolve to several addresses, and an address at which
+    /// another controller answers is skipped. `within` is the deadline of each address.
     pub async fn dial_expecting(
         &self,
         to: &Endpoint,
@@ -89,9 +89,9 @@ impl Security {
         expected: PeerCheck,
     ) -> Result<ControllerConnection, DialError> {
         let handshake = match self {
-            Self::Plain { off_loopback } => plain(*off_loopback, expected),
-            Self::Bootstrap(bootstrap) => secured(bootstrap.0.clone(), to, expected),
-            Self::Tls(store) => secured(store.client(), to, expected),
+            Self::Plain { off_loopback } => plain_handshake(*off_loopback, expected),
+            Self::Bootstrap(bootstrap) => tls_handshake(bootstrap.0.clone(), to, expected),
+            Self::Tls(store) => tls_handshake(store.client(), to, expected),
         };
         self.connect(to, within, handshake).await
     }
@@ -104,7 +104,7 @@ impl Security {
             Self::Tls(store) => ClientConfig::clone(&store.client()),
         };
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        self.connect(to, ADDRESS_TIMEOUT, secured(config.into(), to, any_peer()))
+        self.connect(to, ADDRESS_TIMEOUT, tls_handshake(config.into(), to, any_peer()))
             .await
     }
 
@@ -115,7 +115,7 @@ impl Security {
                 self.connect(
                     to,
                     ADDRESS_TIMEOUT,
-                    secured(store.current().http_client(), to, any_peer()),
+                    tls_handshake(store.current().http_client(), to, any_peer()),
                 )
                 .await
             }
@@ -129,7 +129,8 @@ impl Security {
         match self {
             Self::Tls(store) => {
                 let config = Arc::new(unverified_http_client_config(&store.current().http_client()));
-                self.connect(to, ADDRESS_TIMEOUT, secured(config, to, any_peer())).await
+                self.connect(to, ADDRESS_TIMEOUT, tls_handshake(config, to, any_peer()))
+                    .await
             }
             _ => self.dial(to).await,
         }
@@ -190,17 +191,18 @@ impl Security {
         };
         stream.set_nodelay(true)?;
         let credentials = store.current();
-        let config = match has_grace {
-            true => credentials.server_with_grace(),
-            false => credentials.server(ListenerKind::Router),
+        let config = if has_grace {
+            credentials.server_with_grace()
+        } else {
+            credentials.server(ListenerKind::Router)
         };
         let (stream, is_unsaved) = config.accept_router(stream).await.map_err(readable)?;
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let issuers = &credentials.anchors().router_issuers;
         let identified = leaf.and_then(|leaf| issuers.identify(leaf, UnixTime::now().as_secs()));
         let (caller, certificate) = identified.unwrap_or((Caller::Anonymous, None));
-        // The cluster judges a router by the certificate that it would have after a restart. Of that one, only the key is
-        // known, because a renewal keeps the key.
+        // The cluster judges a router by the certificate that it would have after a restart. If the presented
+        // certificate is unsaved, only the key of the saved one is known, because a renewal keeps the key.
         let certificate = match certificate {
             Some(shown) if is_unsaved => Some(RouterCertificate::new(shown.key_sha256, 0, 0, 0)),
             shown => shown,
@@ -224,16 +226,17 @@ pub fn expect_controller(expected: Option<ControllerId>) -> PeerCheck {
     })
 }
 
-fn plain(off_loopback: bool, expected: PeerCheck) -> Handshake<ControllerConnection> {
+fn plain_handshake(off_loopback: bool, expected: PeerCheck) -> Handshake<ControllerConnection> {
     Arc::new(move |stream| {
-        let (peer, expected) = (stream.peer_addr(), expected(None));
+        let peer = stream.peer_addr();
+        let checked = expected(None);
         Box::pin(async move {
             let peer = peer.map_err(|why| (Stage::Connect, why.to_string()))?;
             if !off_loopback && !is_loopback(peer.ip()) {
                 let reason = "plain text to another host is refused: use https://, or set tls.insecure_off_loopback";
                 return Err((Stage::Connect, reason.to_owned()));
             }
-            expected.map_err(|why| (Stage::Connect, why))?;
+            checked.map_err(|why| (Stage::Connect, why))?;
             Ok(ControllerConnection {
                 stream: Stream::Plain(stream),
                 principal: None,
@@ -242,10 +245,11 @@ fn plain(off_loopback: bool, expected: PeerCheck) -> Handshake<ControllerConnect
     })
 }
 
-fn secured(config: Arc<ClientConfig>, to: &Endpoint, expected: PeerCheck) -> Handshake<ControllerConnection> {
+fn tls_handshake(config: Arc<ClientConfig>, to: &Endpoint, expected: PeerCheck) -> Handshake<ControllerConnection> {
     let name = server_name(to);
     Arc::new(move |stream| {
-        let (connector, name) = (TlsConnector::from(Arc::clone(&config)), name.clone());
+        let connector = TlsConnector::from(Arc::clone(&config));
+        let name = name.clone();
         let expected = Arc::clone(&expected);
         Box::pin(async move {
             let stream = connector

@@ -22,9 +22,11 @@ const BUNDLE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 #[must_use]
 pub fn alert_dialer(config: &AlertsConfig) -> Dial {
-    let (to, ca) = (config.to.clone(), config.ca.clone());
+    let to = config.to.clone();
+    let ca = config.ca.clone();
     Arc::new(move || {
-        let (to, ca) = (to.clone(), ca.clone());
+        let to = to.clone();
+        let ca = ca.clone();
         Box::pin(async move { Ok(Box::new(dial(&to, ca).await?) as Box<dyn pilothouse_ops::http::ByteStream>) })
     })
 }
@@ -32,11 +34,11 @@ pub fn alert_dialer(config: &AlertsConfig) -> Dial {
 /// Connects to `to`. Reads the CA bundle each time, because it may be replaced and alerts are rare.
 pub async fn dial(to: &Endpoint, ca: Option<PathBuf>) -> io::Result<Stream> {
     let handshake = match (to.scheme(), ca) {
-        (Scheme::Plain, _) => plain(),
+        (Scheme::Plain, _) => plain_handshake(),
         (Scheme::Tls, Some(ca)) => {
-            let config = tokio::task::spawn_blocking(move || config(&ca)).await;
+            let config = tokio::task::spawn_blocking(move || client_config(&ca)).await;
             let config = config.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()))?;
-            verified(config, server_name(to)?)
+            tls_handshake(config, server_name(to)?)
         }
         (Scheme::Tls, None) => return Err(io::Error::other("https:// needs a file with trusted issuers")),
     };
@@ -48,13 +50,14 @@ fn server_name(to: &Endpoint) -> io::Result<ServerName<'static>> {
     ServerName::try_from(host.to_owned()).map_err(io::Error::other)
 }
 
-fn plain() -> Handshake<Stream> {
+fn plain_handshake() -> Handshake<Stream> {
     Arc::new(|stream| Box::pin(async move { Ok(Stream::Plain(stream)) }))
 }
 
-fn verified(config: Arc<ClientConfig>, name: ServerName<'static>) -> Handshake<Stream> {
+fn tls_handshake(config: Arc<ClientConfig>, name: ServerName<'static>) -> Handshake<Stream> {
     Arc::new(move |stream| {
-        let (connector, name) = (TlsConnector::from(Arc::clone(&config)), name.clone());
+        let connector = TlsConnector::from(Arc::clone(&config));
+        let name = name.clone();
         Box::pin(async move {
             let stream = connector
                 .connect(name, stream)
@@ -65,7 +68,8 @@ fn verified(config: Arc<ClientConfig>, name: ServerName<'static>) -> Handshake<S
     })
 }
 
-/// Names the cause if the server, or a load balancer before it, only speaks an older TLS. Its own answer does not.
+/// Describes a failed handshake. It adds the likely cause if the server, or a load balancer before it, speaks only an
+/// older TLS, because the server's alert does not name that.
 pub(crate) fn describe(error: &io::Error) -> String {
     use AlertDescription::{HandshakeFailure, ProtocolVersion};
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
@@ -81,7 +85,7 @@ pub(crate) fn describe(error: &io::Error) -> String {
     }
 }
 
-fn config(ca: &Path) -> io::Result<Arc<ClientConfig>> {
+fn client_config(ca: &Path) -> io::Result<Arc<ClientConfig>> {
     let roots = public_roots(ca).map_err(|why| io::Error::other(why.to_string()))?;
     let provider = crate::provider::ring();
     let builder = ClientConfig::builder_with_provider(provider);

@@ -31,7 +31,7 @@ pub trait ClusterTrust: Send + Sync {
     /// The trust anchors of controllers, as PEM.
     fn ca_controllers(&self) -> String;
 
-    /// The statement of these anchors.
+    /// The signed statement that names these trust anchors, if there is one.
     #[doc(hidden)]
     fn statement(&self) -> Option<Statement> {
         None
@@ -57,9 +57,9 @@ impl EnrolmentAuthority {
         let Some(store) = security.store() else {
             return Self::default();
         };
-        let issues = store.files().router_issuer.is_some();
+        let has_issuer = store.files().router_issuer.is_some();
         Self {
-            issuer: issues.then(|| Arc::new(store.clone()) as _),
+            issuer: has_issuer.then(|| Arc::new(store.clone()) as _),
             trust: Some(Arc::new(store.clone())),
         }
     }
@@ -117,10 +117,9 @@ impl ClusterTrust for CredentialStore {
 
 impl fmt::Debug for EnrolmentAuthority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (issuer, trust) = (self.issuer.is_some(), self.trust.is_some());
         f.debug_struct("EnrolmentAuthority")
-            .field("issuer", &issuer)
-            .field("trust", &trust)
+            .field("issuer", &self.issuer.is_some())
+            .field("trust", &self.trust.is_some())
             .finish()
     }
 }

@@ -72,11 +72,10 @@ pub fn prepare(dir: &Path, principal: &Principal) -> Result<Enrolment, IdentityE
             expected: Box::new(principal.clone()),
         });
     }
-    let directory = |source| IdentityError::Directory {
+    make_private(dir).map_err(|source| IdentityError::Directory {
         path: dir.into(),
         source,
-    };
-    make_private(dir).map_err(directory)?;
+    })?;
     request_with(dir.join(file_names::KEY), principal).map(Enrolment::Requested)
 }
 
@@ -102,7 +101,8 @@ fn request_with(path: PathBuf, principal: &Principal) -> Result<KeyAndRequest, I
     }
 }
 
-/// The next enrolment of a directory that has a certificate. Its files stay in use until the end.
+/// A new enrolment for a directory that already has a certificate. The present files stay in use until
+/// [`Replacement::complete`].
 #[derive(Debug)]
 pub struct Replacement {
     dir: PathBuf,
@@ -110,10 +110,12 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// A new key waits in a file of its own, because a retry with the same token must use the same key.
+    /// Prepares the certificate request. A new key waits in a file of its own, because a retry with the same token must
+    /// use the same key.
     pub fn prepare(dir: &Path, principal: &Principal, with_new_key: bool) -> Result<Self, IdentityError> {
         let is_new = with_new_key || dir.join(NEXT_KEY).exists();
-        let made = request_with(dir.join(if is_new { NEXT_KEY } else { file_names::KEY }), principal)?;
+        let key_file = if is_new { NEXT_KEY } else { file_names::KEY };
+        let made = request_with(dir.join(key_file), principal)?;
         Ok(Self { dir: dir.into(), made })
     }
 
@@ -127,7 +129,7 @@ impl Replacement {
     pub fn complete(self, certificate_pem: &str, ca_controllers_pem: &str) -> Result<(), FileError> {
         write_key(&self.dir.join(file_names::KEY), &self.made.key)?;
         complete(&self.dir, certificate_pem, ca_controllers_pem)?;
-        // If it stays, the next enrolment only keeps its key.
+        // If the file cannot be removed, the only harm is that the next enrolment keeps this key.
         let _ = fs::remove_file(self.dir.join(NEXT_KEY));
         Ok(())
     }

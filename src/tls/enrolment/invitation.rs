@@ -1,7 +1,7 @@
 //! The file that a new controller starts with: one line with its place in the cluster, its certificates and its keys.
 //!
-//! The file of a founder or of a restore has the keys as they are, because no cluster runs yet. In any other they are
-//! sealed, and only the cluster can open them.
+//! The invitation of a founder or of a restore holds the keys unencrypted, because no cluster runs yet. In any other
+//! invitation the keys are sealed, and only the cluster has the opener, the secret that decrypts them.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +13,8 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use sha2::{Digest as _, Sha256};
 
 const PREFIX: &str = "phi1_";
-/// Most characters of an invitation. One with 64 founders and several issuers of each role has a quarter of that.
+/// Most characters of an invitation. An invitation with 64 founders and several issuers of each role has a quarter of
+/// that.
 pub const INVITATION_CHARS_MAX: usize = 128 * 1024;
 const CHECK_BYTES: usize = 8;
 
@@ -31,10 +32,10 @@ pub struct InvitationFile {
     /// The join token for which the cluster opens the keys; empty for a founder.
     #[prost(string, tag = "3")]
     pub token: String,
-    /// The end of its first use, in seconds since 1970.
+    /// The deadline for the first use of the invitation, in seconds since 1970.
     #[prost(uint64, tag = "4")]
     pub expires_s: u64,
-    /// PEM, like the next four.
+    /// The controller's certificate. This field and the next four are PEM.
     #[prost(string, tag = "5")]
     pub certificate: String,
     #[prost(string, tag = "6")]
@@ -89,7 +90,8 @@ pub enum InvalidInvitation {
     Damaged,
 }
 
-/// What a host sends on its peer port to show that it is the one with this random number.
+/// The hash of a host's random number. The host sends it on its peer port, to show that it is the host that has the
+/// number.
 #[must_use]
 pub fn host_sha256(host: &[u8]) -> [u8; 32] {
     Sha256::digest(host).into()
@@ -109,9 +111,14 @@ impl InvitationFile {
 
     /// Seals the keys. The opener must be random.
     pub fn seal(&mut self, opener: &[u8; 32]) {
-        let sealed =
-            cipher(opener).map(|(key, nonce)| key.seal_in_place_append_tag(nonce, Aad::empty(), &mut self.keys));
-        if sealed != Some(Ok(())) {
+        let Some((key, nonce)) = cipher(opener) else {
+            self.keys.clear();
+            return;
+        };
+        if key
+            .seal_in_place_append_tag(nonce, Aad::empty(), &mut self.keys)
+            .is_err()
+        {
             self.keys.clear();
         }
     }
@@ -120,8 +127,11 @@ impl InvitationFile {
     #[must_use]
     pub fn keys(&self, opener: Option<&[u8]>) -> Option<Keys> {
         let mut bytes = zeroize::Zeroizing::new(self.keys.clone());
-        let plain = match opener.map(cipher) {
-            Some(cipher) => cipher.and_then(|(key, nonce)| key.open_in_place(nonce, Aad::empty(), &mut bytes).ok())?,
+        let plain = match opener {
+            Some(opener) => {
+                let (key, nonce) = cipher(opener)?;
+                key.open_in_place(nonce, Aad::empty(), &mut bytes).ok()?
+            }
             None if self.token.is_empty() => &mut bytes,
             None => return None,
         };
@@ -159,15 +169,18 @@ impl FromStr for InvitationFile {
             .filter(|c| !c.is_whitespace() && *c != '\u{feff}')
             .collect();
         let encoded = text.strip_prefix(PREFIX).ok_or(InvalidInvitation::Other)?;
-        let read = || {
-            let bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
-            let (body, check) = bytes.split_last_chunk::<CHECK_BYTES>()?;
-            Self::decode(body)
-                .ok()
-                .filter(|_| Sha256::digest(body).starts_with(check))
-        };
-        read().ok_or(InvalidInvitation::Damaged)
+        decode_checked(encoded).ok_or(InvalidInvitation::Damaged)
     }
+}
+
+/// Decodes an invitation without its prefix; `None` if it is unreadable or its checksum is wrong.
+fn decode_checked(encoded: &str) -> Option<InvitationFile> {
+    let bytes = URL_SAFE_NO_PAD.decode(encoded).ok()?;
+    let (body, checksum) = bytes.split_last_chunk::<CHECK_BYTES>()?;
+    if !Sha256::digest(body).starts_with(checksum) {
+        return None;
+    }
+    InvitationFile::decode(body).ok()
 }
 
 #[cfg(test)]

@@ -50,7 +50,8 @@ impl CredentialStore {
     pub fn stage_renewal(&self, chain: &str, request_der: &[u8]) -> Result<StagedCertificate, RenewalError> {
         check_issued(chain, &self.principal(), request_der)?;
         let store = self.with_credentials(Credentials::load_unsaved(self.files(), chain)?);
-        let (new, present) = (store.current(), self.current());
+        let new = store.current();
+        let present = self.current();
         if new.leaf().not_after <= present.leaf().not_after && new.issuer_s() <= present.issuer_s() {
             return Err(RenewalError::NoLonger);
         }
@@ -97,7 +98,8 @@ impl CredentialStore {
 }
 
 impl Credentials {
-    /// When the issuer of the certificate became valid, in Unix seconds. If the file lacks it, the leaf stands in.
+    /// When the issuer of the certificate became valid, in Unix seconds. If the chain lacks the issuer, this is the
+    /// start of the leaf.
     #[must_use]
     pub fn issuer_s(&self) -> u64 {
         self.chain().take(2).last().map_or(0, since_s)
@@ -111,19 +113,22 @@ impl StagedCertificate {
         self.security.store().map_or(0, |store| store.current().issuer_s())
     }
 
-    /// Whether the issuer of the present certificate has signed the new one, or an issuer in the statement of anchors.
+    /// Whether a known issuer has signed the new certificate: the issuer of the present certificate, or an issuer of
+    /// routers in the statement of trust anchors.
     #[must_use]
     pub fn has_known_issuer(&self) -> bool {
-        let (present, new) = (
-            self.replaces.current(),
-            self.security.store().map(CredentialStore::current),
-        );
-        let stated = present.statement.as_ref().map_or("", |one| &one.anchors().routers);
-        let stated = crate::pem::certificates(stated.as_bytes()).unwrap_or_default();
-        let signed = |issuer: &[u8], of: &Credentials| of.chain().next().is_some_and(|leaf| has_signed(issuer, leaf));
-        let own = present.chain().filter(|issuer| signed(issuer, &present));
-        let mut known = own.chain(stated.iter().map(AsRef::as_ref));
-        new.is_some_and(|new| known.any(|issuer| signed(issuer, &new)))
+        let present = self.replaces.current();
+        let Some(new) = self.security.store().map(CredentialStore::current) else {
+            return false;
+        };
+        let stated_pem = present
+            .statement
+            .as_ref()
+            .map_or("", |statement| &statement.anchors().routers);
+        let stated = crate::pem::certificates(stated_pem.as_bytes()).unwrap_or_default();
+        let present_issuers = present.chain().filter(|issuer| has_signed_leaf(issuer, &present));
+        let mut known = present_issuers.chain(stated.iter().map(AsRef::as_ref));
+        known.any(|issuer| has_signed_leaf(issuer, &new))
     }
 
     /// Transport security with the new certificate, to try it before [`StagedCertificate::replace`].
@@ -146,4 +151,8 @@ impl StagedCertificate {
         self.replaces.current.send_replace(credentials.into());
         Ok(())
     }
+}
+
+fn has_signed_leaf(issuer: &[u8], credentials: &Credentials) -> bool {
+    credentials.chain().next().is_some_and(|leaf| has_signed(issuer, leaf))
 }

@@ -20,7 +20,8 @@ use crate::trust::verify::ServerTrust;
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::files::open_regular;
 
-/// Held from reading files until they are in use. Otherwise a reload could replace what was installed meanwhile.
+/// This lock is held from reading the files until they are in use. Otherwise a reload could replace what was installed
+/// meanwhile.
 pub(crate) static REPLACING: Mutex<()> = Mutex::new(());
 
 /// Interval between two comparisons of the files.
@@ -117,7 +118,7 @@ impl CredentialStore {
         unix_now().saturating_add(self.correction_s())
     }
 
-    /// The same, but never before the start of the own certificate.
+    /// The corrected clock, but never before the start of this process's certificate.
     pub fn now_s(&self) -> i64 {
         self.clock_s().max(self.current().leaf().not_before)
     }
@@ -134,34 +135,41 @@ impl CredentialStore {
 
     pub(crate) fn client(&self) -> Arc<ClientConfig> {
         let current = self.current();
-        let (from_s, until_s) = match self.valid_since_s {
-            Some(since_s) => (since_s, None),
-            None if self.correction_s() != 0 => (self.now_s(), Some(self.now_s())),
+        let range = match self.valid_since_s {
+            Some(since_s) => since_s..=i64::MAX,
+            None if self.correction_s() != 0 => {
+                let now_s = self.now_s();
+                now_s..=now_s
+            }
             None => return current.client(),
         };
-        let range = from_s..=until_s.unwrap_or(i64::MAX).max(from_s);
         let trust = ServerTrust::ControllersWithin(current.anchors().clone(), range);
         Arc::new(with_trust(&current.client(), trust))
     }
 
     /// Compares the files every [`POLL_INTERVAL`] until `stop`, and reports the result of each comparison.
     pub async fn follow(&self, stop: CancellationToken, mut report: impl FnMut(Reload)) {
-        let mut used = self.first;
-        let (mut rejected, mut since): (Option<[u8; 32]>, _) = (None, tokio::time::Instant::now());
+        let mut in_use = self.first;
+        // The hash of the changed files that do not load yet, since when they have it, and whether that was reported.
+        let mut pending = None;
+        let mut pending_since = tokio::time::Instant::now();
         let mut reported = false;
         while stop
             .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL))
             .await
             .is_some()
         {
-            let now = self.fingerprint().await;
-            if now == used {
-                (rejected, reported) = (None, false);
+            let on_disk = self.fingerprint().await;
+            if on_disk == in_use {
+                pending = None;
+                reported = false;
                 report(Reload::Unchanged(self.current()));
                 continue;
             }
-            if rejected != Some(now) {
-                (rejected, since, reported) = (Some(now), tokio::time::Instant::now(), false);
+            if pending != Some(on_disk) {
+                pending = Some(on_disk);
+                pending_since = tokio::time::Instant::now();
+                reported = false;
             }
             let store = self.clone();
             let Ok(loaded) = tokio::task::spawn_blocking(move || store.reload()).await else {
@@ -170,10 +178,11 @@ impl CredentialStore {
             match loaded {
                 // The files may have changed after they were hashed; the next comparison then finds a difference.
                 Ok(credentials) => {
-                    (used, rejected) = (now, None);
+                    in_use = on_disk;
+                    pending = None;
                     report(Reload::Replaced(credentials));
                 }
-                Err(why) if !reported && since.elapsed() >= SETTLE_WITHIN => {
+                Err(why) if !reported && pending_since.elapsed() >= SETTLE_WITHIN => {
                     reported = true;
                     report(Reload::Failed(why));
                 }
@@ -198,13 +207,16 @@ impl CredentialStore {
             .unwrap_or_default()
     }
 
-    /// Rejects a certificate with another identity, because a running process cannot change its own, and an invalid one
-    /// in place of a valid one. One that is not valid yet is loaded again until it is.
+    /// Rejects a certificate with another identity, because a running process cannot change its identity. Also rejects
+    /// an invalid certificate in place of a valid one. A certificate that is not valid yet is loaded again until it is.
     pub(crate) fn check_successor(&self, credentials: Credentials) -> Result<Credentials, String> {
-        let (current, path) = (self.current(), self.files.certificate.display());
-        let (used, new) = (current.leaf(), credentials.leaf());
+        let current = self.current();
+        let path = self.files.certificate.display();
+        let used = current.leaf();
+        let new = credentials.leaf();
         if new.principal != used.principal {
-            let (new, used) = (&new.principal, &used.principal);
+            let new = &new.principal;
+            let used = &used.principal;
             return Err(format!(
                 "{path}: the certificate belongs to {new}, but this process is {used}: restore its own certificate"
             ));

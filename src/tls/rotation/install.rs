@@ -21,7 +21,7 @@ use pilothouse_domain::principal::RoleKind;
 pub enum Update {
     /// The trust anchors of each role that this process verifies.
     Anchors(Statement),
-    /// The own chain as PEM, for the same key.
+    /// This process's certificate chain as PEM, for the same key.
     Certificate(String),
     /// The issuer that signs routers.
     RouterIssuer(Box<Issuer>),
@@ -52,7 +52,7 @@ impl Credentials {
         self.statement.as_deref()
     }
 
-    /// Its number; 0 if there is none.
+    /// The number of that statement; 0 if there is none.
     #[must_use]
     pub fn anchors_number(&self) -> u64 {
         self.statement().map_or(0, Statement::number)
@@ -70,12 +70,12 @@ impl Credentials {
         is_valid.then(|| stated.iter().map(|anchor| anchor.to_vec()).collect())
     }
 
-    /// Enters the issuers of routers that a controller trusts, and the former ones.
+    /// Writes into `policy` the issuers of routers that this controller trusts, and the former ones.
     pub fn name_router_issuers(&self, policy: &mut Policy) {
         self.anchors().router_issuers.name_in(policy);
     }
 
-    /// The own chain as PEM.
+    /// This process's certificate chain as PEM.
     #[must_use]
     pub fn chain_pem(&self) -> String {
         self.chain().map(certificate_text).collect()
@@ -95,7 +95,7 @@ impl CredentialStore {
     /// Replaces files and puts them to use. It blocks. A statement with a number that is not higher changes nothing.
     pub fn install(&self, update: &Update) -> Result<(), InstallError> {
         let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
-        // Not those in use: an operator may just have replaced the files after a theft.
+        // The files are loaded again, because an operator may just have replaced them after a theft.
         let present = Credentials::load(self.files())?;
         let mut next = self.files().clone();
         let staged = match update {
@@ -108,9 +108,11 @@ impl CredentialStore {
             }
         };
         let loaded = self.check_successor(Credentials::load(&next)?).map_err(refused)?;
-        // Every certificate is public, so anyone could send an earlier one, or this one with a shorter chain.
+        // Every certificate is public, so anyone could send an earlier certificate, or the present one with a shorter
+        // chain.
         let is_same = loaded.chain().next() == present.chain().next();
-        // One from the future was made with a wrong clock.
+        // A present certificate that starts in the future was made with a wrong clock, so an earlier one may replace
+        // it.
         let is_earlier =
             loaded.leaf().not_before < present.leaf().not_before && present.leaf().not_before <= self.clock_s();
         if matches!(update, Update::Certificate(_)) && (is_same || is_earlier) {
@@ -123,7 +125,8 @@ impl CredentialStore {
         Ok(())
     }
 
-    /// The file with the statement comes last, so that an interrupted installation is repeated.
+    /// Writes the next files of trust anchors beside the present ones. The file with the statement comes last, so that
+    /// an interrupted installation is repeated.
     fn stage_anchors(
         &self,
         statement: &Statement,
@@ -148,7 +151,7 @@ impl CredentialStore {
         for (path, anchors, appendix) in roles {
             let Some(path) = path else { continue };
             let anchors = merge_bundles(&[anchors]).map_err(refused)?;
-            let is_lost = |one| !is_ours(one) && !anchors.contains(&certificate_text(one));
+            let is_lost = |anchor| !is_ours(anchor) && !anchors.contains(&certificate_text(anchor));
             if certificates(path)?.iter().any(is_lost) {
                 return Err(managed(path, "has a certificate of another CA"));
             }
@@ -170,21 +173,21 @@ impl CredentialStore {
                 "the issuer of routers is not trusted here, or older than the one in use",
             ));
         }
-        [certificate, key]
-            .into_iter()
-            .try_for_each(|path| self.check_own(path))?;
+        self.check_replaceable(certificate)?;
+        self.check_replaceable(key)?;
         Ok(replace_issuer(key, certificate, issuer)?)
     }
 
     /// Writes the next content of a file beside it, and points `path` there.
     fn stage(&self, path: &mut PathBuf, content: &str) -> Result<StagedCertificateFile, InstallError> {
-        self.check_own(path)?;
+        self.check_replaceable(path)?;
         let staged = stage_certificates(path, content)?;
         *path = staged.temporary().to_owned();
         Ok(staged)
     }
 
-    fn check_own(&self, path: &Path) -> Result<(), InstallError> {
+    /// Refuses a file that seems to be managed by another tool or by a person.
+    fn check_replaceable(&self, path: &Path) -> Result<(), InstallError> {
         match path.symlink_metadata() {
             Ok(found) if found.is_symlink() => Err(managed(path, "is a link")),
             Ok(found) if found.permissions().readonly() => Err(managed(path, "is read-only")),

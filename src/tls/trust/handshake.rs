@@ -61,7 +61,7 @@ impl ListenerKind {
 pub(crate) struct HandshakeConfigs {
     /// In the order of [`ListenerKind`].
     pub(crate) servers: Vec<ServerConfigs>,
-    /// That of the router port, if it admits lapsed certificates.
+    /// The configuration of the router port when it admits lapsed certificates.
     pub(crate) with_grace: ServerConfigs,
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) http_client: Arc<ClientConfig>,
@@ -91,7 +91,8 @@ impl HandshakeConfigs {
 }
 
 /// The configurations of one listener. rustls exchanges keys with P-384 whenever both sides can, at several times the
-/// cost of a handshake. So that group is left to a key of its strength, and to clients that offer no other.
+/// cost of a handshake. So that group is used only if this process has a P-384 key, or if a client offers no other
+/// group.
 #[derive(Clone)]
 pub(crate) struct ServerConfigs {
     pub(crate) usual: Arc<ServerConfig>,
@@ -107,11 +108,11 @@ impl ServerConfigs {
         has_grace: bool,
     ) -> Result<Self, rustls::Error> {
         let mut usual = provider.clone();
-        if key
+        let has_p384_key = key
             .key
             .choose_scheme(&[SignatureScheme::ECDSA_NISTP384_SHA384])
-            .is_none()
-        {
+            .is_some();
+        if !has_p384_key {
             usual.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
         }
         Ok(Self {
@@ -125,11 +126,11 @@ impl ServerConfigs {
         Ok(stream)
     }
 
-    /// Also returns whether the client has offered [`UNSAVED_PROTOCOL`].
+    /// Accepts a connection, and also returns whether the client has offered [`UNSAVED_PROTOCOL`].
     pub(crate) async fn accept_router(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, bool)> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let protocols = start.client_hello().alpn();
-        let is_unsaved = protocols.is_some_and(|mut all| all.any(|one| one == UNSAVED_PROTOCOL));
+        let is_unsaved = protocols.is_some_and(|mut names| names.any(|name| name == UNSAVED_PROTOCOL));
         let offered = start.client_hello().named_groups().unwrap_or_default();
         let usual = &self.usual.crypto_provider().kx_groups;
         let is_usual = usual.iter().any(|group| offered.contains(&group.name()));
@@ -153,7 +154,8 @@ fn server_config(
         mandatory: listener.mandatory(),
         has_grace,
     };
-    // As strong as the key exchange, and processors have instructions for its hash, which most lack for SHA-384.
+    // AES-128 comes first. It is as strong as the key exchange, and most processors have instructions for its hash,
+    // SHA-256, but not for SHA-384.
     provider
         .cipher_suites
         .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
@@ -183,8 +185,8 @@ fn client_config(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(servers))
         .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(Arc::clone(key))));
-    if let Some(Ok(own)) = key.cert.first().map(|own| read_leaf(own)) {
-        config.time_provider = Arc::new(own);
+    if let Some(Ok(own_leaf)) = key.cert.first().map(|der| read_leaf(der)) {
+        config.time_provider = Arc::new(own_leaf);
     }
     config.resumption = Resumption::disabled();
     config.alpn_protocols = vec![b"h2".to_vec()];

@@ -19,56 +19,69 @@ use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::certificates::{Lapsed, RouterCertificate};
 use pilothouse_domain::principal::Role;
 
-/// The identifier of an issuer's key, and when the issuer became valid.
-type Known = (Vec<u8>, u64);
+#[derive(Debug)]
+struct KnownIssuer {
+    key_identifier: Vec<u8>,
+    /// When the issuer became valid, in Unix seconds.
+    since_s: u64,
+}
 
+impl KnownIssuer {
+    fn read(der: &CertificateDer<'_>) -> Option<Self> {
+        Some(Self {
+            key_identifier: own_key_identifier(&parsed(der)?)?,
+            since_s: since_s(der),
+        })
+    }
+}
+
+/// The issuers of routers that a controller trusts, and those that were replaced.
 #[derive(Debug, Default)]
 pub(crate) struct RouterIssuers {
-    trusted: Vec<Known>,
-    former: Vec<Known>,
+    trusted: Vec<KnownIssuer>,
+    former: Vec<KnownIssuer>,
     pub(crate) former_verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 impl RouterIssuers {
     pub(crate) fn new(trusted: &[CertificateDer<'static>], former_pem: &str) -> Self {
         let mut former = crate::pem::certificates(former_pem.as_bytes()).unwrap_or_default();
-        former.retain(|one| !trusted.contains(one));
+        former.retain(|issuer| !trusted.contains(issuer));
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(former.iter().cloned());
-        let known = |one: &CertificateDer<'_>| Some((key_identifier(&parsed(one)?, false)?, since_s(one)));
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), crate::provider::ring());
         Self {
-            trusted: trusted.iter().filter_map(known).collect(),
-            former: former.iter().filter_map(known).collect(),
+            trusted: trusted.iter().filter_map(KnownIssuer::read).collect(),
+            former: former.iter().filter_map(KnownIssuer::read).collect(),
             former_verifier: verifier.build().ok(),
         }
     }
 
     /// The caller that a leaf stands for at `now_s`, and the facts of a router's valid certificate.
     pub(crate) fn identify(&self, der: &[u8], now_s: u64) -> Option<(Caller, Option<RouterCertificate>)> {
-        let (leaf, read) = (read_leaf(der).ok()?, parsed(der)?);
+        let leaf = read_leaf(der).ok()?;
+        let x509 = parsed(der)?;
         let made_s = leaf.made_s();
         let Role::Router(router) = &leaf.principal.role else {
             return Some((Caller::Verified(leaf.principal, made_s), None));
         };
-        let issuer = key_identifier(&read, true);
-        let among = |known: &[Known]| Some(known.iter().find(|(key, _)| Some(key) == issuer.as_ref())?.1);
-        let (key, not_after_s) = (Sha256::digest(read.public_key().raw), leaf.not_after.try_into().ok()?);
-        let certificate = RouterCertificate::new(key.into(), made_s, not_after_s, among(&self.trusted).unwrap_or(0));
-        let is_former = among(&self.former).is_some();
-        Some(if is_former || not_after_s < now_s {
-            (
-                Caller::Lapsed(Lapsed::new(router.clone(), certificate, is_former).into()),
-                None,
-            )
-        } else {
-            (Caller::Verified(leaf.principal, made_s), Some(certificate))
-        })
+        let issuer_key = issuer_key_identifier(&x509);
+        let issuer_s = find_issuer(&self.trusted, issuer_key.as_ref()).map_or(0, |issuer| issuer.since_s);
+        let is_former = find_issuer(&self.former, issuer_key.as_ref()).is_some();
+        let key_sha256 = Sha256::digest(x509.public_key().raw);
+        let not_after_s = leaf.not_after.try_into().ok()?;
+        let certificate = RouterCertificate::new(key_sha256.into(), made_s, not_after_s, issuer_s);
+        if is_former || not_after_s < now_s {
+            let lapsed = Lapsed::new(router.clone(), certificate, is_former);
+            return Some((Caller::Lapsed(lapsed.into()), None));
+        }
+        Some((Caller::Verified(leaf.principal, made_s), Some(certificate)))
     }
 
+    /// Writes the issuers into `policy`, which names each by the time at which it became valid.
     pub(crate) fn name_in(&self, policy: &mut Policy) {
-        let times = |known: &[Known]| known.iter().map(|(_, since_s)| *since_s).collect();
-        (policy.issuers, policy.former_issuers) = (times(&self.trusted), times(&self.former));
+        policy.issuers = self.trusted.iter().map(|issuer| issuer.since_s).collect();
+        policy.former_issuers = self.former.iter().map(|issuer| issuer.since_s).collect();
     }
 
     pub(crate) fn lapsed(&self, der: &[u8], now_s: u64) -> Option<Box<Lapsed>> {
@@ -79,14 +92,24 @@ impl RouterIssuers {
     }
 }
 
-/// The identifier of a certificate's own key, or of its issuer's.
-fn key_identifier(certificate: &X509Certificate<'_>, of_issuer: bool) -> Option<Vec<u8>> {
+fn find_issuer<'a>(issuers: &'a [KnownIssuer], key_identifier: Option<&Vec<u8>>) -> Option<&'a KnownIssuer> {
+    issuers
+        .iter()
+        .find(|issuer| Some(&issuer.key_identifier) == key_identifier)
+}
+
+fn own_key_identifier(certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
     let mut extensions = certificate.extensions().iter();
     extensions.find_map(|extension| match extension.parsed_extension() {
-        ParsedExtension::SubjectKeyIdentifier(own) if !of_issuer => Some(own.0.to_vec()),
-        ParsedExtension::AuthorityKeyIdentifier(issuer) if of_issuer => {
-            Some(issuer.key_identifier.as_ref()?.0.to_vec())
-        }
+        ParsedExtension::SubjectKeyIdentifier(own) => Some(own.0.to_vec()),
+        _ => None,
+    })
+}
+
+fn issuer_key_identifier(certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
+    let mut extensions = certificate.extensions().iter();
+    extensions.find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(issuer) => Some(issuer.key_identifier.as_ref()?.0.to_vec()),
         _ => None,
     })
 }

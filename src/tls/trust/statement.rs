@@ -1,7 +1,8 @@
-//! A statement of trust anchors. Controllers and operators only carry it: its signature decides.
+//! A signed statement of which trust anchors a cluster uses. Controllers and operators only pass it on: a host trusts
+//! it because of its signature.
 //!
-//! It is kept as an indented section of `ca-controllers.pem`, which other programs skip. So it changes in one step with those
-//! anchors, goes wherever the file is copied, and ends when the file is replaced after a theft.
+//! The statement is kept as an indented section of `ca-controllers.pem`, which other programs skip. So it changes in
+//! one step with those anchors, goes wherever the file is copied, and ends when the file is replaced after a theft.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -22,7 +23,7 @@ const LABEL: &str = "PILOTHOUSE ANCHORS";
 #[derive(Clone, PartialEq, Eq, Message)]
 #[non_exhaustive]
 pub struct Anchors {
-    /// It increases with each statement of an authority.
+    /// The serial number, which increases with each statement of an authority.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(string, tag = "2")]
@@ -31,7 +32,7 @@ pub struct Anchors {
     pub routers: String,
     #[prost(string, tag = "4")]
     pub admins: String,
-    /// Replaced issuers of routers, whose certificates are good for their renewal alone.
+    /// Replaced issuers of routers. A certificate from one of them is accepted only for its own renewal.
     #[prost(string, tag = "5")]
     pub former_routers: String,
 }
@@ -112,7 +113,8 @@ impl Statement {
         pem::certificates(self.anchors.controllers.as_bytes()).is_ok_and(|stated| stated == controllers)
     }
 
-    /// Whether one of the `trusted` issuers of controllers, or a successor that they have signed, has signed it.
+    /// Whether the signer of the statement is one of the `trusted` issuers of controllers, or a successor that they
+    /// have signed.
     pub(crate) fn is_signed_by(&self, trusted: &[CertificateDer<'static>]) -> bool {
         let mut signers = trusted.to_vec();
         let chain = pem::certificates(self.signed.chain.as_bytes()).unwrap_or_default();
@@ -126,25 +128,29 @@ impl Statement {
         let algorithms = crate::provider::ring().signature_verification_algorithms.all;
         let mut keys = signers
             .iter()
-            .filter_map(|one| webpki::EndEntityCert::try_from(one).ok());
+            .filter_map(|signer| webpki::EndEntityCert::try_from(signer).ok());
         keys.any(|key| {
-            let verifies = |algorithm: &&_| {
+            algorithms.iter().any(|algorithm| {
                 key.verify_signature(*algorithm, &message, &self.signed.signature)
                     .is_ok()
-            };
-            algorithms.iter().any(verifies)
+            })
         })
     }
 
-    /// Whether it would bring an older issuer of controllers back, or drop the newest. A router that has just enrolled
-    /// has no number to tell that by. A controller may drop the newest, which may have been planted.
+    /// Whether the statement would bring an older issuer of controllers back, or drop the newest issuer. A router that
+    /// has just enrolled has no serial number by which it could tell that. A controller may drop the newest issuer,
+    /// because an attacker may have planted it.
     pub(crate) fn goes_back_from(&self, trusted: &[CertificateDer<'static>], holder: RoleKind) -> bool {
-        let newest_s = trusted.iter().filter(|one| is_ours(one)).map(|one| since_s(one)).max();
+        let newest_s = trusted
+            .iter()
+            .filter(|anchor| is_ours(anchor))
+            .map(|anchor| since_s(anchor))
+            .max();
         let stated = pem::certificates(self.anchors.controllers.as_bytes()).unwrap_or_default();
-        let is_older = |one: &CertificateDer<'_>| Some(since_s(one)) < newest_s;
-        let mut ours = stated.iter().filter(|one| is_ours(one));
+        let is_older = |anchor: &CertificateDer<'_>| Some(since_s(anchor)) < newest_s;
+        let mut ours = stated.iter().filter(|anchor| is_ours(anchor));
         let drops_newest = holder != RoleKind::Controller && ours.clone().all(is_older);
-        drops_newest || ours.any(|one| is_older(one) && !trusted.contains(one))
+        drops_newest || ours.any(|anchor| is_older(anchor) && !trusted.contains(anchor))
     }
 }
 
@@ -157,7 +163,7 @@ pub(crate) fn is_ours(anchor: &CertificateDer<'_>) -> bool {
 #[doc(hidden)]
 #[must_use]
 pub fn anchor_names(kind: RoleKind, pem: &[u8]) -> Vec<String> {
-    let name = |one: &CertificateDer<'_>| format!("{}:{:x}", plural(kind), Sha256::digest(one));
+    let name = |anchor: &CertificateDer<'_>| format!("{}:{:x}", plural(kind), Sha256::digest(anchor));
     pem::certificates(pem).unwrap_or_default().iter().map(name).collect()
 }
 
@@ -165,6 +171,6 @@ pub fn anchor_names(kind: RoleKind, pem: &[u8]) -> Vec<String> {
 /// authority begins later than its predecessor, so this identifies it.
 #[must_use]
 pub fn newest_s(pem: &str) -> u64 {
-    let all = pem::certificates(pem.as_bytes()).unwrap_or_default();
-    all.iter().map(|one| since_s(one)).max().unwrap_or(0)
+    let certificates = pem::certificates(pem.as_bytes()).unwrap_or_default();
+    certificates.iter().map(|anchor| since_s(anchor)).max().unwrap_or(0)
 }

@@ -95,18 +95,19 @@ fn chain_error(reason: &Error, issuers: &str) -> String {
     }
 }
 
+/// The error for a chain that does not verify. It names the leaf's issuer, and the issuers that `verifier` trusts.
 fn untrusted(
     principal: Principal,
     reason: Error,
     leaf: &CertificateDer<'_>,
     verifier: &Arc<dyn ClientCertVerifier>,
 ) -> VerifyError {
-    let name = |name: &DistinguishedName| {
-        X509Name::from_der(name.as_ref())
-            .ok()
-            .map(|(_, name)| common_name(&name))
-    };
-    let trusted: Vec<_> = verifier.root_hint_subjects().iter().filter_map(name).collect();
+    let trusted: Vec<_> = verifier
+        .root_hint_subjects()
+        .iter()
+        .filter_map(|subject| X509Name::from_der(subject.as_ref()).ok())
+        .map(|(_, name)| common_name(&name))
+        .collect();
     let issuers = format!("it names {:?}, trusted is {trusted:?}", issuer_name(leaf)).into();
     VerifyError::Chain {
         principal: Box::new(principal),
@@ -208,19 +209,23 @@ impl TrustAnchors {
         verified.map_err(|reason| untrusted(principal, reason, leaf, verifier))
     }
 
-    /// Whether this is a router's certificate that has lapsed, and that its issuer would have vouched for before.
+    /// Whether this is a router's lapsed certificate that would have been accepted before it lapsed.
     fn has_lapsed(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>], now: UnixTime) -> bool {
         let Some(lapsed) = self.router_issuers.lapsed(leaf, now.as_secs()) else {
             return false;
         };
-        let issuers = match lapsed.is_of_former_issuer {
-            true => &self.router_issuers.former_verifier,
-            false => &self.routers,
+        if self.claimed(leaf, intermediates, &[RoleKind::Router]).is_err() {
+            return false;
+        }
+        let verifier = if lapsed.is_of_former_issuer {
+            &self.router_issuers.former_verifier
+        } else {
+            &self.routers
         };
-        let then = now.min(unix_time(lapsed.certificate.not_after_s.cast_signed()));
-        let verifies =
-            |issuers: &Arc<dyn ClientCertVerifier>| issuers.verify_client_cert(leaf, intermediates, then).is_ok();
-        self.claimed(leaf, intermediates, &[RoleKind::Router]).is_ok() && issuers.as_ref().is_some_and(verifies)
+        let last_valid = now.min(unix_time(lapsed.certificate.not_after_s.cast_signed()));
+        verifier
+            .as_ref()
+            .is_some_and(|verifier| verifier.verify_client_cert(leaf, intermediates, last_valid).is_ok())
     }
 
     /// Whether the key of `leaf` made this signature. The caller has verified the leaf.
@@ -232,7 +237,7 @@ impl TrustAnchors {
         signature: &[u8],
     ) -> bool {
         let algorithms = self.algorithms.mapping.iter().find(|(known, _)| *known == scheme);
-        // The first is the one that TLS 1.3 means by the scheme: its curve is that of the key.
+        // TLS 1.3 means the first algorithm of a scheme, whose curve is that of the key.
         let algorithm = algorithms.and_then(|(_, algorithms)| algorithms.first());
         let leaf = webpki::EndEntityCert::try_from(leaf).ok();
         leaf.zip(algorithm)
@@ -247,11 +252,11 @@ impl TrustAnchors {
         now: UnixTime,
     ) -> Result<Principal, VerifyError> {
         let principal = self.claimed(leaf, intermediates, &[RoleKind::Controller])?;
-        let chain = |reason| untrusted(principal.clone(), reason, leaf, &self.controllers_as_clients);
-        let parsed = ParsedCertificate::try_from(leaf).map_err(chain)?;
+        let chain_failed = |reason| untrusted(principal.clone(), reason, leaf, &self.controllers_as_clients);
+        let parsed = ParsedCertificate::try_from(leaf).map_err(chain_failed)?;
         let algorithms = self.algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.controllers, intermediates, now, algorithms)
-            .map_err(chain)?;
+            .map_err(chain_failed)?;
         Ok(principal)
     }
 }
@@ -327,7 +332,8 @@ pub(crate) enum ServerTrust {
     AnyCertificate,
     /// Controllers whose chain ends in these trust anchors.
     Controllers(TrustAnchors),
-    /// The same, if they are valid at some moment in this range of Unix seconds, whatever the clock shows.
+    /// As `Controllers`, but the chain only has to be valid at some moment in this range of Unix seconds, whatever the
+    /// clock shows.
     ControllersWithin(TrustAnchors, RangeInclusive<i64>),
 }
 
@@ -348,7 +354,9 @@ impl ServerCertVerifier for ServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         match &self.trust {
             ServerTrust::AnyCertificate => {}
-            ServerTrust::Controllers(anchors) => _ = anchors.controller(leaf, intermediates, now)?,
+            ServerTrust::Controllers(anchors) => {
+                anchors.controller(leaf, intermediates, now)?;
+            }
             ServerTrust::ControllersWithin(anchors, range) => {
                 let begins = read_leaf(leaf).map_or(0, |leaf| leaf.not_before);
                 let moment = unix_time(begins.clamp(*range.start(), *range.end()));

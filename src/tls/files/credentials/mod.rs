@@ -8,11 +8,11 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
+use rustls::{ClientConfig, RootCertStore};
 
 pub use self::pem_files::{ANCHORS_MAX, CredentialsError, FILE_BYTES_MAX};
 pub(crate) use self::pem_files::{certificates, read};
@@ -37,7 +37,7 @@ pub struct CredentialFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
     pub ca_controllers: PathBuf,
-    /// Only controllers need this one and `ca_admins`.
+    /// The trust anchors of routers. Only controllers need these and `ca_admins`.
     pub ca_routers: Option<PathBuf>,
     pub ca_admins: Option<PathBuf>,
     /// PEM certificate and key of the issuer that signs routers; `None` if this controller does not enrol routers.
@@ -70,15 +70,17 @@ pub struct Credentials {
     leaf: Leaf,
     chain: Vec<CertificateDer<'static>>,
     ends_in_root: bool,
-    /// The same as PEM, if it is not on the disk yet.
+    /// The chain as PEM, if it is not on the disk yet.
     pub(crate) unsaved: Option<String>,
     anchors: TrustAnchors,
     anchor_certificates: Vec<CertificateDer<'static>>,
     trusted: Vec<String>,
     validities: Vec<(&'static str, Validity)>,
     pub(crate) statement: Option<Arc<Statement>>,
-    /// The number of that statement, unless the anchors were changed by hand since, and the start of the router issuer.
-    offered: (u64, u64),
+    /// The number of that statement; 0 without one, or if the anchors were changed by hand since.
+    offered_anchors: u64,
+    /// When the router issuer became valid, in Unix seconds; 0 without one.
+    router_issuer_s: u64,
     router_issuer: Option<(String, zeroize::Zeroizing<String>)>,
     configs: HandshakeConfigs,
     key: Arc<CertifiedKey>,
@@ -119,8 +121,10 @@ impl Credentials {
 
     fn load_with(files: &CredentialFiles, chain: Vec<CertificateDer<'static>>) -> Result<Self, CredentialsError> {
         let provider = crate::provider::ring();
-        let at = || files.certificate.clone();
-        let leaf = read_leaf(&chain[0]).map_err(|why| CredentialsError::InvalidLeaf { path: at(), why })?;
+        let leaf = read_leaf(&chain[0]).map_err(|why| CredentialsError::InvalidLeaf {
+            path: files.certificate.clone(),
+            why,
+        })?;
         let domain = files
             .trust_domain
             .clone()
@@ -132,7 +136,7 @@ impl Credentials {
                 .map_or_else(String::new, |domain| format!(" of {domain}"));
             let principal = Box::new(leaf.principal.clone());
             return Err(CredentialsError::OtherPrincipal {
-                path: at(),
+                path: files.certificate.clone(),
                 principal,
                 expected: files.expected,
                 of,
@@ -143,20 +147,21 @@ impl Credentials {
         let controllers = anchors(&files.ca_controllers)?;
         let statement = Statement::in_file(&read(&files.ca_controllers)?).map(Arc::new);
         let anchors = trust_anchors(files, &domain, &controllers, statement.as_deref())?;
-        let own = OwnChain::new(&chain, &controllers);
-        own.check_accepted_by_peers(&anchors, files)?;
+        let own_chain = OwnChain::new(&chain, &controllers);
+        own_chain.check_accepted_by_peers(&anchors, files)?;
         let router_issuer = files
             .router_issuer
             .as_ref()
-            .map(|paths| router_issuer(paths, &domain, files))
+            .map(|paths| load_router_issuer(paths, &domain, files))
             .transpose()?;
-        let validities = own.validities(files)?;
-        let issuer = router_issuer.as_ref().map_or("", |(certificate, _)| certificate);
+        let validities = own_chain.validities(files)?;
+        let issuer_pem = router_issuer.as_ref().map_or("", |(certificate, _)| certificate);
+        let router_issuer_s = newest_s(issuer_pem);
         let current = statement.as_ref().filter(|statement| statement.names(&controllers));
-        let offered = (current.map_or(0, |one| one.number()), newest_s(issuer));
+        let offered_anchors = current.map_or(0, |statement| statement.number());
         let key = Arc::new(key);
         let configs = HandshakeConfigs::new(&provider, &anchors, &key).map_err(|why| CredentialsError::Content {
-            path: at(),
+            path: files.certificate.clone(),
             reason: format!("cannot be used ({why})"),
         })?;
         Ok(Self {
@@ -165,11 +170,12 @@ impl Credentials {
             chain,
             unsaved: None,
             anchors,
-            trusted: trusted(files)?,
+            trusted: trusted_anchor_names(files)?,
             anchor_certificates: controllers,
             validities,
             statement,
-            offered,
+            offered_anchors,
+            router_issuer_s,
             router_issuer,
             configs,
             key,
@@ -226,14 +232,14 @@ impl Credentials {
         self.anchor_certificates.iter().map(AsRef::as_ref)
     }
 
-    /// The anchors of all roles, each as by [`anchor_names`], sorted.
+    /// The names of the trust anchors of all roles, sorted. [`anchor_names`] gives their form.
     #[doc(hidden)]
     pub fn trusted(&self) -> &[String] {
         &self.trusted
     }
 
-    /// The validity of each certificate file, by name. A chain ends with its first certificate to end. Trust anchors end
-    /// with the one that the own chain depends on, or else with the last.
+    /// The validity of each certificate file, by name. A chain expires with the first of its certificates. A file of
+    /// trust anchors expires with the anchor that this process's chain depends on, or else with its last anchor.
     pub fn validities(&self) -> &[(&'static str, Validity)] {
         &self.validities
     }
@@ -247,12 +253,12 @@ impl Credentials {
 
     /// The number of the statement of anchors that this process passes on; 0 if there is none.
     pub const fn offered_anchors(&self) -> u64 {
-        self.offered.0
+        self.offered_anchors
     }
 
     /// When the issuer that signs routers here became valid, in Unix seconds; 0 if there is none.
     pub const fn router_issuer_s(&self) -> u64 {
-        self.offered.1
+        self.router_issuer_s
     }
 
     /// The configuration of the router port if it admits lapsed certificates.
@@ -300,7 +306,7 @@ impl Credentials {
     }
 }
 
-fn trusted(files: &CredentialFiles) -> Result<Vec<String>, CredentialsError> {
+fn trusted_anchor_names(files: &CredentialFiles) -> Result<Vec<String>, CredentialsError> {
     let mut names = Vec::new();
     for (kind, path) in [
         (RoleKind::Controller, Some(&files.ca_controllers)),
@@ -364,15 +370,16 @@ fn key_type(key: &[u8]) -> &'static str {
             &[0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01],
         ),
     ];
-    let names = |identifier: &[u8]| key.windows(identifier.len()).any(|window| window == identifier);
-    KINDS
-        .iter()
-        .find(|(_, identifier)| names(identifier))
-        .map_or("a key of an unknown type", |(kind, _)| kind)
+    for (kind, identifier) in KINDS {
+        if key.windows(identifier.len()).any(|window| window == identifier) {
+            return kind;
+        }
+    }
+    "a key of an unknown type"
 }
 
 /// Loads the issuer that signs routers, and checks that it belongs to this trust domain.
-fn router_issuer(
+fn load_router_issuer(
     (certificate, key): &(PathBuf, PathBuf),
     domain: &TrustDomain,
     files: &CredentialFiles,
@@ -386,7 +393,8 @@ fn router_issuer(
     let issuer = Issuer::open(&pem, &PrivateKey::from_pem((*key).clone()))
         .map_err(|why| content(format!("is not a usable issuer: {why}")))?;
     if issuer.kind() != RoleKind::Router || issuer.trust_domain() != domain {
-        let (kind, other) = (issuer.kind(), issuer.trust_domain());
+        let kind = issuer.kind();
+        let other = issuer.trust_domain();
         return Err(content(format!(
             "signs {kind} certificates of {other}, but the issuer of routers of {domain} is needed"
         )));
@@ -411,10 +419,10 @@ fn trust_anchors(
     controllers: &[CertificateDer<'static>],
     statement: Option<&Statement>,
 ) -> Result<TrustAnchors, CredentialsError> {
-    let roots = |path: &Option<PathBuf>| path.as_deref().map(|path| store(path, &anchors(path)?)).transpose();
-    let (routers, admins) = (roots(&files.ca_routers)?, roots(&files.ca_admins)?);
+    let routers = files.ca_routers.as_deref().map(load_roots).transpose()?;
+    let admins = files.ca_admins.as_deref().map(load_roots).transpose()?;
     let trusted = store(&files.ca_controllers, controllers)?;
-    let mut all =
+    let mut verifiers =
         TrustAnchors::new(domain.clone(), &crate::provider::ring(), trusted, routers, admins).map_err(|reason| {
             CredentialsError::Content {
                 path: files.ca_controllers.clone(),
@@ -423,7 +431,11 @@ fn trust_anchors(
         })?;
     if let Some(path) = &files.ca_routers {
         let former = statement.map_or("", |statement| &statement.anchors().former_routers);
-        all.router_issuers = Arc::new(RouterIssuers::new(&anchors(path)?, former));
+        verifiers.router_issuers = Arc::new(RouterIssuers::new(&anchors(path)?, former));
     }
-    Ok(all)
+    Ok(verifiers)
+}
+
+fn load_roots(path: &Path) -> Result<RootCertStore, CredentialsError> {
+    store(path, &anchors(path)?)
 }

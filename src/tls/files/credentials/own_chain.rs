@@ -10,22 +10,30 @@ use pilothouse_domain::principal::RoleKind;
 
 pub(super) struct OwnChain<'a> {
     all: &'a [CertificateDer<'static>],
-    /// The leaf and its intermediates, without what the file has besides.
+    /// The leaf and the intermediates that lead to a trust anchor. The file may have other certificates too.
     used: Vec<&'a CertificateDer<'static>>,
-    /// The trust anchors that signed the last of those. A root can be issued again for the same key.
+    /// The trust anchors that signed the last certificate of `used`. There can be several, because a root can be issued
+    /// again for the same key.
     roots: Vec<&'a CertificateDer<'static>>,
 }
 
 impl<'a> OwnChain<'a> {
     /// `chain` begins with the leaf. Only controllers have the `anchors` of their own role.
     pub(super) fn new(chain: &'a [CertificateDer<'static>], anchors: &'a [CertificateDer<'static>]) -> Self {
-        let (mut used, mut last) = (vec![&chain[0]], &chain[0]);
+        let mut last = &chain[0];
+        let mut used = vec![last];
         loop {
             let roots: Vec<_> = anchors.iter().filter(|anchor| has_signed(anchor, last)).collect();
-            let sent = chain.iter().take(1 + INTERMEDIATES_MAX);
-            let issuers = sent.filter(|one| !used.contains(one) && has_signed(one, last));
-            match issuers.max_by_key(|one| validity(one).map(|valid| valid.not_after)) {
-                Some(next) if roots.is_empty() => last = next,
+            let longest_lived_issuer = chain
+                .iter()
+                .take(1 + INTERMEDIATES_MAX)
+                .filter(|candidate| !used.contains(candidate) && has_signed(candidate, last))
+                .max_by_key(|issuer| validity(issuer).map(|valid| valid.not_after));
+            match longest_lived_issuer {
+                Some(issuer) if roots.is_empty() => {
+                    used.push(issuer);
+                    last = issuer;
+                }
                 _ => {
                     return Self {
                         all: chain,
@@ -34,13 +42,13 @@ impl<'a> OwnChain<'a> {
                     };
                 }
             }
-            used.push(last);
         }
     }
 
+    /// The validity of the certificate of the chain that expires first.
     fn validity(&self) -> Option<Validity> {
-        let each = self.used.iter().filter_map(|one| validity(one));
-        each.min_by_key(|valid| valid.not_after)
+        let validities = self.used.iter().filter_map(|der| validity(der));
+        validities.min_by_key(|valid| valid.not_after)
     }
 
     /// Checks that controllers with the same trust anchors would accept the chain. Otherwise only their logs would say
@@ -54,14 +62,16 @@ impl<'a> OwnChain<'a> {
             path: files.certificate.clone(),
             reason,
         };
-        // A root in the file is an anchor for the peers, whose usages they do not check.
-        let limits =
-            |(at, one): (usize, &&CertificateDer<'_>)| (at == 0 || !has_signed(one, one)) && !allows_clients(one);
-        if let Some(at) = self.used.iter().enumerate().position(limits) {
-            let whose = if at == 0 { "its" } else { "an intermediate's" };
-            return Err(rejected(format!(
-                "would be rejected by every controller: {whose} extended key usage lacks clientAuth"
-            )));
+        for (position, certificate) in self.used.iter().enumerate() {
+            let is_leaf = position == 0;
+            // A root in the file is an anchor for the peers, whose usages they do not check.
+            let is_checked = is_leaf || !has_signed(certificate, certificate);
+            if is_checked && !allows_clients(certificate) {
+                let whose = if is_leaf { "its" } else { "an intermediate's" };
+                return Err(rejected(format!(
+                    "would be rejected by every controller: {whose} extended key usage lacks clientAuth"
+                )));
+            }
         }
         if files.expected != RoleKind::Controller {
             return Ok(());
@@ -88,16 +98,19 @@ impl<'a> OwnChain<'a> {
             ("ca-admins", files.ca_admins.as_ref()),
             ("router-issuer", files.router_issuer.as_ref().map(|(path, _)| path)),
         ];
-        for (name, path) in others.into_iter().filter_map(|(name, path)| Some((name, path?))) {
-            let mut all = certificates(path)?;
+        for (name, path) in others {
+            let Some(path) = path else { continue };
+            let mut anchors = certificates(path)?;
             if *path == files.ca_controllers && !self.roots.is_empty() {
-                all.retain(|one| self.roots.contains(&one));
+                anchors.retain(|anchor| self.roots.contains(&anchor));
             }
-            let last = all
+            let longest = anchors
                 .iter()
-                .filter_map(|one| validity(one))
-                .max_by_key(|one| one.not_after);
-            validities.extend(last.map(|last| (name, last)));
+                .filter_map(|anchor| validity(anchor))
+                .max_by_key(|valid| valid.not_after);
+            if let Some(longest) = longest {
+                validities.push((name, longest));
+            }
         }
         Ok(validities)
     }

@@ -87,9 +87,10 @@ pub(super) fn read_key(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, Crede
 
 /// Whether other users can read a key. If root owns the file and this process has another user, the process reads it
 /// through the group, so group access is allowed. Kubernetes mounts secrets that way, and PostgreSQL has the same rule.
-const fn is_open(mode: u32, owner: u32, own: u32) -> bool {
-    let by_group = owner == 0 && own != 0;
-    mode & if by_group { 0o037 } else { 0o077 } != 0
+const fn is_open(mode: u32, owner_uid: u32, process_uid: u32) -> bool {
+    let reads_through_group = owner_uid == 0 && process_uid != 0;
+    let forbidden_bits = if reads_through_group { 0o037 } else { 0o077 };
+    mode & forbidden_bits != 0
 }
 
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
