@@ -1,4 +1,5 @@
-//! What an operator asks of a running daemon, on its way from the command line to the daemon.
+//! A request to reload the configuration or to upgrade in place, as a running daemon receives it. The command line's
+//! code receives the request, and passes it to the daemon through [`Changes`].
 
 use std::process::Command;
 
@@ -10,32 +11,39 @@ use pilothouse_domain::text::excerpt;
 /// Longest part of a reason that a condition repeats.
 const REASON_CHARS_MAX: usize = 500;
 
-/// `C` is the daemon's configuration.
+/// A request to a running daemon. `C` is the daemon's configuration.
 #[derive(Debug)]
 pub enum Change<C> {
-    /// The configuration as it is now.
+    /// Apply this configuration, which was just read from its files.
     Reload(C),
+    /// Hand the daemon's sockets and work over to a new process.
     Upgrade {
+        /// The command that starts the new process.
         successor: Command,
-        /// What the successor will read; `None` if only a later release may understand it.
+        /// The configuration that the successor will read; `None` if this release cannot parse it, which a later
+        /// release may.
         config: Option<C>,
     },
-    /// The request was refused for this reason, which has no secret. The daemon only reports it.
+    /// The request was refused before it reached the daemon, which only reports the reason. The reason contains no
+    /// secret.
     Refused(String),
 }
 
+/// The result of a reload or an upgrade that has succeeded.
 #[derive(Debug, Default)]
 pub struct Changed {
     pub warnings: Vec<String>,
-    /// Keys that name a file whose content has changed.
+    /// The configuration keys that name a file whose content has changed.
     pub edited: Vec<String>,
-    /// The process that has taken over, and its version. This one must exit without stopping anything.
+    /// The id and the version of the process that has taken over. The present process must then exit without stopping
+    /// anything.
     pub successor: Option<(u32, String)>,
 }
 
-/// After an error, nothing has changed.
+/// The daemon's answer to a [`Change`]. After an error, nothing has changed.
 pub type Outcome = Result<Changed, String>;
 
+/// The requests that a daemon receives, each with the channel for its answer.
 pub type Changes<C> = mpsc::Receiver<(Change<C>, oneshot::Sender<Outcome>)>;
 
 /// Raises or ends the condition `change_failed`.

@@ -82,14 +82,15 @@ pub(super) fn alert(record: &EventRecord, reporter: &Reporter, config: &AlertsCo
 
 /// Converts `offer_refused` to `OfferRefused`, the usual form of alert names. Routers can send any code.
 fn camel_case(code: &str) -> String {
-    let capital = |word: &str| {
-        let mut letters = word.chars().filter(char::is_ascii_alphanumeric);
-        letters.next().map_or_else(String::new, |first| {
-            first.to_ascii_uppercase().to_string() + &String::from_iter(letters)
-        })
-    };
-    let name: String = code.split('_').map(capital).collect();
+    let name: String = code.split('_').map(capitalize).collect();
     if name.is_empty() { "Event".to_owned() } else { name }
+}
+
+/// Keeps only the ASCII letters and digits of a word, and writes the first in upper case.
+fn capitalize(word: &str) -> String {
+    let mut letters = word.chars().filter(char::is_ascii_alphanumeric);
+    let first = letters.next().map(|first| first.to_ascii_uppercase());
+    first.into_iter().chain(letters).collect()
 }
 
 #[cfg(test)]

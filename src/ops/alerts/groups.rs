@@ -35,10 +35,8 @@ fn router(record: &EventRecord) -> &str {
 
 /// One record that stands for `routers` routers, of which `records` are the first.
 pub(super) fn group<'r>(records: impl Iterator<Item = &'r EventRecord> + Clone, routers: usize) -> Option<EventRecord> {
-    let (first, severity) = (
-        records.clone().next()?,
-        records.clone().map(|record| record.severity).max()?,
-    );
+    let first = records.clone().next()?;
+    let severity = records.clone().map(|record| record.severity).max()?;
     let mut examples: Vec<&str> = records.map(router).collect();
     examples.dedup();
     examples.truncate(EXAMPLES);
@@ -64,7 +62,7 @@ pub(super) struct Bursts(BTreeMap<&'static str, Burst>);
 #[derive(Debug, Default)]
 struct Burst {
     until_ms: u64,
-    /// An event of each router that has alerts of its own.
+    /// One event of each of the first routers, which get alerts of their own.
     first: Vec<EventRecord>,
     /// Number of further events. A router that repeats one counts again.
     others: usize,
@@ -74,11 +72,10 @@ impl Bursts {
     /// The record to send an alert for: the event itself, or its group once there are too many of its kind.
     pub(super) fn fold(&mut self, record: EventRecord, now_ms: u64) -> EventRecord {
         self.0.retain(|_, burst| burst.until_ms > now_ms);
-        let new = || Burst {
+        let burst = self.0.entry(kind_of(&record)).or_insert_with(|| Burst {
             until_ms: now_ms + millis(EVENT_FIRES_FOR),
             ..Burst::default()
-        };
-        let burst = self.0.entry(kind_of(&record)).or_insert_with(new);
+        });
         if burst.first.iter().any(|known| router(known) == router(&record)) {
             return record;
         }

@@ -43,14 +43,14 @@ use outbox::Outbox;
 use webhook::{PostError, Webhook};
 
 use super::LogThrottle;
-// Also their paths in version 0.2.
+// Version 0.2 released these types under this path.
 #[doc(hidden)]
 pub use super::config::{AlertsConfig, AlertsFile};
 use super::events::{Event, EventRecord, Events, Kind, NumberedEvent, Phase, Subject, since_1970};
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_domain::timing::millis;
 
-/// Failed posts in a row that are no condition yet: a webhook may restart.
+/// Number of failed posts in a row that raise no condition yet, because a webhook may just be restarting.
 const FAILURES_TOLERATED: u32 = 3;
 /// Delay between attempts while the webhook fails. It may be down for hours.
 const RETRY: Backoff = Backoff {
@@ -86,16 +86,23 @@ impl AlertSender {
     pub async fn run(mut self) {
         let began = Instant::now();
         let webhook = Webhook::new(&self.config, self.dial.clone(), self.within);
-        let (mut outbox, mut bursts, mut newest) = (Outbox::default(), Bursts::default(), self.events.newest());
-        let (mut seen, mut attempt, mut not_before) = (0, 0_u32, began);
-        let (throttle, mut waiting) = (LogThrottle::new(), 0);
+        let mut outbox = Outbox::default();
+        let mut bursts = Bursts::default();
+        let mut newest = self.events.newest();
+        // The number of the last event that was collected.
+        let mut seen = 0;
+        let mut attempt = 0_u32;
+        let mut not_before = began;
+        let throttle = LogThrottle::new();
+        // This sender's share of the gauge of waiting alerts.
+        let mut waiting = 0;
         let elapsed_ms = || millis(began.elapsed());
         loop {
             let now_ms = elapsed_ms();
             newest.mark_unchanged();
             self.collect(&mut outbox, &mut bursts, &mut seen, now_ms);
-            self.metrics
-                .waiting(std::mem::replace(&mut waiting, outbox.waiting()), outbox.waiting());
+            self.metrics.waiting(waiting, outbox.waiting());
+            waiting = outbox.waiting();
             if Instant::now() >= not_before {
                 let batch = outbox.batch(now_ms, since_1970());
                 if !batch.is_empty() {
@@ -108,7 +115,7 @@ impl AlertSender {
                             outbox.acked(&batch, elapsed_ms());
                         }
                         Err(failure) => {
-                            self.failed(&failure, attempt, &throttle);
+                            self.report_failure(&failure, attempt, &throttle);
                             outbox.failed(&batch, elapsed_ms(), matches!(failure, PostError::Rejected { .. }));
                             not_before = Instant::now() + retry::delay(RETRY, attempt, (self.random)());
                             attempt = attempt.saturating_add(1);
@@ -135,31 +142,29 @@ impl AlertSender {
     fn collect(&self, outbox: &mut Outbox, bursts: &mut Bursts, seen: &mut u64, now_ms: u64) {
         let page = self.events.after(*seen);
         self.metrics.dropped(page.dropped);
-        let own = |recorded: &NumberedEvent| EventRecord::of(recorded, self.events.instance(), &self.reporter.instance);
-        for record in page
-            .events
-            .iter()
-            .filter(|recorded| recorded.phase == Phase::Occurred)
-            .map(own)
-        {
-            self.push_event(outbox, bursts, record, now_ms);
+        for event in page.events.iter().filter(|event| event.phase == Phase::Occurred) {
+            self.push_event(outbox, bursts, self.own_record(event), now_ms);
         }
         *seen = page.events.last().map_or(*seen + page.dropped, |last| last.number);
-        let (theirs, left) = self.remote.as_ref().map(RemoteAlerts::take).unwrap_or_default();
-        for alert in left.iter().filter_map(|record| self.alert(record)) {
+        let (of_routers, released) = self.remote.as_ref().map(RemoteAlerts::take).unwrap_or_default();
+        for alert in released.iter().filter_map(|record| self.alert(record)) {
             outbox.release(&alert.labels);
         }
-        // The conditions of this process come first, so that those of routers cannot displace them.
-        let lasting = self.events.active_conditions();
-        // Once this webhook responds, its own failure is over.
-        let to = Subject::Address(self.config.to.to_string());
-        let lasting = lasting
+        let own_conditions = self.events.active_conditions();
+        let webhook = Subject::Address(self.config.to.to_string());
+        let active = own_conditions
             .iter()
-            .filter(|one| one.event.kind() != Kind::AlertsUndelivered || one.event.subject() != to)
-            .map(own)
-            .chain(theirs)
+            // Once this webhook responds, its own failure is over.
+            .filter(|own| own.event.kind() != Kind::AlertsUndelivered || own.event.subject() != webhook)
+            .map(|own| self.own_record(own))
+            // The conditions of routers come last, so that they cannot displace those of this process.
+            .chain(of_routers)
             .filter_map(|record| self.alert(&record));
-        outbox.set_active(lasting.collect(), now_ms, since_1970());
+        outbox.set_active(active.collect(), now_ms, since_1970());
+    }
+
+    fn own_record(&self, event: &NumberedEvent) -> EventRecord {
+        EventRecord::of(event, self.events.instance(), &self.reporter.instance)
     }
 
     fn push_event(&self, outbox: &mut Outbox, bursts: &mut Bursts, record: EventRecord, now_ms: u64) {
@@ -174,10 +179,12 @@ impl AlertSender {
         alert(record, &self.reporter, &self.config)
     }
 
-    fn failed(&self, failure: &PostError, attempt: u32, throttle: &LogThrottle) {
+    fn report_failure(&self, failure: &PostError, attempt: u32, throttle: &LogThrottle) {
         if attempt >= FAILURES_TOLERATED {
-            let (to, message) = (self.config.to.to_string(), failure.to_string());
-            self.events.raise(Event::AlertsUndelivered { to, message });
+            self.events.raise(Event::AlertsUndelivered {
+                to: self.config.to.to_string(),
+                message: failure.to_string(),
+            });
         }
         self.metrics.failed(failure.code());
         if throttle.allow() {

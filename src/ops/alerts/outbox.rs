@@ -75,21 +75,21 @@ pub(super) struct AlertPayload {
 #[derive(Debug)]
 pub(super) struct Outbox {
     entries: BTreeMap<Labels, Entry>,
-    each: KeyedLimiter<Labels>,
-    all: Bucket,
+    per_alert_limit: KeyedLimiter<Labels>,
+    total_limit: Bucket,
+    /// Until then, the total limit allows no post.
     not_before_ms: u64,
     order: u64,
-    /// Number of alerts to post alone, because the webhook rejected a batch that contains them.
+    /// Number of the next posts that carry only one alert, because the webhook has rejected a larger batch.
     one_by_one: usize,
 }
 
 impl Default for Outbox {
     fn default() -> Self {
-        let each = KeyedLimiter::new(RATE_PER_ALERT, 2 * ALERTS_WAITING_MAX);
         Self {
             entries: BTreeMap::new(),
-            each,
-            all: Bucket::default(),
+            per_alert_limit: KeyedLimiter::new(RATE_PER_ALERT, 2 * ALERTS_WAITING_MAX),
+            total_limit: Bucket::default(),
             not_before_ms: 0,
             order: 0,
             one_by_one: 0,
@@ -127,10 +127,11 @@ impl Outbox {
     pub(super) fn set_active(&mut self, alerts: Vec<Alert>, now_ms: u64, wall: Duration) {
         for entry in self.entries.values_mut().filter(|entry| entry.state == State::Active) {
             if !alerts.iter().any(|alert| alert.labels == entry.alert.labels) {
-                let seen_ms = entry
+                let fired_long_enough_ms = entry
                     .posted_ms
                     .map_or(now_ms, |posted_ms| posted_ms + millis(FIRING_MIN));
-                (entry.state, entry.due_ms) = (State::Resolved(wall), seen_ms.max(now_ms));
+                entry.state = State::Resolved(wall);
+                entry.due_ms = fired_long_enough_ms.max(now_ms);
             }
         }
         // An alert that was never posted as firing needs no end.
@@ -157,18 +158,18 @@ impl Outbox {
             .collect();
         due.sort_by_key(|entry| entry.order);
         let mut batch = Vec::new();
-        let most = if self.one_by_one > 0 { 1 } else { ALERTS_PER_POST_MAX };
+        let batch_max = if self.one_by_one > 0 { 1 } else { ALERTS_PER_POST_MAX };
         self.one_by_one = self.one_by_one.saturating_sub(1);
         for entry in due {
-            if batch.len() == most {
+            if batch.len() == batch_max {
                 break;
             }
-            if let Err(wait) = self.each.take(&entry.alert.labels, now_ms) {
+            if let Err(wait) = self.per_alert_limit.take(&entry.alert.labels, now_ms) {
                 entry.due_ms = now_ms + wait.retry_after_ms;
                 continue;
             }
-            if let Err(wait) = self.all.take(RATE_TOTAL, now_ms) {
-                self.each.give_back(&entry.alert.labels);
+            if let Err(wait) = self.total_limit.take(RATE_TOTAL, now_ms) {
+                self.per_alert_limit.give_back(&entry.alert.labels);
                 self.not_before_ms = now_ms + wait.retry_after_ms;
                 break;
             }
@@ -181,31 +182,38 @@ impl Outbox {
         self.settle(batch, now_ms, true);
     }
 
+    /// Schedules the next post of each active alert of a batch, and forgets the other alerts.
     fn settle(&mut self, batch: &[AlertPayload], now_ms: u64, accepted: bool) {
         for payload in batch {
             match self.entries.get_mut(&payload.labels) {
                 Some(entry) if entry.state == State::Active => {
-                    entry.posted_ms = entry.posted_ms.or(accepted.then_some(now_ms));
+                    if accepted && entry.posted_ms.is_none() {
+                        entry.posted_ms = Some(now_ms);
+                    }
                     entry.due_ms = now_ms + millis(RESEND_INTERVAL);
                 }
-                _ => _ = self.entries.remove(&payload.labels),
+                _ => {
+                    self.entries.remove(&payload.labels);
+                }
             }
         }
     }
 
-    /// Handles a batch that failed. It stays in the outbox and does not count against the rates. If it was `rejected`, the
-    /// webhook would reject it again, so its alerts are posted one by one. If one is rejected alone, an event is dropped, and an
-    /// active alert is posted again later; it needs no end, because it never fired.
+    /// Handles a batch that failed. It stays in the outbox and does not count against the rates.
+    ///
+    /// If the batch was `rejected`, the webhook would reject it again, so its alerts are posted one by one. If an alert
+    /// is rejected alone, the alert of an event is dropped, and an active alert is posted again later.
     pub(super) fn failed(&mut self, batch: &[AlertPayload], now_ms: u64, rejected: bool) {
         if rejected && batch.len() == 1 {
-            return self.settle(batch, now_ms, false);
+            self.settle(batch, now_ms, false);
+            return;
         }
         if rejected {
             self.one_by_one = batch.len();
         }
         for payload in batch {
-            self.each.give_back(&payload.labels);
-            self.all.give_back(RATE_TOTAL);
+            self.per_alert_limit.give_back(&payload.labels);
+            self.total_limit.give_back(RATE_TOTAL);
         }
     }
 
@@ -222,37 +230,32 @@ impl Outbox {
 
     fn put(&mut self, alert: Alert, state: State, due_ms: u64) {
         self.order += 1;
-        let (order, labels) = (self.order, alert.labels.clone());
-        match self.entries.get_mut(&labels) {
-            // An alert that is already waiting keeps its position, and its time if it is limited by the rate.
-            Some(entry) => {
-                let due_ms = if entry.state == State::Occurred {
-                    entry.due_ms
-                } else {
-                    due_ms
-                };
-                (entry.alert, entry.state, entry.due_ms) = (alert, state, due_ms);
+        // An alert that is already waiting keeps its position. That of an event also keeps its time, which the rate
+        // limit may have postponed.
+        if let Some(entry) = self.entries.get_mut(&alert.labels) {
+            if entry.state != State::Occurred {
+                entry.due_ms = due_ms;
             }
-            None => {
-                _ = self.entries.insert(
-                    labels,
-                    Entry {
-                        alert,
-                        state,
-                        due_ms,
-                        order,
-                        posted_ms: None,
-                    },
-                )
-            }
+            entry.alert = alert;
+            entry.state = state;
+            return;
         }
+        let labels = alert.labels.clone();
+        let entry = Entry {
+            alert,
+            state,
+            due_ms,
+            order: self.order,
+            posted_ms: None,
+        };
+        self.entries.insert(labels, entry);
     }
 
-    /// Drops the oldest event to make room. Active alerts stay, and so do resolved ones, which would otherwise fire
-    /// until they expire.
+    /// Drops the alert of the oldest event to make room, and returns whether there was one. Active alerts stay, and so
+    /// do resolved alerts, which would otherwise fire until they expire.
     fn drop_oldest(&mut self) -> bool {
-        let once = self.entries.values().filter(|entry| entry.state == State::Occurred);
-        let oldest = once
+        let of_events = self.entries.values().filter(|entry| entry.state == State::Occurred);
+        let oldest = of_events
             .min_by_key(|entry| entry.order)
             .map(|entry| entry.alert.labels.clone());
         oldest.is_some_and(|labels| self.entries.remove(&labels).is_some())

@@ -26,6 +26,7 @@ struct Shared {
 }
 
 impl Shared {
+    /// Locks the conditions, and also returns the monotonic time in milliseconds.
     fn lock(&self) -> (MutexGuard<'_, RemoteConditions>, u64) {
         (self.conditions.lock(), millis(self.began.elapsed()))
     }
@@ -50,22 +51,23 @@ pub struct RemoteAlerts {
 /// Creates both halves. Events below the severity `least` are ignored, so that they take no space.
 #[must_use]
 pub fn remote_alerts(metrics: AlertMetrics, least: Severity) -> (AlertSource, RemoteAlerts) {
-    let (to, events) = mpsc::channel(ALERTS_WAITING_MAX);
-    let shared = Shared {
+    let (sender, receiver) = mpsc::channel(ALERTS_WAITING_MAX);
+    let shared = Arc::new(Shared {
         conditions: Mutex::default(),
         changed: Notify::new(),
         began: Instant::now(),
+    });
+    let source = AlertSource {
+        events: sender,
+        shared: shared.clone(),
+        metrics,
+        least,
     };
-    let shared = Arc::new(shared);
-    (
-        AlertSource {
-            events: to,
-            shared: shared.clone(),
-            metrics,
-            least,
-        },
-        RemoteAlerts { events, shared },
-    )
+    let alerts = RemoteAlerts {
+        events: receiver,
+        shared,
+    };
+    (source, alerts)
 }
 
 impl AlertSource {
@@ -77,18 +79,18 @@ impl AlertSource {
         let dropped = match record.phase {
             Phase::Occurred => u64::from(self.events.try_send(record).is_err()),
             Phase::Started => self.change(|conditions, now_ms| conditions.started(record, now_ms)),
-            Phase::Resolved => self.change(|conditions, _| {
-                conditions.resolved(&record);
+            Phase::Resolved => {
+                self.change(|conditions, _| conditions.resolved(&record));
                 0
-            }),
+            }
         };
         self.metrics.dropped(dropped);
     }
 
     /// Replaces the conditions of `source` with those that are active now.
-    pub fn set_conditions(&self, source: &str, mut record: Vec<EventRecord>) {
-        record.retain(|record| record.severity >= self.least);
-        let dropped = self.change(|conditions, now_ms| conditions.replace(source, record, now_ms));
+    pub fn set_conditions(&self, source: &str, mut records: Vec<EventRecord>) {
+        records.retain(|record| record.severity >= self.least);
+        let dropped = self.change(|conditions, now_ms| conditions.replace(source, records, now_ms));
         self.metrics.dropped(dropped);
     }
 
@@ -122,7 +124,10 @@ impl RemoteAlerts {
     pub(super) async fn next(&mut self) -> Option<EventRecord> {
         tokio::select! {
             Some(record) = self.events.recv() => Some(record),
-            () = self.shared.changed.notified() => { tokio::time::sleep(GATHERED_FOR).await; None }
+            () = self.shared.changed.notified() => {
+                tokio::time::sleep(GATHERED_FOR).await;
+                None
+            }
             // The sending half is gone.
             else => std::future::pending().await,
         }

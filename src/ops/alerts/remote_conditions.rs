@@ -2,9 +2,9 @@
 //! milliseconds.
 //!
 //! A controller learns of them in two ways. A router with a session here sends all its active conditions after each
-//! change; these stay active until one is missing. A router also reports the start and end of a condition as events,
-//! but the end may reach another controller. So a condition known only from its start is active for as long as the
-//! alert of an event.
+//! change, and a condition stays active until it is missing there. A router also reports the start and the end of a
+//! condition as events, but the end may reach another controller. So a condition that is known only from its start
+//! stays active for as long as the alert of an event fires.
 //!
 //! When a router moves, its alerts are handed over. Each cell is the next state, by the [`RouterLocation`]:
 //!
@@ -35,8 +35,8 @@ const _: () = assert!(
 );
 /// Most conditions kept of one router, more than it can have in practice.
 pub(super) const CONDITIONS_PER_ROUTER_MAX: usize = 16;
-/// How long a router without any session keeps its alerts: longer than a restart or an upgrade takes. After that it is unknown
-/// whether its conditions are still active.
+/// How long a router without any session keeps its alerts: longer than a restart or an upgrade takes. After that it is
+/// unknown whether its conditions are still active.
 pub const AWAY_MAX: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -82,11 +82,11 @@ pub(super) struct RemoteConditions {
 impl RemoteConditions {
     /// Handles the start of a condition. Returns how many conditions were dropped to make room.
     pub(super) fn started(&mut self, record: EventRecord, now_ms: u64) -> u64 {
-        let lasts = self
+        let is_active = self
             .kept
             .get(&name(&record))
             .is_some_and(|known| known.until_ms.is_none());
-        let until_ms = if lasts {
+        let until_ms = if is_active {
             None
         } else {
             Some(now_ms + millis(EVENT_FIRES_FOR))
@@ -102,20 +102,27 @@ impl RemoteConditions {
     }
 
     /// Replaces the conditions of a router with those that are active now. Returns how many were dropped to make room.
-    pub(super) fn replace(&mut self, source: &str, record: Vec<EventRecord>, now_ms: u64) -> u64 {
-        let stands: Vec<_> = record.iter().map(name).collect();
-        let theirs = self.kept.range_mut((source.to_owned(), String::new(), String::new())..);
-        let theirs = theirs.take_while(|(name, _)| name.0 == source);
-        for (_, known) in theirs.filter(|(name, _)| !stands.contains(name)) {
-            known.end();
+    pub(super) fn replace(&mut self, source: &str, records: Vec<EventRecord>, now_ms: u64) -> u64 {
+        let active: Vec<_> = records.iter().map(name).collect();
+        let from_source = self.kept.range_mut(first_name_of(source)..);
+        for (name, known) in from_source.take_while(|(name, _)| name.0 == source) {
+            if !active.contains(name) {
+                known.end();
+            }
         }
         self.away.remove(source);
-        record.into_iter().map(|record| self.keep(record, None, now_ms)).sum()
+        let mut dropped = 0;
+        for record in records {
+            dropped += self.keep(record, None, now_ms);
+        }
+        dropped
     }
 
     pub(super) fn set_location(&mut self, source: &str, at: RouterLocation, now_ms: u64) {
         match at {
-            RouterLocation::Here => _ = self.away.remove(source),
+            RouterLocation::Here => {
+                self.away.remove(source);
+            }
             RouterLocation::Away => {
                 let since_ms = *self.away.entry(source.to_owned()).or_insert(now_ms);
                 if now_ms.saturating_sub(since_ms) >= millis(AWAY_MAX) {
@@ -148,22 +155,23 @@ impl RemoteConditions {
         }
         // An alert that found no room would look resolved, so each kind keeps to its share.
         let share = GROUP_ABOVE.min(ACTIVE_MAX / by_kind.len().max(1));
-        let (mut active, were_grouped) = (Vec::new(), std::mem::take(&mut self.grouped));
+        let were_grouped = std::mem::take(&mut self.grouped);
+        let mut active = Vec::new();
         for (kind, mut conditions) in by_kind {
             // Ungrouping needs half as many routers, so that a fluctuating number does not switch back and forth.
-            let is_grouped = conditions.len() > if were_grouped.contains(kind) { share / 2 } else { share };
+            let ungrouped_max = if were_grouped.contains(kind) { share / 2 } else { share };
+            let is_grouped = conditions.len() > ungrouped_max;
             for known in &mut conditions {
-                if std::mem::replace(&mut known.has_alert, !is_grouped) && is_grouped {
+                if known.has_alert && is_grouped {
                     self.released.push(known.record.clone());
                 }
+                known.has_alert = !is_grouped;
             }
             let records = conditions.iter().map(|known| &known.record);
             if is_grouped {
                 self.grouped.insert(kind);
-                active.extend(group(
-                    records.clone(),
-                    records.map(|record| &record.source).collect::<BTreeSet<_>>().len(),
-                ));
+                let routers: BTreeSet<_> = records.clone().map(|record| &record.source).collect();
+                active.extend(group(records, routers.len()));
             } else {
                 active.extend(records.cloned());
             }
@@ -171,18 +179,20 @@ impl RemoteConditions {
         (active, std::mem::take(&mut self.released))
     }
 
+    /// Adds or updates a condition. Returns how many conditions were dropped to make room.
     fn keep(&mut self, record: EventRecord, until_ms: Option<u64>, now_ms: u64) -> u64 {
         let name = name(&record);
         if let Some(known) = self.kept.get_mut(&name) {
-            (known.record, known.until_ms) = (record, until_ms);
+            known.record = record;
+            known.until_ms = until_ms;
             return 0;
         }
-        let of_one = self.names_of(&name.0).len();
-        let fullness = self.kept.len();
-        let displaced = if of_one >= CONDITIONS_PER_ROUTER_MAX {
+        let router_count = self.names_of(&name.0).len();
+        let total_count = self.kept.len();
+        let displaced = if router_count >= CONDITIONS_PER_ROUTER_MAX {
             self.oldest(Some(&name.0))
-        } else if fullness >= CONDITIONS_MAX {
-            // The alert of a group does not depend on one router.
+        } else if total_count >= CONDITIONS_MAX {
+            // A grouped condition goes first, because the alert of a group does not depend on one router.
             let in_group = self
                 .kept
                 .iter()
@@ -192,7 +202,7 @@ impl RemoteConditions {
             None
         };
         self.release(displaced);
-        let dropped = fullness - self.kept.len();
+        let dropped = total_count - self.kept.len();
         self.order += 1;
         self.kept.insert(
             name,
@@ -208,15 +218,17 @@ impl RemoteConditions {
     }
 
     fn oldest(&self, source: Option<&str>) -> Option<Name> {
-        let of = self
+        let candidates = self
             .kept
             .iter()
             .filter(|(name, _)| source.is_none_or(|source| name.0 == source));
-        of.min_by_key(|(_, known)| known.order).map(|(name, _)| name.clone())
+        candidates
+            .min_by_key(|(_, known)| known.order)
+            .map(|(name, _)| name.clone())
     }
 
     fn names_of(&self, source: &str) -> Vec<Name> {
-        let later = self.kept.range((source.to_owned(), String::new(), String::new())..);
+        let later = self.kept.range(first_name_of(source)..);
         later
             .map(|(name, _)| name)
             .take_while(|name| name.0 == source)
@@ -234,14 +246,23 @@ impl RemoteConditions {
 }
 
 impl Condition {
+    /// Ends the condition as soon as its alert has fired for [`FIRING_MIN`].
     fn end(&mut self) {
-        let seen_ms = self.since_ms + millis(FIRING_MIN);
-        self.until_ms = Some(self.until_ms.map_or(seen_ms, |until_ms| until_ms.min(seen_ms)));
+        let earliest_end_ms = self.since_ms + millis(FIRING_MIN);
+        self.until_ms = Some(
+            self.until_ms
+                .map_or(earliest_end_ms, |until_ms| until_ms.min(earliest_end_ms)),
+        );
     }
 }
 
 fn name(record: &EventRecord) -> Name {
     (record.source.clone(), record.code.clone(), record.subject.clone())
+}
+
+/// The name that sorts before all conditions of `source`.
+fn first_name_of(source: &str) -> Name {
+    (source.to_owned(), String::new(), String::new())
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ impl PostError {
     }
 
     fn answered(status: StatusCode, text: String) -> Self {
-        // Operators can fix credentials and paths, so these alerts wait.
+        // After any other status the alerts wait, because an operator can correct credentials and paths.
         let rejected = matches!(
             status,
             StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY

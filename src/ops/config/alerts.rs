@@ -53,14 +53,13 @@ impl AlertsConfig {
     /// The default settings for an Alertmanager.
     #[must_use]
     pub fn to(to: Endpoint) -> Self {
-        let (prefix, severity, labels) = (String::new(), Severity::Warning, BTreeMap::new());
         Self {
             to,
-            prefix,
+            prefix: String::new(),
             ca: None,
             authorization_file: None,
-            severity,
-            labels,
+            severity: Severity::Warning,
+            labels: BTreeMap::new(),
         }
     }
 
@@ -80,7 +79,7 @@ impl AlertsFile {
     /// Validates the table. Returns the settings for each Alertmanager.
     pub fn resolve(self, problems: &mut Problems) -> Vec<AlertsConfig> {
         let severity = severity(self.severity.as_deref(), problems);
-        labels(&self.labels, problems);
+        check_labels(&self.labels, problems);
         let Some(url) = self.url.as_ref().filter(|url| !url.is_empty()) else {
             if self.ca.is_some()
                 || self.authorization_file.is_some()
@@ -110,7 +109,7 @@ impl AlertsFile {
     }
 
     fn resolve_one(&self, url: &str, severity: Severity, problems: &mut Problems) -> Option<AlertsConfig> {
-        let (to, prefix) = target(url, problems)?;
+        let (to, prefix) = split_url(url, problems)?;
         if to.scheme() == Scheme::Tls && self.ca.is_none() {
             problems.add(
                 "alerts.ca",
@@ -125,19 +124,13 @@ impl AlertsFile {
                 "write https:// in alerts.url",
             );
         }
-        let Self {
-            ca,
-            authorization_file,
-            labels,
-            ..
-        } = self.clone();
         Some(AlertsConfig {
             to,
             prefix,
-            ca,
-            authorization_file,
+            ca: self.ca.clone(),
+            authorization_file: self.authorization_file.clone(),
             severity,
-            labels,
+            labels: self.labels.clone(),
         })
     }
 }
@@ -154,7 +147,7 @@ fn severity(written: Option<&str>, problems: &mut Problems) -> Severity {
     })
 }
 
-fn labels(written: &BTreeMap<String, String>, problems: &mut Problems) {
+fn check_labels(written: &BTreeMap<String, String>, problems: &mut Problems) {
     if written.len() > LABELS_MAX {
         problems.add(
             "alerts.labels",
@@ -177,17 +170,17 @@ fn labels(written: &BTreeMap<String, String>, problems: &mut Problems) {
 }
 
 fn is_label(name: &str) -> bool {
-    let begins = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
-    begins && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    let begins_well = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    begins_well && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Splits a URL into the endpoint and the path prefix.
-fn target(url: &str, problems: &mut Problems) -> Option<(Endpoint, String)> {
-    let host = url.find("://").map_or(0, |at| at + 3);
-    let end = url[host..].find('/').map_or(url.len(), |at| host + at);
-    let prefix = url[end..].trim_end_matches('/');
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/-._~".contains(c);
-    if let Some(odd) = prefix.chars().find(|c| !plain(*c)) {
+fn split_url(url: &str, problems: &mut Problems) -> Option<(Endpoint, String)> {
+    let host_start = url.find("://").map_or(0, |at| at + 3);
+    let host_end = url[host_start..].find('/').map_or(url.len(), |at| host_start + at);
+    let prefix = url[host_end..].trim_end_matches('/');
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/-._~".contains(c);
+    if let Some(odd) = prefix.chars().find(|c| !is_allowed(*c)) {
         problems.add(
             "alerts.url",
             format!("has {odd:?} in its path"),
@@ -195,13 +188,13 @@ fn target(url: &str, problems: &mut Problems) -> Option<(Endpoint, String)> {
         );
         return None;
     }
-    match url[..end].parse() {
+    match url[..host_end].parse() {
         Ok(to) => Some((to, prefix.to_owned())),
         Err(why) => {
             problems.add(
                 "alerts.url",
-                // Not the path, and no password: either may be a secret.
-                format!("{:?} {why}", url[..end].rsplit('@').next().unwrap_or_default()),
+                // The message shows neither the path nor a password, because either may be a secret.
+                format!("{:?} {why}", url[..host_end].rsplit('@').next().unwrap_or_default()),
                 "as in url = \"http://127.0.0.1:9093\"",
             );
             None

@@ -42,13 +42,12 @@ impl Archive {
     /// Adds an event and returns `true`, unless it is known already. A reporter that got no answer sends an event
     /// again.
     pub fn add(&mut self, section: Section, record: EventRecord) -> bool {
-        let name = |record: &EventRecord| (record.source.clone(), record.instance, record.number);
-        let known = name(&record);
-        if self.of(section).any(|kept| name(kept) == known) {
+        if self.of(section).any(|kept| is_same_event(kept, &record)) {
             return false;
         }
-        let oldest = self.oldest_to_go(section, &record);
-        oldest.map(|at| self.kept.remove(at));
+        if let Some(position) = self.position_to_drop(section, &record) {
+            self.kept.remove(position);
+        }
         self.newest += 1;
         self.kept.push_back(Entry {
             arrival: self.newest,
@@ -82,32 +81,45 @@ impl Archive {
     }
 
     /// The position of the entry that must go before `new` can be added, if the section is full.
-    fn oldest_to_go(&self, section: Section, new: &EventRecord) -> Option<usize> {
-        let place = |goes: &dyn Fn(&EventRecord) -> bool| {
-            self.kept
-                .iter()
-                .position(|kept| kept.section == section && goes(&kept.record))
-        };
-        let of_the_most_frequent = |kind: fn(&EventRecord) -> &str| {
-            let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-            self.of(section)
-                .for_each(|kept| *counts.entry(kind(kept)).or_default() += 1);
-            let most = counts.values().max();
-            place(&|kept| counts.get(kind(kept)) == most)
-        };
+    fn position_to_drop(&self, section: Section, new: &EventRecord) -> Option<usize> {
         let count = self.of(section).count();
         match section {
-            Section::Earlier => (count >= EVENTS_KEPT_MAX).then(|| of_the_most_frequent(|kept| &kept.code))?,
+            Section::Earlier if count >= EVENTS_KEPT_MAX => self.oldest_of_most_frequent(section, |kept| &kept.code),
+            Section::Audit if count >= AUDIT_KEPT_MAX => self.oldest_of_most_frequent(section, action),
+            Section::Earlier | Section::Audit => None,
             Section::Reported => {
-                let of_one = |kept: &EventRecord| kept.source == new.source;
-                if self.of(section).filter(|kept| of_one(kept)).count() >= REPORTED_OF_ONE_MAX {
-                    return place(&of_one);
+                let count_of_source = self.of(section).filter(|kept| kept.source == new.source).count();
+                if count_of_source >= REPORTED_OF_ONE_MAX {
+                    self.oldest(section, |kept| kept.source == new.source)
+                } else if count >= REPORTED_KEPT_MAX {
+                    self.oldest(section, |_| true)
+                } else {
+                    None
                 }
-                (count >= REPORTED_KEPT_MAX).then(|| place(&|_| true))?
             }
-            Section::Audit => (count >= AUDIT_KEPT_MAX).then(|| of_the_most_frequent(action))?,
         }
     }
+
+    /// The position of the oldest entry of a section whose kind is the most frequent there.
+    fn oldest_of_most_frequent(&self, section: Section, kind_of: fn(&EventRecord) -> &str) -> Option<usize> {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        for kept in self.of(section) {
+            *counts.entry(kind_of(kept)).or_default() += 1;
+        }
+        let highest = counts.values().max();
+        self.oldest(section, |kept| counts.get(kind_of(kept)) == highest)
+    }
+
+    /// The position of the oldest entry of a section that matches.
+    fn oldest(&self, section: Section, matches: impl Fn(&EventRecord) -> bool) -> Option<usize> {
+        self.kept
+            .iter()
+            .position(|kept| kept.section == section && matches(&kept.record))
+    }
+}
+
+fn is_same_event(one: &EventRecord, other: &EventRecord) -> bool {
+    one.source == other.source && one.instance == other.instance && one.number == other.number
 }
 
 fn action(record: &EventRecord) -> &str {

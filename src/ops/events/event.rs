@@ -1,5 +1,5 @@
-//! The events of routers and controllers, with their messages and hints. `properties` has the rest, and the hints that
-//! several events share.
+//! The events of routers and controllers, with their messages and hints. `properties` derives the severity, subject and
+//! facts of an event, and has the hints that depend on its fields or that several events share.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use pilothouse_domain::text::{counted, routers_that};
 /// A condition that a controller found in a periodic check of its disk, clock, links or the other members.
 pub type Finding = Event;
 
-/// An event, or the start of a condition. `error` is its message, and `strum` what the operator should do.
-/// New kinds go to the end: programs may depend on the order of [`Kind`].
+/// An event, or the start of a condition. The attribute `error` is its message, and `strum(message)` is its hint, which
+/// says what the operator should do. New kinds go to the end, because programs may depend on the order of [`Kind`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::EnumDiscriminants, strum::EnumMessage)]
 #[strum_discriminants(
     name(Kind),
@@ -171,12 +171,13 @@ pub enum Event {
     #[strum(message = "see which routers hold another list: `pilothouse routers list`")]
     ListPublished {
         version: ListVersion,
-        /// Number of sessions, of which a router has several, and below of those without an acknowledgement.
+        /// Number of sessions, of which a router has several.
         routers: u64,
+        /// Number of sessions that have not acknowledged the list.
         behind: u64,
     },
 
-    // All below are conditions: see `Kind::is_condition`.
+    // Most events below are conditions. The table in `kinds` says which.
     /// A router uses an older source for its list than it should.
     #[error("fell back to {to}: {message}")]
     FellBack {
@@ -316,7 +317,7 @@ pub enum Event {
     )]
     RoutersLost { routers: usize, examples: String },
 
-    // Those below, up to `LeaderUnsteady`, have values that every check measures again: see `Nature::Measured`.
+    // The events from here to `LeaderUnsteady` have values that every check measures again: see `Nature::Measured`.
     /// Syncs of this controller's log are so slow that elections are at risk.
     #[error("the disk takes {sync_ms} ms for a sync, and elections may fail above {allowed_ms} ms")]
     #[strum(message = "move data_dir to a faster disk, or set raft.profile = \"far\" on every controller")]
@@ -494,7 +495,7 @@ pub enum Event {
     EpochsDiffer {
         controller: ControllerId,
         at: String,
-        /// Its epoch; `None`: it only says that this controller was removed.
+        /// The other controller's epoch; `None` if it only says that this controller was removed.
         theirs: Option<u32>,
         own: u32,
     },

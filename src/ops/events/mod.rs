@@ -104,7 +104,8 @@ impl Events {
             number
         };
         let Some(number) = number else {
-            return tracing::debug!(kind = kind.as_str(), "still so: {event}");
+            tracing::debug!(kind = kind.as_str(), "still so: {event}");
+            return;
         };
         self.log(&event);
         self.announce(number);
@@ -112,15 +113,15 @@ impl Events {
 
     /// Logs and keeps the end of a condition. Does nothing if the condition is not active.
     pub fn resolve(&self, kind: Kind, subject: &Subject) {
-        let over = {
+        let resolved = {
             let mut ring = self.ring.lock();
-            let over = ring.resolve(kind, subject, since_1970());
+            let resolved = ring.resolve(kind, subject, since_1970());
             self.metrics.lasting.of([kind.as_str()]).set(ring.count_active(kind));
-            over
+            resolved
         };
-        if let Some(over) = over {
-            tracing::info!(kind = kind.as_str(), "resolved: {}", over.event);
-            self.announce(over.number);
+        if let Some(resolved) = resolved {
+            tracing::info!(kind = kind.as_str(), "resolved: {}", resolved.event);
+            self.announce(resolved.number);
         }
     }
 
@@ -153,9 +154,10 @@ impl Events {
         self.newest.subscribe()
     }
 
-    /// Events that a client can cause at will, or a whole fleet at once, get one line per minute.
+    /// Logs an event. Events that a client can cause at will, or a whole fleet at once, get one line per minute.
     fn log(&self, event: &Event) {
-        let (kind, hint) = (event.kind().as_str(), event.hint());
+        let kind = event.kind().as_str();
+        let hint = event.hint();
         let throttled_as = match event {
             Event::EnrolmentRefused { reason, .. } => Some(*reason),
             Event::SessionSuperseded { .. } => Some(kind),
@@ -164,8 +166,11 @@ impl Events {
             _ => None,
         };
         let count = throttled_as.and_then(|key| self.log_throttle.allow(key));
+        if throttled_as.is_some() && count.is_none() {
+            tracing::debug!(kind, "{event}");
+            return;
+        }
         match event.severity() {
-            _ if throttled_as.is_some() && count.is_none() => tracing::debug!(kind, "{event}"),
             Severity::Info => tracing::info!(kind, hint, count, "{event}"),
             Severity::Warning => tracing::warn!(kind, hint, count, "{event}"),
             Severity::Error => tracing::error!(kind, hint, count, "{event}"),

@@ -4,6 +4,7 @@ use super::subject::Subject;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::text::counted;
 
+/// The words before the address of a list's sender; empty if only its address is known.
 pub(super) fn named(sender: &Subject) -> String {
     if let Subject::Address(_) = sender {
         String::new()
@@ -31,8 +32,10 @@ pub(super) fn acknowledged(routers: u64, behind: u64) -> String {
 }
 
 pub(super) fn in_use(held: Option<&str>) -> String {
-    let none = || "there is no list yet".to_owned();
-    held.map_or_else(none, |version| format!("the list stays in use (version {version})"))
+    match held {
+        Some(version) => format!("the list stays in use (version {version})"),
+        None => "there is no list yet".to_owned(),
+    }
 }
 
 pub(super) fn expiry(within: &str, over: bool) -> String {
@@ -44,8 +47,10 @@ pub(super) fn expiry(within: &str, over: bool) -> String {
 }
 
 pub(super) fn elsewhere(epoch: Option<u32>) -> String {
-    let without = || "without this controller, which is".to_owned();
-    epoch.map_or_else(without, |epoch| format!("in epoch {epoch}, this controller is"))
+    match epoch {
+        Some(epoch) => format!("in epoch {epoch}, this controller is"),
+        None => "without this controller, which is".to_owned(),
+    }
 }
 
 pub(super) fn unanswered(silent: &[ControllerId]) -> String {

@@ -26,7 +26,7 @@ impl Kind {
     #[doc(hidden)]
     #[must_use]
     pub fn is_of_a_service(code: &str) -> bool {
-        let all = [
+        let kinds = [
             Self::ServiceDown,
             Self::SeveralPrimaries,
             Self::NoReplica,
@@ -35,15 +35,15 @@ impl Kind {
             Self::RoutersCutOff,
             Self::AddressFailing,
         ];
-        all.map(Self::as_str).contains(&code)
+        kinds.map(Self::as_str).contains(&code)
     }
 
     /// Whether several controllers may report one condition of the kind with this name.
     #[doc(hidden)]
     #[must_use]
     pub fn is_of_the_cluster(code: &str) -> bool {
-        let mut all = <Self as strum::VariantArray>::VARIANTS.iter();
-        all.any(|kind| kind.as_str() == code && row(*kind).reporter == Reporter::Cluster)
+        let mut kinds = <Self as strum::VariantArray>::VARIANTS.iter();
+        kinds.any(|kind| kind.as_str() == code && row(*kind).reporter == Reporter::Cluster)
     }
 
     /// Whether it is a condition, which lasts until the process that raised it resolves it.
@@ -124,7 +124,7 @@ impl Event {
             | Self::ClientsRefused { at, .. }
             | Self::ServerUnresolved { address: at, .. }
             | Self::AlertsUndelivered { to: at, .. } => Subject::Address(at.clone()),
-            // The router name of a request with an unknown token is worth nothing.
+            // The router name in a request with an unknown token is unverified, so it does not become a subject.
             Self::EnrolmentRefused {
                 reason: UNKNOWN_TOKEN, ..
             } => Subject::Itself,
@@ -167,8 +167,8 @@ impl Event {
         }
     }
 
-    /// For an event that each controller notices: what distinguishes it from others of its kind and subject, by the same
-    /// number on all controllers.
+    /// A number that identifies an event that every controller notices, such as the term of a new leader. It is the
+    /// same on all controllers, and differs between the events of one kind and subject.
     pub(super) const fn occasion(&self) -> Option<u64> {
         match self {
             Self::LeaderChanged { term, .. } | Self::PrimaryChanged { term, .. } => Some(*term),
@@ -328,7 +328,8 @@ impl Event {
             Self::LeaderChanged { leader: controller, term, before: None } => facts![controller, term],
             Self::LeaderChanged { leader: controller, term, before: Some(before) } => facts![controller, term, before],
             Self::NoControllerReachable { after, known, held } => {
-                let (after_s, held) = (after.as_secs(), held.as_deref().unwrap_or("none"));
+                let after_s = after.as_secs();
+                let held = held.as_deref().unwrap_or("none");
                 facts![after_s, known, held]
             },
             Self::NoLeader { by, silent } => vec![("by", by.to_string()), ("silent", listed(silent))],

@@ -56,10 +56,11 @@ impl EventRecord {
             .map(|(name, value)| (name.to_owned(), value))
             .collect();
         let (instance, number) = match event.occasion() {
-            Some(occasion) => (
-                crc32c::crc32c(format!("{} {subject}", event.code()).as_bytes()).into(),
-                occasion,
-            ),
+            // All controllers must give this event the same identity, so that their reports merge.
+            Some(occasion) => {
+                let checksum = crc32c::crc32c(format!("{} {subject}", event.code()).as_bytes());
+                (checksum.into(), occasion)
+            }
             None => (instance, recorded.number),
         };
         let record = Self {
@@ -89,7 +90,8 @@ impl EventRecord {
         }
         self.facts.truncate(FACTS_MAX);
         for (name, value) in &mut self.facts {
-            (*name, *value) = (excerpt(name, NAME_CHARS_MAX), excerpt(value, NAME_CHARS_MAX));
+            *name = excerpt(name, NAME_CHARS_MAX);
+            *value = excerpt(value, NAME_CHARS_MAX);
         }
         self
     }

@@ -76,7 +76,7 @@ impl EventRing {
             .get_mut(&name)
             .filter(|before| event.repeats(&before.event))
         {
-            // It is no new event, but operators must see the current reason.
+            // This is no new event, but for these kinds operators must see the current reason.
             if matches!(
                 name.0,
                 Kind::ServiceDown
@@ -93,10 +93,10 @@ impl EventRing {
         let before = self.lasting.get(&name);
         // A changed message does not change the time at which the condition started.
         let began = before.map_or(at, |before| before.at);
-        let room = before.is_some() || self.lasting.len() < ACTIVE_CONDITIONS_MAX;
+        let has_room = before.is_some() || self.lasting.len() < ACTIVE_CONDITIONS_MAX;
         let kept = self.keep(Phase::Started, event, at);
         let number = kept.number;
-        if room {
+        if has_room {
             let lasting = NumberedEvent {
                 at: began,
                 ..kept.clone()
@@ -113,11 +113,10 @@ impl EventRing {
     }
 
     pub(super) fn after(&self, number: u64) -> Page {
-        let after = |kept: &&NumberedEvent| kept.number > number;
-        let events: Vec<_> = self.kept.iter().filter(after).cloned().collect();
-        let came = self.newest.saturating_sub(number);
+        let events: Vec<_> = self.kept.iter().filter(|kept| kept.number > number).cloned().collect();
+        let raised = self.newest.saturating_sub(number);
         Page {
-            dropped: came.saturating_sub(events.len() as u64),
+            dropped: raised.saturating_sub(events.len() as u64),
             events,
         }
     }
@@ -127,7 +126,11 @@ impl EventRing {
     }
 
     pub(super) fn count_active(&self, kind: Kind) -> i64 {
-        let count = self.lasting.keys().filter(|(lasts, _)| *lasts == kind).count();
+        let count = self
+            .lasting
+            .keys()
+            .filter(|(active_kind, _)| *active_kind == kind)
+            .count();
         i64::try_from(count).unwrap_or(i64::MAX)
     }
 
@@ -152,11 +155,11 @@ impl EventRing {
         for kept in &self.kept {
             *counts.entry(kept.event.kind()).or_default() += 1;
         }
-        let most = counts.values().max().copied();
+        let highest = counts.values().max().copied();
         let oldest = self
             .kept
             .iter()
-            .position(|kept| counts.get(&kept.event.kind()).copied() == most);
+            .position(|kept| counts.get(&kept.event.kind()).copied() == highest);
         if let Some(oldest) = oldest {
             self.kept.remove(oldest);
         }

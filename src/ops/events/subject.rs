@@ -16,7 +16,7 @@ pub enum Subject {
     Certificate(String),
     /// A named limit, such as `sessions`.
     Limit(&'static str),
-    /// The name of a service, or that and one of its addresses.
+    /// The name of a service, or `SERVICE at ADDRESS` for one of its servers.
     Service(String),
 }
 

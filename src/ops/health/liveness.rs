@@ -18,12 +18,13 @@ use crate::Check;
 pub const STUCK_AFTER: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// When the polled component last answered. Clones share this.
+/// When the polled component last answered. Clones share that time.
 #[derive(Debug, Clone)]
 pub struct Liveness {
     component: &'static str,
-    /// [`STUCK_AFTER`] and [`POLL_INTERVAL`], except in tests.
+    /// [`STUCK_AFTER`], except in tests.
     within: Duration,
+    /// [`POLL_INTERVAL`], except in tests.
     poll_interval: Duration,
     answered: Arc<Mutex<Instant>>,
 }

@@ -77,7 +77,8 @@ enum Leftovers {
     End,
 }
 
-/// Returns the end of what the command wrote to a pipe: its stderr, and what `stdout` directs there.
+/// Runs a command, and also returns the end of what it wrote to a pipe. Its stderr always goes to that pipe. `stdout`
+/// decides where its stdout goes.
 async fn capture(
     line: &str,
     within: Duration,
@@ -85,29 +86,31 @@ async fn capture(
     stdout: fn(&PipeWriter) -> std::io::Result<Stdio>,
     leftovers: Leftovers,
 ) -> (Result<(), CommandError>, String) {
-    let open = || {
-        let (reader, writer) = std::io::pipe()?;
-        let outputs = [stdout(&writer)?, writer.into()];
-        Ok((pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?, outputs))
-    };
-    let (mut reader, outputs) = match open() {
+    let (mut reader, outputs) = match open_pipe(stdout) {
         Ok(opened) => opened,
         Err(error) => return (Err(CommandError::Io(error)), String::new()),
     };
-    let (keep, kept) = watch::channel(Vec::new());
-    // It reads for as long as any process writes, which would otherwise get SIGPIPE.
+    let (tail_sender, tail) = watch::channel(Vec::new());
+    // The task reads for as long as any process writes, because that process would otherwise get SIGPIPE.
     let reading = tokio::spawn(async move {
         let mut piece = vec![0; 8 * OUTPUT_BYTES_MAX];
         while let Ok(length @ 1..) = reader.read(&mut piece).await {
-            keep.send_modify(|end| {
-                end.extend_from_slice(&piece[..length]);
-                end.drain(..end.len().saturating_sub(OUTPUT_BYTES_MAX));
+            tail_sender.send_modify(|tail| {
+                tail.extend_from_slice(&piece[..length]);
+                tail.drain(..tail.len().saturating_sub(OUTPUT_BYTES_MAX));
             });
         }
     });
     let ended = run_with(line, within, variables, outputs, leftovers).await;
     let _ = tokio::time::timeout(OUTPUT_TIMEOUT, reading).await;
-    (ended, String::from_utf8_lossy(&kept.borrow()).into_owned())
+    (ended, String::from_utf8_lossy(&tail.borrow()).into_owned())
+}
+
+/// Returns the reading end of a new pipe, and the stdout and stderr for a command.
+fn open_pipe(stdout: fn(&PipeWriter) -> std::io::Result<Stdio>) -> std::io::Result<(pipe::Receiver, [Stdio; 2])> {
+    let (reader, writer) = std::io::pipe()?;
+    let outputs = [stdout(&writer)?, writer.into()];
+    Ok((pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?, outputs))
 }
 
 async fn run_with(
@@ -125,19 +128,21 @@ async fn run_with(
     for name in ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"] {
         command.env_remove(name);
     }
-    // Its own process group, so that a signal to the daemon does not interrupt it.
+    // The command gets its own process group, so that a signal to the daemon does not interrupt it.
     command
         .stdin(Stdio::null())
         .stdout(stdout)
         .stderr(stderr)
         .process_group(0)
         .kill_on_drop(true);
-    // It blocks until the program is loaded.
+    // Spawning blocks until the program is loaded.
     let starting = tokio::task::spawn_blocking(move || command.spawn().map(|child| (Group(child.id()), child)));
     let (mut group, mut child) = starting.await.map_err(std::io::Error::from)??;
     match tokio::time::timeout(within, child.wait()).await {
         Ok(ended) => {
-            group.0.take_if(|_| leftovers == Leftovers::Stay);
+            if leftovers == Leftovers::Stay {
+                group.0 = None;
+            }
             match ended? {
                 status if status.success() => Ok(()),
                 status => Err(CommandError::Failed(status)),
@@ -145,14 +150,14 @@ async fn run_with(
         }
         Err(_) => {
             drop(group);
-            // The group may have reaped it.
+            // This fails if dropping the group has already reaped the child.
             let _ = child.kill().await;
             Err(CommandError::TooSlow(within))
         }
     }
 }
 
-/// The process group of a command. Dropping it kills the group.
+/// The process group of a command, by the id of its leader. Dropping it kills the group, unless the id is `None`.
 struct Group(Option<u32>);
 
 impl Drop for Group {

@@ -33,7 +33,8 @@ fn widened(limit: rlim_t) -> u64 {
     limit.into()
 }
 
-/// The number of open descriptors. Linux states it from 6.2 on; to list 10,000 of them takes milliseconds.
+/// The number of open descriptors. From Linux 6.2 on, it is the size of `/proc/self/fd`. Older kernels need a listing,
+/// which takes milliseconds for 10,000 descriptors.
 pub(crate) fn open() -> io::Result<u64> {
     match fs::metadata("/proc/self/fd")?.len() {
         0 => Ok(fs::read_dir("/proc/self/fd")?.count() as u64),

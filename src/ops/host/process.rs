@@ -15,7 +15,7 @@ use crate::{declared, scraped};
 
 const BUILD: Declared = declared!(Info[version] "pilothouse_build_info", "Version of this build");
 
-/// The source is the start of the process.
+/// The metrics that are read at each scrape. Their argument is the start of the process, in seconds since 1970.
 const PROCESS: &[Scraped<f64>] = scraped! {
     Counter "process_cpu_seconds_total", "User and system time spent in seconds" => |_| cpu_s();
     Gauge "pilothouse_runtime_tasks", "Async tasks that have not ended" => |_| of_runtime(RuntimeMetrics::num_alive_tasks);

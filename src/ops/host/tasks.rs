@@ -1,5 +1,6 @@
-//! Concurrent work with one type for all callers. The functions of `futures` and tokio that these stand for would be
-//! compiled again for each place that calls them, with more than a hundred functions each time.
+//! Runs futures concurrently, and blocking work on a thread. These functions box their arguments to save build time:
+//! the generic functions of `futures` and tokio would be compiled again for each caller, with more than a hundred
+//! functions each time.
 
 use std::any::Any;
 

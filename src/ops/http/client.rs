@@ -22,7 +22,7 @@ const GET_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
     body: Incoming,
-    /// The task of the connection, which ends with this value.
+    /// The task that drives the connection. Dropping the answer ends it.
     _connection: JoinSet<()>,
 }
 
@@ -56,12 +56,10 @@ pub async fn get(stream: impl ByteStream, host: &str, path: &str) -> io::Result<
         .header(HOST, host)
         .body(Full::default())
         .map_err(io::Error::other)?;
-    let answer = send(stream, request).await.map_err(explained)?;
+    let answer = send(stream, request).await.map_err(to_io_error)?;
     let status = answer.status.as_u16();
-    Ok((
-        status,
-        String::from_utf8_lossy(&answer.body(GET_BYTES_MAX).await?).into_owned(),
-    ))
+    let body = answer.body(GET_BYTES_MAX).await?;
+    Ok((status, String::from_utf8_lossy(&body).into_owned()))
 }
 
 /// Returns the status of `GET path`, and a future that reads the body, so that the server sees an orderly end.
@@ -82,16 +80,16 @@ pub async fn status<S: ByteStream>(
         )
         .header(http::header::CONNECTION, "close");
     let request = request.body(Full::default()).map_err(io::Error::other)?;
-    let answer = send(stream, request).await.map_err(explained)?;
+    let answer = send(stream, request).await.map_err(to_io_error)?;
     Ok((answer.status, answer.body(GET_BYTES_MAX)))
 }
 
-fn explained(error: hyper::Error) -> io::Error {
-    let broken = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
-    broken.map_or_else(
-        || io::Error::new(io::ErrorKind::InvalidData, "the response is not HTTP"),
-        |cause| io::Error::new(cause.kind(), cause.to_string()),
-    )
+/// Turns an error of hyper into the I/O error that caused it. Any other error means that the response is not HTTP.
+fn to_io_error(error: hyper::Error) -> io::Error {
+    match error.source().and_then(|cause| cause.downcast_ref::<io::Error>()) {
+        Some(cause) => io::Error::new(cause.kind(), cause.to_string()),
+        None => io::Error::new(io::ErrorKind::InvalidData, "the response is not HTTP"),
+    }
 }
 
 /// Posts JSON, and returns the status of the response.

@@ -6,7 +6,8 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// One task must both read and write it.
+/// A stream that cannot be read before something was written to it. One task must do both, because the first write
+/// wakes only its own task.
 pub(super) struct RequestFirst<S> {
     stream: S,
     has_written: bool,

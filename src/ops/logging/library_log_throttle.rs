@@ -13,27 +13,27 @@ use tracing_subscriber::layer::Context;
 
 use crate::LogThrottle;
 
-/// The call site of a warning. All records of the `log` crate share one, so the module that logged them is part of the
-/// key.
+/// The call site of a warning. All records of the `log` crate share one call site, so the module that logged them is
+/// part of the key.
 type CallSite = (Identifier, String);
 
 /// Drops a library's warning if the same call site logged within the last minute. Less severe records pass: an operator
 /// asked for them.
 #[derive(Debug, Default)]
 pub struct LibraryLogThrottle {
-    said: Mutex<HashMap<CallSite, LogThrottle>>,
+    throttles: Mutex<HashMap<CallSite, LogThrottle>>,
 }
 
 impl<S: Subscriber> Layer<S> for LibraryLogThrottle {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
-        let about = event.metadata();
-        if *about.level() > Level::WARN || about.target().starts_with("pilothouse") {
+        let metadata = event.metadata();
+        if *metadata.level() > Level::WARN || metadata.target().starts_with("pilothouse") {
             return true;
         }
-        let mut of = LogTarget::default();
-        event.record(&mut of);
-        let mut said = self.said.lock();
-        said.entry((about.callsite(), of.0)).or_default().allow()
+        let mut target = LogTarget::default();
+        event.record(&mut target);
+        let mut throttles = self.throttles.lock();
+        throttles.entry((metadata.callsite(), target.0)).or_default().allow()
     }
 }
 

@@ -32,7 +32,9 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Backlog {
+    /// The lines that wait to be written.
     text: Vec<u8>,
+    /// The newest lines, whether they were written or not.
     tail: VecDeque<u8>,
     /// Whether the thread is writing lines that it took from the queue.
     writing: bool,
@@ -91,12 +93,15 @@ pub fn flush() {
 /// The newest lines of the log.
 #[must_use]
 pub fn tail() -> String {
-    let text = |queue: &LogQueue| String::from_utf8_lossy(queue.shared.lock().tail.make_contiguous()).into_owned();
-    LOG.get().map(text).unwrap_or_default()
+    let Some(queue) = LOG.get() else {
+        return String::new();
+    };
+    let mut backlog = queue.shared.lock();
+    String::from_utf8_lossy(backlog.tail.make_contiguous()).into_owned()
 }
 
 impl Backlog {
-    fn keep(&mut self, line: &[u8]) {
+    fn add_to_tail(&mut self, line: &[u8]) {
         self.tail.extend(line);
         while self.tail.len() > TAIL_BYTES_MAX {
             let end = self
@@ -143,7 +148,7 @@ impl Shared {
 impl Write for LogQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut waiting = self.shared.lock();
-        waiting.keep(line);
+        waiting.add_to_tail(line);
         if waiting.text.len() + line.len() <= WAITING_BYTES_MAX {
             // A message may have line breaks of its own.
             for part in line.split_inclusive(|byte| *byte == b'\n') {
@@ -214,7 +219,7 @@ mod tests {
     #[test]
     fn the_tail_has_the_newest_whole_lines_within_its_limit() {
         let mut waiting = Backlog::default();
-        (0..30_000).for_each(|number| waiting.keep(format!("line {number}\n").as_bytes()));
+        (0..30_000).for_each(|number| waiting.add_to_tail(format!("line {number}\n").as_bytes()));
         let tail = waiting.tail.make_contiguous();
         assert!(tail.starts_with(b"line ") && tail.ends_with(b"line 29999\n"));
         assert!((TAIL_BYTES_MAX - 11..=TAIL_BYTES_MAX).contains(&tail.len()));

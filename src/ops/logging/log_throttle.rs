@@ -33,10 +33,10 @@ impl LogThrottle {
     /// Whether the line may be written now. If so, the next minute begins.
     #[must_use]
     pub fn allow(&self) -> bool {
-        self.at(now_ms())
+        self.allow_at(now_ms())
     }
 
-    fn at(&self, now_ms: u64) -> bool {
+    fn allow_at(&self, now_ms: u64) -> bool {
         let last = self.last_ms.load(Ordering::Relaxed);
         (last == 0 || now_ms.saturating_sub(last) >= EVERY_MS)
             && self
@@ -64,17 +64,18 @@ impl KeyedLogThrottle {
     /// If the line may be written now, returns how many lines it stands for: itself, and those left out before it.
     #[must_use]
     pub fn allow(&self, kind: &'static str) -> Option<u64> {
-        self.at(kind, now_ms())
+        self.allow_at(kind, now_ms())
     }
 
-    fn at(&self, kind: &'static str, now_ms: u64) -> Option<u64> {
+    fn allow_at(&self, kind: &'static str, now_ms: u64) -> Option<u64> {
         let mut kinds = self.kinds.lock();
         let (throttle, count) = kinds.entry(kind).or_default();
         *count += 1;
-        throttle.at(now_ms).then(|| std::mem::take(count))
+        throttle.allow_at(now_ms).then(|| std::mem::take(count))
     }
 }
 
+/// The time since [`BEGAN`]. It is never 0, which stands for no line.
 fn now_ms() -> u64 {
     millis(BEGAN.elapsed()).saturating_add(1)
 }
@@ -86,14 +87,15 @@ mod tests {
     #[test]
     fn allows_one_line_per_minute() {
         let seldom = LogThrottle::new();
-        let said = [1, 2, 60_000, 60_001, 60_002, 200_000].map(|now_ms| seldom.at(now_ms));
+        let said = [1, 2, 60_000, 60_001, 60_002, 200_000].map(|now_ms| seldom.allow_at(now_ms));
         assert_eq!(said, [true, false, false, true, false, true]);
     }
 
     #[test]
     fn limits_and_counts_each_kind_separately() {
         let throttle = KeyedLogThrottle::new();
-        let counts = [("a", 1), ("a", 2), ("b", 3), ("a", 4), ("a", 60_001)].map(|(kind, ms)| throttle.at(kind, ms));
+        let counts =
+            [("a", 1), ("a", 2), ("b", 3), ("a", 4), ("a", 60_001)].map(|(kind, ms)| throttle.allow_at(kind, ms));
         assert_eq!(counts, [Some(1), None, Some(1), None, Some(3)]);
     }
 }

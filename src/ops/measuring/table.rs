@@ -19,7 +19,7 @@ pub use super::latency::Latency as Histogram;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Declared {
-    /// As it is served: that of a counter ends with `_total`, that of a histogram with `_seconds`.
+    /// The name as it is served. A counter's name ends with `_total`, and a histogram's with `_seconds`.
     pub name: &'static str,
     pub kind: Type,
     pub labels: &'static [&'static str],
@@ -27,7 +27,7 @@ pub struct Declared {
 }
 
 impl Declared {
-    /// The library appends the suffix itself.
+    /// The name without its suffix, which the metrics library appends itself.
     pub fn stem(&self) -> &'static str {
         let suffix = match self.kind {
             Type::Counter => "_total",
@@ -175,7 +175,7 @@ pub enum Reading {
     Absent,
     Whole(u64),
     Fraction(f64),
-    /// The values of the labels, and that of the metric.
+    /// For each series, the values of its labels and its own value.
     Series(Vec<(Vec<String>, u64)>),
 }
 
@@ -199,12 +199,14 @@ impl From<Option<f64>> for Reading {
 
 impl Reading {
     pub fn series<L: ToString, const N: usize>(all: impl IntoIterator<Item = ([L; N], u64)>) -> Self {
-        let texts = |(labels, value): ([L; N], u64)| (labels.iter().map(L::to_string).collect(), value);
-        let all: Vec<_> = all.into_iter().map(texts).collect();
-        if all.is_empty() {
+        let series: Vec<_> = all
+            .into_iter()
+            .map(|(labels, value)| (labels.iter().map(L::to_string).collect(), value))
+            .collect();
+        if series.is_empty() {
             Self::Absent
         } else {
-            Self::Series(all)
+            Self::Series(series)
         }
     }
 

@@ -144,7 +144,8 @@ impl ServiceManager {
         }
     }
 
-    /// For a successor, which the service manager does not listen to before it is ready.
+    /// Sends nothing before the daemon is ready. It is for the successor of an upgrade, to which the service manager
+    /// does not listen until then.
     #[doc(hidden)]
     #[must_use]
     pub const fn silent_at_start(mut self) -> Self {
@@ -152,7 +153,8 @@ impl ServiceManager {
         self
     }
 
-    /// Makes another process the service's main one. The sign of life gives it a whole interval for its first.
+    /// Makes another process the main process of the service. It also sends a sign of life, so that the successor has a
+    /// whole watchdog interval for its first.
     #[doc(hidden)]
     pub async fn hand_over(&self, successor: u32) {
         self.send(&[NotifyState::Watchdog, NotifyState::MainPid(successor)])
@@ -186,12 +188,12 @@ impl ServiceManager {
     }
 
     async fn watch(self, status: oneshot::Receiver<ServiceStatus>, stop: CancellationToken, end: CancellationToken) {
-        let serves = tokio::select! {
+        let ready_status = tokio::select! {
             () = stop.cancelled() => None,
             () = end.cancelled() => None,
-            serves = self.start(status) => serves,
+            ready_status = self.start(status) => ready_status,
         };
-        if let Some(status) = &serves {
+        if let Some(status) = &ready_status {
             tokio::select! {
                 () = stop.cancelled() => {}
                 () = end.cancelled() => {}
@@ -200,14 +202,15 @@ impl ServiceManager {
         }
         self.send(&[NotifyState::Stopping, NotifyState::Status("stopping")])
             .await;
-        if let Some(status) = &serves {
+        if let Some(status) = &ready_status {
             end.run_until_cancelled(self.send_watchdog(status)).await;
         }
     }
 
     /// Asks for time until the daemon is ready. Returns `None` if it ended first.
     async fn start(&self, mut status: oneshot::Receiver<ServiceStatus>) -> Option<ServiceStatus> {
-        let (began, mut ticks) = (Instant::now(), ticks(self.intervals.extend_interval));
+        let began = Instant::now();
+        let mut ticks = ticks(self.intervals.extend_interval);
         loop {
             tokio::select! {
                 status = &mut status => return status.ok(),
@@ -222,18 +225,18 @@ impl ServiceManager {
     async fn serve(&self, status: &ServiceStatus) {
         let mut last = (status.status)();
         self.send(&[NotifyState::Ready, NotifyState::Status(&last)]).await;
-        let follow = async {
+        let send_changes = async {
             let mut ticks = ticks(self.intervals.status_interval);
             loop {
                 ticks.tick().await;
-                let now = (status.status)();
-                if now != last {
-                    last = now;
+                let line = (status.status)();
+                if line != last {
+                    last = line;
                     self.send(&[NotifyState::Status(&last)]).await;
                 }
             }
         };
-        tokio::join!(follow, self.send_watchdog(status));
+        tokio::join!(send_changes, self.send_watchdog(status));
     }
 
     /// Sends watchdog notifications while the daemon is alive. Never returns.

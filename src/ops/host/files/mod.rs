@@ -48,12 +48,12 @@ pub fn make_private(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a missing directory for its owner alone, and missing parents as usual. Their names are synced: otherwise a
-/// loss of power takes all files in them, even synced ones.
+/// Creates a missing directory for its owner alone, and missing parents with the usual mode. The new directory entries
+/// are synced, because a loss of power could otherwise take all files in them, even synced files.
 pub fn create_durably(path: &Path) -> io::Result<()> {
     let missing = path
         .ancestors()
-        .take_while(|one| one.file_name().is_some() && !one.exists())
+        .take_while(|ancestor| ancestor.file_name().is_some() && !ancestor.exists())
         .count();
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
@@ -65,7 +65,7 @@ pub fn create_durably(path: &Path) -> io::Result<()> {
 /// Gives a file that root has created at `path` to the owner of its directory, whose daemon must still read it.
 #[doc(hidden)]
 pub fn inherit_owner(file: &File, path: &Path) {
-    // That user may have planted a link to another file.
+    // The owner of the directory may have planted a link to another file, which must not be given away.
     if nix::unistd::geteuid().is_root()
         && let Ok(directory) = fs::metadata(path.with_file_name("."))
         && directory.uid() != 0
@@ -79,7 +79,7 @@ pub fn inherit_owner(file: &File, path: &Path) {
 
 /// Makes the directory entry of `path` durable.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
-    // Unlike its parent, this is never an empty path.
+    // `with_file_name(".")` is never an empty path, which the parent of a relative name would be.
     File::open(path.with_file_name("."))?.sync_all()
 }
 
@@ -93,9 +93,11 @@ pub struct RenameError {
 
 /// Renames a synced file and syncs its directory. After a crash, `to` has either its old content or the new one.
 pub fn rename_durably(from: &Path, to: &Path) -> Result<(), RenameError> {
-    let failed = |doing| move |why| RenameError { doing, why };
-    fs::rename(from, to).map_err(failed("replace"))?;
-    sync_parent(to).map_err(failed("sync the directory of"))
+    fs::rename(from, to).map_err(|why| RenameError { doing: "replace", why })?;
+    sync_parent(to).map_err(|why| RenameError {
+        doing: "sync the directory of",
+        why,
+    })
 }
 
 /// A temporary file that is to replace `path`. Dropping it deletes the temporary file, which may contain secrets.
@@ -152,7 +154,8 @@ pub fn lock_holder(path: &Path) -> Option<String> {
     Some(text.trim().to_owned()).filter(|text| !text.is_empty())
 }
 
-/// Listens on a Unix socket with these permissions. Replaces one that a dead process left behind, but not one in use.
+/// Listens on a Unix socket with these permissions. Replaces a socket that a dead process left behind, but not a socket
+/// in use.
 ///
 /// # Errors
 /// [`io::ErrorKind::AddrInUse`] if another process listens there, [`io::ErrorKind::AlreadyExists`] if the path is no
@@ -164,22 +167,23 @@ pub async fn listen_on_socket(path: &Path, mode: u32) -> io::Result<UnixListener
             "the path exists and is not a socket",
         ));
     }
-    match UnixStream::connect(path).await {
-        // The queue of a process that accepts no connections is full, which ends the attempt with this error.
-        Err(error) if error.kind() != io::ErrorKind::WouldBlock => {}
-        _ => {
-            return Err(io::Error::new(
-                io::ErrorKind::AddrInUse,
-                "another process listens there",
-            ));
-        }
+    let is_in_use = match UnixStream::connect(path).await {
+        Ok(_) => true,
+        // A process listens but accepts no connections, so its queue is full.
+        Err(error) => error.kind() == io::ErrorKind::WouldBlock,
+    };
+    if is_in_use {
+        return Err(io::Error::new(
+            io::ErrorKind::AddrInUse,
+            "another process listens there",
+        ));
     }
     // Created under a temporary name, so that the socket never appears under its own name without its permissions.
-    let made = path.with_extension(format!("new-{}", std::process::id()));
-    let _ = fs::remove_file(&made);
-    let listener = UnixListener::bind(&made)?;
-    fs::set_permissions(&made, fs::Permissions::from_mode(mode))?;
-    fs::rename(&made, path)?;
+    let temporary = path.with_extension(format!("new-{}", std::process::id()));
+    let _ = fs::remove_file(&temporary);
+    let listener = UnixListener::bind(&temporary)?;
+    fs::set_permissions(&temporary, fs::Permissions::from_mode(mode))?;
+    fs::rename(&temporary, path)?;
     Ok(listener)
 }
 

@@ -9,15 +9,16 @@ use nix::unistd::geteuid;
 
 use super::{RenameError, open_regular, rename_durably};
 
-/// As many as the kernel follows.
+/// Most symbolic links that are followed, as in the kernel.
 const LINKS_MAX: usize = 40;
 /// Most processes that write the same file at once.
 const WRITERS_MAX: usize = 64;
 const ENDING: &str = ".pilothouse-part";
 
-/// A file that takes the place of another once it is complete. Dropping it before deletes it.
+/// A temporary file that replaces another file once it is complete. Dropping it earlier deletes it.
 ///
-/// It is locked while it is written. So two writers never share one, and the next writer removes that of a killed one.
+/// It is locked while it is written. So two writers never share a temporary file, and the next writer removes the file
+/// of a writer that was killed.
 #[derive(Debug)]
 pub struct NewFile {
     file: File,
@@ -42,7 +43,7 @@ impl NewFile {
                 .mode(mode)
                 .open(&temporary)
             {
-                Ok(file) if holds(&file, &temporary) => {
+                Ok(file) if try_claim(&file, &temporary) => {
                     return Ok(Self {
                         file,
                         temporary,
@@ -66,14 +67,16 @@ impl NewFile {
 
     /// Removes a temporary file unless a process writes it.
     fn remove_abandoned(temporary: &Path) {
-        if let Some(_held) = open_regular(temporary).ok().filter(|file| holds(file, temporary)) {
+        if let Some(_held) = open_regular(temporary).ok().filter(|file| try_claim(file, temporary)) {
             let _ = fs::remove_file(temporary);
         }
     }
 
-    /// Gives it the owner of the file that it replaces, so that a daemon can still read a file that root replaced.
+    /// Gives the new file the owner of the file that it replaces, so that a daemon can still read a file that root
+    /// replaced.
     pub fn keep_owner(&self) -> io::Result<()> {
-        let (Ok(old), new) = (fs::metadata(&self.target), self.file.metadata()?) else {
+        let new = self.file.metadata()?;
+        let Ok(old) = fs::metadata(&self.target) else {
             return Ok(());
         };
         if (old.uid(), old.gid()) == (new.uid(), new.gid()) {
@@ -86,7 +89,7 @@ impl NewFile {
         &self.file
     }
 
-    /// Where it is until [`NewFile::commit`].
+    /// The path of the new file until [`NewFile::commit`].
     pub fn temporary(&self) -> &Path {
         &self.temporary
     }
@@ -111,15 +114,19 @@ impl Drop for NewFile {
     }
 }
 
-/// Locks a file, and returns whether it is this process's to use. A file system without locks has no other writers.
-fn holds(file: &File, path: &Path) -> bool {
+/// Locks a file, and returns whether this process may use it: no other process has locked it, and it is still at
+/// `path`. On a file system without locks, other writers are assumed not to exist.
+fn try_claim(file: &File, path: &Path) -> bool {
     !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) && is_at(file, path)
 }
 
+/// Whether `path` names the open file itself, and not another file or a link.
 pub(super) fn is_at(file: &File, path: &Path) -> bool {
-    let identity = |found: fs::Metadata| (found.dev(), found.ino());
-    let named = fs::symlink_metadata(path).map(identity);
-    named.is_ok_and(|named| file.metadata().map(identity).is_ok_and(|open| open == named))
+    let Ok(named) = fs::symlink_metadata(path) else {
+        return false;
+    };
+    file.metadata()
+        .is_ok_and(|open| open.dev() == named.dev() && open.ino() == named.ino())
 }
 
 /// The path of the regular file that `path` leads to, or where it would be created.
@@ -128,7 +135,9 @@ pub(super) fn is_at(file: &File, path: &Path) -> bool {
 /// [`ErrorKind::InvalidInput`] for a directory, pipe, socket or device, and for a loop of links.
 /// [`ErrorKind::PermissionDenied`] for another user's link to a file that is not theirs: it may be a trap.
 pub fn replaceable(path: &Path) -> io::Result<PathBuf> {
-    let (mut path, owner) = (path.to_path_buf(), fs::metadata(path).ok().map(|target| target.uid()));
+    let target_owner = fs::metadata(path).ok().map(|target| target.uid());
+    let trusted_owners = [Some(0), Some(geteuid().as_raw()), target_owner];
+    let mut path = path.to_path_buf();
     for _ in 0..LINKS_MAX {
         let found = match fs::symlink_metadata(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(path),
@@ -136,9 +145,11 @@ pub fn replaceable(path: &Path) -> io::Result<PathBuf> {
         };
         if found.is_file() {
             return Ok(path);
-        } else if !found.is_symlink() {
+        }
+        if !found.is_symlink() {
             return Err(io::Error::new(ErrorKind::InvalidInput, "it is not a regular file"));
-        } else if ![Some(0), Some(geteuid().as_raw()), owner].contains(&Some(found.uid())) {
+        }
+        if !trusted_owners.contains(&Some(found.uid())) {
             let reason = "it is a link of another user: name the file itself";
             return Err(io::Error::new(ErrorKind::PermissionDenied, reason));
         }

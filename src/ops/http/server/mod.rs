@@ -159,8 +159,9 @@ impl Server {
 
     /// The stream is boxed, so that hyper's server is compiled once for all kinds of streams.
     fn spawn(&self, caller: Caller, stream: Box<dyn ByteStream>, slot: OwnedSemaphorePermit) {
-        let (app, stop, timeouts) = (self.app.clone(), self.stop.clone(), self.timeouts);
-        let app = app.layer(axum::Extension(caller));
+        let app = self.app.clone().layer(axum::Extension(caller));
+        let stop = self.stop.clone();
+        let timeouts = self.timeouts;
         self.connections.spawn(async move {
             let _slot = slot;
             let mut builder = auto::Builder::new(TokioExecutor::new()).http1_only();

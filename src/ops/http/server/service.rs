@@ -33,16 +33,18 @@ pub struct HttpService {
 }
 
 impl HttpService {
-    /// Builds the router. `request` is the timeout of each request.
-    pub(super) fn into_router(self, request: Duration) -> Router {
-        let (registry, alive, checks): (_, _, Arc<[Check]>) = (self.registry, self.alive, self.checks.into());
+    /// Builds the router. `timeout` applies to each request.
+    pub(super) fn into_router(self, timeout: Duration) -> Router {
+        let checks: Arc<[Check]> = self.checks.into();
         Router::new()
-            .route("/livez", get(livez).with_state(alive))
+            .route("/livez", get(livez).with_state(self.alive))
             .route("/readyz", get(readyz).with_state(checks))
-            .route("/metrics", get(metrics).with_state(registry))
+            .route("/metrics", get(metrics).with_state(self.registry))
             .merge(self.routes)
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
-            .layer(middleware::from_fn(move |asked, next| within(request, asked, next)))
+            .layer(middleware::from_fn(move |request, next| {
+                answer_within(timeout, request, next)
+            }))
     }
 }
 
@@ -82,12 +84,16 @@ async fn readyz(State(checks): State<Arc<[Check]>>, RawQuery(query): RawQuery) -
 /// The quality that `Accept` or `Accept-Encoding` gives to a name; 0 if the name is absent.
 fn quality(accept: &str, name: &str) -> f32 {
     let ranges = accept.split(',').filter(|range| range.trim().starts_with(name));
-    let stated = |range: &str| {
-        range
-            .split(';')
-            .find_map(|part| part.trim().strip_prefix("q=")?.parse().ok())
-    };
-    ranges.map(|range| stated(range).unwrap_or(1.0)).fold(0.0, f32::max)
+    ranges
+        .map(|range| stated_quality(range).unwrap_or(1.0))
+        .fold(0.0, f32::max)
+}
+
+/// The parameter `q` of one item of such a header, as in `gzip;q=0.5`.
+fn stated_quality(range: &str) -> Option<f32> {
+    range
+        .split(';')
+        .find_map(|part| part.trim().strip_prefix("q=")?.parse().ok())
 }
 
 /// Whether a scraper names OpenMetrics in `Accept`, with no lower quality than the classic text format.
@@ -139,7 +145,7 @@ async fn metrics(State(registry): State<Arc<Registry>>, headers: HeaderMap) -> R
     }
 }
 
-async fn within(deadline: Duration, request: Request, next: Next) -> Response {
+async fn answer_within(deadline: Duration, request: Request, next: Next) -> Response {
     tokio::time::timeout(deadline, next.run(request))
         .await
         .unwrap_or_else(|_| (StatusCode::SERVICE_UNAVAILABLE, "not answered in time\n").into_response())
