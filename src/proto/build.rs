@@ -9,7 +9,8 @@ const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet a
     admin.v1.NotAsked router.v1.ReportedEvent router.v1.Fact router.v1.Diagnosis router.v1.Candidate \
     router.v1.Service admin.v1.RouterCertificate admin.v1.ServiceStatus admin.v1.AddressStatus \
     router.v1.ForwardedAddress admin.v1.Definition admin.v1.StoredCheck admin.v1.AddressTrial";
-/// Messages that a release could hash, and those in them. prost stops deriving that once a repeated message is added.
+/// Messages that implemented `Hash` in a release, and the messages nested in them. prost stops deriving `Hash` once a
+/// repeated message is added, so it is derived here.
 const AS_KEYS: &str = "router.v1.Hello router.v1.Outputs router.v1.ReportedEvent relay.v1.LiveSession \
     router.v1.Forwarding";
 /// Calls that were added after a release, by package. Servers that were written against that release must still compile.
@@ -114,25 +115,20 @@ fn schema(message: MessageDescriptor) -> String {
         "pilothouse.relay.v1" => "RELAYED_ELEMENTS_MAX",
         _ => "ELEMENTS_MAX",
     };
-    let path = |message: &MessageDescriptor| {
-        message
-            .full_name()
-            .replacen("pilothouse", "crate", 1)
-            .replace('.', "::")
-    };
-    let arms = message.fields().filter(|field| !field.is_map()).filter_map(|field| {
+    let name = rust_path(&message);
+    let mut arms = String::new();
+    for field in message.fields().filter(|field| !field.is_map()) {
         let nested = match field.kind() {
-            Kind::Message(inner) => format!("Some(<{} as Schema>::field)", path(&inner)),
+            Kind::Message(inner) => format!("Some(<{} as Schema>::field)", rust_path(&inner)),
             Kind::String | Kind::Bytes if field.is_list() => "None".to_owned(),
-            _ => return None,
+            _ => continue,
         };
-        Some(format!(
+        arms += &format!(
             "{} => Field {{ is_counted: {}, nested: {nested} }},\n",
             field.number(),
             field.is_list()
-        ))
-    });
-    let (name, arms) = (path(&message), arms.collect::<String>());
+        );
+    }
     format!(
         "impl Schema for {name} {{
             const LIMIT: usize = {limit};
@@ -141,6 +137,14 @@ fn schema(message: MessageDescriptor) -> String {
             }}
         }}\n"
     )
+}
+
+/// The path of a message's generated type.
+fn rust_path(message: &MessageDescriptor) -> String {
+    message
+        .full_name()
+        .replacen("pilothouse", "crate", 1)
+        .replace('.', "::")
 }
 
 fn prost_bytes(descriptors: &impl prost::Message) -> Vec<u8> {

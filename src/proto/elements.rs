@@ -11,9 +11,9 @@ use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 /// Most elements in a message, at all depths together. A full batch of registrations has 2,560, and the largest header
 /// of a snapshot about 3,000.
 pub const ELEMENTS_MAX: usize = 8_192;
-/// The same for `relay.proto`, whose messages list routers.
+/// Most elements in a message of `relay.proto`, whose messages list routers.
 pub const RELAYED_ELEMENTS_MAX: usize = 65_536;
-/// A key and a length.
+/// The smallest element on the wire: one byte for its key, and one for its length.
 const ELEMENT_BYTES_MIN: usize = 2;
 
 /// The structure of a message. `build.rs` implements it for all generated ones.
@@ -57,7 +57,7 @@ pub fn check<M: Schema>(bytes: &[u8]) -> Result<(), CountError> {
     count(bytes, M::field, &mut 0, M::LIMIT)
 }
 
-/// No message contains its own type, so the schema limits the recursion.
+/// Adds the elements of a message to `counted`. No message contains its own type, so the schema limits the recursion.
 fn count(mut bytes: &[u8], fields: fn(u32) -> Field, counted: &mut usize, limit: usize) -> Result<(), CountError> {
     // Malformed bytes are not left to prost: it decodes a field that overruns its message before it notices that.
     let malformed = |_| CountError::Malformed;
