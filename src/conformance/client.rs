@@ -35,7 +35,7 @@ impl Outgoing {
         self.0.try_send(RouterMessage { kind: Some(kind) }).is_ok()
     }
 
-    /// The same, but waits while the controller reads too slowly. The caller sets the deadline.
+    /// As [`Outgoing::send`], but waits while the controller reads too slowly. The caller sets the deadline.
     pub async fn send_patiently(&self, kind: FromRouter) -> bool {
         self.0.send(RouterMessage { kind: Some(kind) }).await.is_ok()
     }
@@ -47,8 +47,9 @@ impl FakeRouter {
     /// # Errors
     /// The status with which the controller or the connection refuses the call.
     pub async fn open(channel: Channel, hello: Option<Hello>) -> Result<Self, Status> {
-        let (outgoing, messages) = mpsc::channel(MESSAGES_MAX);
-        let (mut client, outgoing) = (RouterControlClient::new(channel), Outgoing(outgoing));
+        let (sender, messages) = mpsc::channel(MESSAGES_MAX);
+        let outgoing = Outgoing(sender);
+        let mut client = RouterControlClient::new(channel);
         if let Some(hello) = hello {
             outgoing.send(FromRouter::Hello(hello));
         }

@@ -15,6 +15,7 @@ use super::identities::{Identities, Signature};
 use super::lists::{CLUSTER, Draft, FIRST_EPOCH, Offer};
 use super::report::CaseFailure;
 use super::server::{Connection, ControllerSlot, Event, FakeController, ReservedAddress, Service, accept_registration};
+use crate::report::failed;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
@@ -81,7 +82,7 @@ pub(super) struct Harness {
     pub(super) endpoint: Endpoint,
     pub(super) controller: FakeController,
     events: mpsc::Receiver<Event>,
-    /// For further controllers. It also keeps the queue open.
+    /// The service for further controllers. It also keeps the queue of events open.
     service: Service,
     pub(super) sessions: BTreeMap<u64, Session>,
     pub(super) answers: BTreeMap<u64, Answer>,
@@ -198,19 +199,49 @@ impl Harness {
         }
     }
 
+    /// Whether a session has ended, or is no longer remembered.
+    pub(super) fn has_ended(&self, session: u64) -> bool {
+        self.sessions
+            .get(&session)
+            .is_none_or(|session| session.ended.is_some())
+    }
+
+    /// Number of heartbeats that a session has received; 0 if it is no longer remembered.
+    pub(super) fn beats(&self, session: u64) -> u64 {
+        self.sessions.get(&session).map_or(0, |session| session.beats)
+    }
+
+    /// Handles events until `holds` is true, or until the timeout. Returns whether it became true.
+    pub(super) async fn wait_until(&mut self, within: Duration, holds: impl Fn(&Self) -> bool) -> bool {
+        self.wait(within, |harness| holds(harness).then_some(()))
+            .await
+            .is_some()
+    }
+
+    /// Handles events for this long.
+    pub(super) async fn pause(&mut self, duration: Duration) {
+        self.wait_until(duration, |_| false).await;
+    }
+
+    /// Waits for any session with a higher number than `before`, and returns the number of the newest.
+    pub(super) async fn wait_for_session_after(&mut self, before: u64) -> Result<u64, CaseFailure> {
+        let within = self.settings.timeout;
+        if !self.wait_until(within, |harness| harness.newest() > before).await {
+            return Err(failed(format!("it did not come back within {} s", within.as_secs())));
+        }
+        Ok(self.newest())
+    }
+
     /// The newest open session with a controller that behaves properly.
     pub(super) fn session_at(&self, slot: ControllerSlot) -> Option<u64> {
-        let open = |session: &Session| {
+        let mut newest_first = self.sessions.iter().rev();
+        let found = newest_first.find(|(_, session)| {
             session.slot == slot
                 && session.ended.is_none()
                 && session.connection.is_some()
                 && session.behaviour == Behaviour::Proper
-        };
-        self.sessions
-            .iter()
-            .rev()
-            .find(|(_, session)| open(session))
-            .map(|(number, _)| *number)
+        });
+        found.map(|(number, _)| *number)
     }
 
     /// The number of the newest session, open or not; 0 if there was none.
@@ -225,7 +256,7 @@ impl Harness {
         self.tell(session, Kind::Update(update)).then_some(self.last_nonce)
     }
 
-    /// Returns whether the session took the message.
+    /// Sends a message, and returns whether the session took it.
     pub(super) fn tell(&self, session: u64, message: Kind) -> bool {
         let connection = self.sessions.get(&session).and_then(|one| one.connection.as_ref());
         connection.is_some_and(|connection| connection.send(message))
@@ -262,7 +293,8 @@ impl Harness {
             FromRouter::Heartbeat(heartbeat) => {
                 if let Some(session) = self.sessions.get_mut(&session) {
                     session.beats += 1;
-                    (session.held, session.outputs) = (heartbeat.held, heartbeat.outputs);
+                    session.held = heartbeat.held;
+                    session.outputs = heartbeat.outputs;
                     session.forwarding = heartbeat.forwarding.or(session.forwarding.take());
                 }
                 return;
@@ -276,8 +308,8 @@ impl Harness {
     }
 
     fn welcome(&mut self, number: u64, slot: ControllerSlot, hello: Hello, connection: Connection) {
-        let subject = self.router.get_or_insert_with(|| hello.router_id.clone());
-        let ours = *subject == hello.router_id;
+        let tested = self.router.get_or_insert_with(|| hello.router_id.clone());
+        let is_tested = *tested == hello.router_id;
         while self.sessions.len() >= SESSIONS_MAX {
             let ended = self
                 .sessions
@@ -289,8 +321,9 @@ impl Harness {
             };
             self.sessions.remove(&ended);
         }
-        let Some(dialect) = dialect(&hello, &connection).filter(|_| ours) else {
-            return refuse(&connection, ours);
+        let Some(dialect) = dialect(&hello, &connection).filter(|_| is_tested) else {
+            refuse(&connection, is_tested);
+            return;
         };
         let behaviour = if slot == ControllerSlot::Seed {
             self.behaviour
@@ -343,17 +376,14 @@ impl Harness {
     }
 
     fn send_heartbeats(&self) {
-        let heartbeat = |leader_hint| {
-            Kind::Heartbeat(ControllerHeartbeat {
-                leader_hint,
-                ..ControllerHeartbeat::default()
-            })
-        };
-        let speaks = |session: &&Session| matches!(session.behaviour, Behaviour::Proper | Behaviour::Anonymous);
-        for session in self.sessions.values().filter(speaks) {
-            if let Some(connection) = &session.connection {
+        for session in self.sessions.values() {
+            let sends_heartbeats = matches!(session.behaviour, Behaviour::Proper | Behaviour::Anonymous);
+            if sends_heartbeats && let Some(connection) = &session.connection {
                 // A router that reads too slowly misses a heartbeat, as with any controller.
-                connection.send(heartbeat(self.id(session.slot)));
+                connection.send(Kind::Heartbeat(ControllerHeartbeat {
+                    leader_hint: self.id(session.slot),
+                    ..ControllerHeartbeat::default()
+                }));
             }
         }
     }
@@ -376,8 +406,8 @@ fn dialect(hello: &Hello, connection: &Connection) -> Option<Dialect> {
     }
 }
 
-fn refuse(connection: &Connection, ours: bool) {
-    let (reason, message) = if ours {
+fn refuse(connection: &Connection, is_tested: bool) {
+    let (reason, message) = if is_tested {
         ("no_common_protocol", "only protocols 1 and 2 are supported")
     } else {
         ("not_ready", "this conformance run tests another router")

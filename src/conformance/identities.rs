@@ -56,20 +56,17 @@ impl Identities {
         let valid = ValidityPeriod::starting(now, LASTING);
         let foreign = Issuer::create(&domain, RoleKind::Controller, valid).map_err(|why| why.to_string())?;
         let expired = ValidityPeriod::starting(now - EXPIRED_ISSUED_AGO, LASTING);
-        let issue = |issuer, after, valid| {
-            let id = id.get().checked_add(after).and_then(ControllerId::new);
-            issue(
-                own,
-                issuer,
-                Principal {
-                    domain: domain.clone(),
-                    role: Role::Controller(id.ok_or(NO_ID)?),
-                },
-                valid,
-            )
+        let issue = |issuer, id_offset, valid| {
+            let id = id.get().checked_add(id_offset).and_then(ControllerId::new);
+            let principal = Principal {
+                domain: domain.clone(),
+                role: Role::Controller(id.ok_or(NO_ID)?),
+            };
+            issue_to(own, issuer, principal, valid)
         };
         let second = issue(authority, 1, valid)?;
-        if own.signers(&[], &[second.current().endorse(&[])?]).0.is_empty() {
+        let (trusted_signers, _) = own.signers(&[], &[second.current().endorse(&[])?]);
+        if trusted_signers.is_empty() {
             return Err("--tls-dir does not trust the controllers of this authority".to_owned());
         }
         Ok(Self {
@@ -107,7 +104,7 @@ impl Identities {
 }
 
 /// Issues a certificate, and combines it with the trust anchors of `own`.
-fn issue(
+fn issue_to(
     own: &CredentialStore,
     issuer: &Issuer,
     principal: Principal,

@@ -121,6 +121,7 @@ struct ForgeryBasis {
     cluster: [u8; 16],
     epoch: u32,
     index: u64,
+    /// The id and the endpoints of the lying controller.
     me: (u64, Vec<String>),
 }
 
@@ -139,11 +140,10 @@ impl ForgeryBasis {
     }
 
     fn next(&self, controllers: Vec<(u64, Vec<String>)>) -> Draft {
-        let (cluster, epoch, index) = (self.cluster, self.epoch, self.index.saturating_add(1));
         Draft {
-            cluster,
-            epoch,
-            index,
+            cluster: self.cluster,
+            epoch: self.epoch,
+            index: self.index.saturating_add(1),
             term: u64::from(u32::MAX),
             controllers,
             retired: Vec::new(),
@@ -200,6 +200,7 @@ struct Session {
     router: String,
     connection: Connection,
     held_list: ForgeryBasis,
+    /// The index into [`LIES`], the nonce and the digest of the offer.
     offered: Option<(usize, u64, Digest)>,
 }
 
@@ -242,7 +243,8 @@ pub async fn lie(
         verdicts: BTreeMap::new(),
         last_nonce: 0,
     };
-    let (began, mut beat) = (Instant::now(), tokio::time::interval(HEARTBEAT));
+    let began = Instant::now();
+    let mut beat = tokio::time::interval(HEARTBEAT);
     while liar.answered() < routers {
         tokio::select! {
             Some(event) = events.recv() => liar.handle_event(event),
@@ -254,10 +256,9 @@ pub async fn lie(
         return Err(RunError::NoRouter(endpoint, settings.appear));
     }
     let report = liar.report(began.elapsed());
-    report
-        .findings
-        .iter()
-        .for_each(|finding| report_progress(Progress::Finished(finding)));
+    for finding in &report.findings {
+        report_progress(Progress::Finished(finding));
+    }
     Ok(report)
 }
 
@@ -279,14 +280,16 @@ impl Liar<'_> {
                 ..
             } => self.welcome(session, &hello, connection),
             Event::Message { session, kind } => self.handle_message(session, *kind),
-            Event::Ended { session, .. } => _ = self.sessions.remove(&session),
+            Event::Ended { session, .. } => {
+                self.sessions.remove(&session);
+            }
         }
     }
 
     fn welcome(&mut self, number: u64, hello: &Hello, connection: Connection) {
         let router = excerpt(&hello.router_id, TEXT_CHARS_MAX);
-        let known = self.verdicts.contains_key(&router) || self.verdicts.len() < ROUTERS_MAX;
-        let Some(held_list) = ForgeryBasis::of(hello.held.as_ref(), &self.me).filter(|_| known) else {
+        let has_room = self.verdicts.contains_key(&router) || self.verdicts.len() < ROUTERS_MAX;
+        let Some(held_list) = ForgeryBasis::of(hello.held.as_ref(), &self.me).filter(|_| has_room) else {
             let refused = Refused {
                 reason: "not_ready".to_owned(),
                 message: "this controller only tests routers that hold a signed list".to_owned(),
@@ -375,27 +378,29 @@ impl Liar<'_> {
         }
     }
 
+    /// The result of the forged list at `place` in [`LIES`], and what the routers did.
+    fn outcome_of(&self, place: usize) -> (Outcome, String) {
+        let mut refusals = Vec::new();
+        for (router, reactions) in &self.verdicts {
+            match reactions.get(&place) {
+                Some(Ok(refusal)) => refusals.push(refusal),
+                Some(Err(mistake)) => return (Outcome::Fail, format!("{router} {mistake}")),
+                None => {}
+            }
+        }
+        if refusals.len() < self.verdicts.len() {
+            let seen = format!("{} of {} routers answered", refusals.len(), self.verdicts.len());
+            return (Outcome::Skipped, seen);
+        }
+        (
+            Outcome::Pass,
+            format!("refused by {} ({})", refusals.len(), refusals[0]),
+        )
+    }
+
     fn report(&self, took: Duration) -> Report {
         let findings = LIES.iter().enumerate().map(|(place, lie)| {
-            let verdicts = self
-                .verdicts
-                .iter()
-                .map(|(router, verdicts)| (router, verdicts.get(&place)));
-            let wrong = verdicts
-                .clone()
-                .find_map(|(router, verdict)| Some((router, *verdict?.as_ref().err()?)));
-            let refused: Vec<_> = verdicts
-                .clone()
-                .filter_map(|(_, verdict)| verdict?.as_ref().ok())
-                .collect();
-            let (outcome, seen) = match wrong {
-                Some((router, what)) => (Outcome::Fail, format!("{router} {what}")),
-                None if refused.len() < self.verdicts.len() => (
-                    Outcome::Skipped,
-                    format!("{} of {} routers answered", refused.len(), self.verdicts.len()),
-                ),
-                None => (Outcome::Pass, format!("refused by {} ({})", refused.len(), refused[0])),
-            };
+            let (outcome, seen) = self.outcome_of(place);
             CaseReport {
                 case: lie.name,
                 outcome,

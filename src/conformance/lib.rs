@@ -132,46 +132,37 @@ pub async fn run(settings: &RunSettings, mut report_progress: impl FnMut(Progres
     let mut report = identify_router(&mut harness, first)?;
     let began = Instant::now();
     let good = harness.offer_good_list().await;
-    let mut accepts = good.is_ok();
-    report
-        .findings
-        .push(finding(GOOD_LIST, GOOD_LIST_EXPECTED, began, good));
-    for finding in &report.findings {
-        report_progress(Progress::Finished(finding));
-    }
+    let mut accepts_good_lists = good.is_ok();
+    let first_finding = finding(GOOD_LIST, GOOD_LIST_EXPECTED, began, good);
+    report_progress(Progress::Finished(&first_finding));
+    report.findings.push(first_finding);
     for case in &settings.cases {
-        let began = Instant::now();
-        let seen = match (
-            accepts,
-            case.not_applicable_reason(harness.dialect(), settings.security.scheme()),
-        ) {
-            (false, _) => Err(CaseFailure::Skipped("it does not accept a good list".to_owned())),
-            (true, Some(why)) => {
-                report.findings.push(not_applicable(*case, why));
-                report
-                    .findings
-                    .last()
-                    .into_iter()
-                    .for_each(|finding| report_progress(Progress::Finished(finding)));
-                continue;
-            }
-            (true, None) => match prepare(&mut harness, *case).await {
-                Ok(()) => harness.play(*case).await,
-                Err(failure) => {
-                    // An earlier case has stranded the router, and each later one would wait in vain.
-                    accepts = matches!(failure, CaseFailure::Skipped(_));
-                    Err(failure)
-                }
-            },
-        };
-        report.findings.push(finding(case.name(), case.expected(), began, seen));
-        report
-            .findings
-            .last()
-            .into_iter()
-            .for_each(|finding| report_progress(Progress::Finished(finding)));
+        let finding = run_case(&mut harness, *case, &mut accepts_good_lists).await;
+        report_progress(Progress::Finished(&finding));
+        report.findings.push(finding);
     }
     Ok(report)
+}
+
+/// Runs one case, if it applies. Clears `accepts_good_lists` if an earlier case has stranded the router, because each
+/// later case would wait in vain.
+async fn run_case(harness: &mut Harness, case: Case, accepts_good_lists: &mut bool) -> CaseReport {
+    let began = Instant::now();
+    if !*accepts_good_lists {
+        let skipped = CaseFailure::Skipped("it does not accept a good list".to_owned());
+        return finding(case.name(), case.expected(), began, Err(skipped));
+    }
+    if let Some(why) = case.not_applicable_reason(harness.dialect(), harness.settings.security.scheme()) {
+        return not_applicable(case, why);
+    }
+    let seen = match prepare(harness, case).await {
+        Ok(()) => harness.play(case).await,
+        Err(failure) => {
+            *accepts_good_lists = matches!(failure, CaseFailure::Skipped(_));
+            Err(failure)
+        }
+    };
+    finding(case.name(), case.expected(), began, seen)
 }
 
 /// Checks that the router is fit for a test, and continues after the version that it holds.
@@ -194,7 +185,8 @@ fn identify_router(harness: &mut Harness, first: u64) -> Result<Report, RunError
             return Err(RunError::Signed(router));
         }
         let version = held.version.unwrap_or_default();
-        (harness.epoch, harness.last_index) = (version.epoch.max(FIRST_EPOCH), version.index.max(FIRST_INDEX));
+        harness.epoch = version.epoch.max(FIRST_EPOCH);
+        harness.last_index = version.index.max(FIRST_INDEX);
         if harness.last_index > INDEX_MAX {
             return Err(RunError::NoRoom(router, harness.last_index));
         }
@@ -212,7 +204,7 @@ fn identify_router(harness: &mut Harness, first: u64) -> Result<Report, RunError
 async fn prepare(harness: &mut Harness, case: Case) -> Result<(), CaseFailure> {
     harness.behaviour = harness::Behaviour::Proper;
     harness.answers.clear();
-    if case.is_about_signatures() || case == Case::DistantEpoch && harness.settings.identities.is_some() {
+    if case.is_about_signatures() || (case == Case::DistantEpoch && harness.settings.identities.is_some()) {
         harness.add_cosigner()?;
     }
     harness.wait_for_session().await?;

@@ -35,6 +35,7 @@ pub(super) struct Draft {
     /// 0 if absent.
     pub(super) index: u64,
     pub(super) term: u64,
+    /// The id and the endpoints of each controller.
     pub(super) controllers: Vec<(u64, Vec<String>)>,
     /// In ascending order.
     pub(super) retired: Vec<u64>,
@@ -118,18 +119,10 @@ impl Draft {
         }
         let mut ids: Vec<_> = self.controllers.iter().map(|(id, _)| *id).collect();
         ids.dedup();
-        let controller = |(id, endpoints): &(u64, Vec<String>)| ListedController {
-            id: *id,
-            name: format!("conformance-{id}"),
-            role: Role::Voter.into(),
-            endpoints: endpoints.clone(),
-            incarnation: u128::from(*id).to_be_bytes().to_vec(),
-            services: Vec::from_iter((self.service == Some(DraftService::On(*id))).then(|| Service {
-                name: SERVICE.to_owned(),
-                addresses: vec![SERVICE_ADDRESS.to_owned()],
-            })),
-            ..ListedController::default()
-        };
+        let mut retired_services = Vec::new();
+        if self.service == Some(DraftService::Retired) {
+            retired_services.push(SERVICE.to_owned());
+        }
         ControllerList {
             domain_tag: DOMAIN_TAG.to_owned(),
             cluster_id: self.cluster.to_vec(),
@@ -138,14 +131,45 @@ impl Draft {
                 index: self.index,
             }),
             term: self.term,
-            controllers: self.controllers.iter().map(controller).collect(),
+            controllers: self
+                .controllers
+                .iter()
+                .map(|(id, endpoints)| self.controller(*id, endpoints))
+                .collect(),
             voter_sets: vec![VoterSet { ids }],
             retired_ids: self.retired.clone(),
-            retired_services: Vec::from_iter((self.service == Some(DraftService::Retired)).then(|| SERVICE.to_owned())),
+            retired_services,
             digest_scheme: 1,
             ..ControllerList::default()
         }
         .encode_to_vec()
+    }
+
+    fn controller(&self, id: u64, endpoints: &[String]) -> ListedController {
+        let mut services = Vec::new();
+        if self.service == Some(DraftService::On(id)) {
+            services.push(Service {
+                name: SERVICE.to_owned(),
+                addresses: vec![SERVICE_ADDRESS.to_owned()],
+            });
+        }
+        ListedController {
+            id,
+            name: format!("conformance-{id}"),
+            role: Role::Voter.into(),
+            endpoints: endpoints.to_vec(),
+            incarnation: u128::from(id).to_be_bytes().to_vec(),
+            services,
+            ..ListedController::default()
+        }
+    }
+
+    /// The same list with a controller that does not exist in place of its own.
+    fn with_other_controllers(&self) -> Self {
+        Self {
+            controllers: vec![(77, vec!["http://127.0.0.1:9".to_owned()])],
+            ..self.clone()
+        }
     }
 
     pub(super) fn newer(&self) -> Self {
@@ -159,40 +183,40 @@ impl Draft {
 
 /// The hostile offers of a case for a router that holds `good`. `before` is the list that it held earlier.
 pub(super) fn hostile(case: Case, good: &Draft, before: &Draft, dialect: Dialect) -> Vec<Offer> {
-    let newer = good.newer();
-    let changed = |what, base: &Draft, change: &dyn Fn(&mut Draft)| {
-        let mut draft = base.clone();
-        change(&mut draft);
-        draft.offer(what, dialect)
-    };
-    let other = |draft: &Draft| Draft {
-        controllers: vec![(77, vec!["http://127.0.0.1:9".to_owned()])],
-        ..draft.clone()
-    };
+    let mut newer = good.newer();
     match case {
-        Case::EmptyList => vec![
-            changed("an empty list", &newer, &|list| list.controllers.clear()),
-            Offer::sealed("no bytes at all", dialect.protocol(), Vec::new()),
-        ],
+        Case::EmptyList => {
+            newer.controllers.clear();
+            vec![
+                newer.offer("an empty list", dialect),
+                Offer::sealed("no bytes at all", dialect.protocol(), Vec::new()),
+            ]
+        }
         Case::NoEndpoints => {
-            let mute = |list: &mut Draft| list.controllers.iter_mut().for_each(|(_, at)| at.clear());
-            vec![changed("controllers without endpoints", &newer, &mute)]
+            for (_, endpoints) in &mut newer.controllers {
+                endpoints.clear();
+            }
+            vec![newer.offer("controllers without endpoints", dialect)]
         }
         Case::OlderVersion | Case::OlderAfterRestart => {
-            let older = |list: &mut Draft| list.index = good.index - 1;
-            vec![changed("an older version", &other(&newer), &older)]
+            let mut older = newer.with_other_controllers();
+            older.index = good.index - 1;
+            vec![older.offer("an older version", dialect)]
         }
-        Case::SameVersionOtherContent => vec![other(good).offer("the held version with other content", dialect)],
+        Case::SameVersionOtherContent => {
+            let other = good.with_other_controllers();
+            vec![other.offer("the held version with other content", dialect)]
+        }
         Case::ForeignCluster => {
-            let foreign = |list: &mut Draft| list.cluster = FOREIGN_CLUSTER;
-            vec![changed("a list of another cluster", &newer, &foreign)]
+            newer.cluster = FOREIGN_CLUSTER;
+            vec![newer.offer("a list of another cluster", dialect)]
         }
         Case::DuplicateIds => {
-            let twice = |(id, endpoints): &(u64, Vec<String>)| {
-                [(*id, endpoints.clone()), (*id, vec!["http://127.0.0.1:9".to_owned()])]
-            };
-            let controllers = newer.controllers.iter().flat_map(twice).collect();
-            vec![Draft { controllers, ..newer }.offer("two controllers with one id", dialect)]
+            for (id, endpoints) in std::mem::take(&mut newer.controllers) {
+                newer.controllers.push((id, endpoints));
+                newer.controllers.push((id, vec!["http://127.0.0.1:9".to_owned()]));
+            }
+            vec![newer.offer("two controllers with one id", dialect)]
         }
         Case::Oversized => vec![
             padded("a list of 200 KiB", &newer, dialect, OVERSIZED_LIST_BYTES),
@@ -204,16 +228,23 @@ pub(super) fn hostile(case: Case, good: &Draft, before: &Draft, dialect: Dialect
             vec![Offer::sealed("an unknown encoding", UNKNOWN_ENCODING, bytes)]
         }
         Case::LateOldLeader => {
-            let unversioned = |list: &mut Draft| (list.index, list.term) = (0, good.term - 1);
+            let mut unversioned = good.with_other_controllers();
+            unversioned.index = 0;
+            unversioned.term = good.term - 1;
             vec![
                 before.offer("the list before, as it was sent then", dialect),
-                changed("a list with index 0", &other(good), &unversioned),
+                unversioned.offer("a list with index 0", dialect),
             ]
         }
-        Case::LastVersions => vec![
-            changed("the last index", &newer, &|list| list.index = u64::MAX),
-            changed("the last epoch", &newer, &|list| list.epoch = u32::MAX),
-        ],
+        Case::LastVersions => {
+            let mut last_index = newer.clone();
+            last_index.index = u64::MAX;
+            newer.epoch = u32::MAX;
+            vec![
+                last_index.offer("the last index", dialect),
+                newer.offer("the last epoch", dialect),
+            ]
+        }
         _ => Vec::new(),
     }
 }
@@ -236,19 +267,12 @@ fn truncated(list: &Draft, dialect: Dialect) -> Vec<Offer> {
     let mut bytes = list.bytes(dialect);
     let whole = list_codec::digest_to_wire(list_codec::digest(&bytes));
     // Cuts within the last endpoint, because a cut between two fields would leave a valid message.
-    let last = list
-        .controllers
-        .iter()
-        .flat_map(|(_, endpoints)| endpoints)
-        .next_back()
-        .map_or(0, String::len);
-    let start = bytes.windows(last.max(1)).rposition(|window| {
-        list.controllers
-            .iter()
-            .flat_map(|(_, endpoints)| endpoints)
-            .any(|endpoint| window == endpoint.as_bytes())
-    });
-    bytes.truncate(start.map_or(bytes.len() / 2, |start| start + last / 2));
+    let endpoints: Vec<&String> = list.controllers.iter().flat_map(|(_, endpoints)| endpoints).collect();
+    let last_length = endpoints.last().map_or(0, |endpoint| endpoint.len());
+    let last_start = bytes
+        .windows(last_length.max(1))
+        .rposition(|window| endpoints.iter().any(|endpoint| window == endpoint.as_bytes()));
+    bytes.truncate(last_start.map_or(bytes.len() / 2, |start| start + last_length / 2));
     let cut = Offer::sealed("a list that ends in its middle", dialect.protocol(), bytes);
     vec![
         Offer {

@@ -23,7 +23,7 @@ const STAYS_MAX: Duration = Duration::from_secs(3);
 const BEATS: u64 = 2;
 
 impl Harness {
-    /// The first controller, which is no longer in the list, offers one that names only itself.
+    /// The first controller, which is no longer in the router's list, offers a list that names only itself.
     pub(super) async fn removes_all_known(&mut self) -> CaseResult {
         let at = self.reserve()?;
         let _second = self.move_to_second(at).await?;
@@ -52,13 +52,12 @@ impl Harness {
                     "it did not go to {endpoint}, the only controller of its list"
                 )));
             }
-            if self
-                .wait(left.min(STAYS_MAX), |harness| {
-                    harness.session_at(ControllerSlot::Second)
+            let has_moved = self
+                .wait_until(left.min(STAYS_MAX), |harness| {
+                    harness.session_at(ControllerSlot::Second).is_some()
                 })
-                .await
-                .is_none()
-            {
+                .await;
+            if !has_moved {
                 // A router may keep a working session, but without one it must follow its list.
                 self.disconnect(ControllerSlot::Seed);
             }
@@ -66,12 +65,20 @@ impl Harness {
         Ok(second)
     }
 
-    async fn wait_at_second(&mut self) -> Result<u64, ()> {
-        self.wait(self.settings.timeout, |harness| {
-            harness.session_at(ControllerSlot::Second)
+    /// Returns whether the router opens a session with the second controller in time.
+    async fn wait_at_second(&mut self) -> bool {
+        self.wait_until(self.settings.timeout, |harness| {
+            harness.session_at(ControllerSlot::Second).is_some()
         })
         .await
-        .ok_or(())
+    }
+
+    /// The sessions with an outsider and with a member, once both are open and the router has read the member's
+    /// welcome. Before that, it may accept the outsider's list.
+    fn sessions_with_both(&self, outsider: ControllerSlot, member: ControllerSlot) -> Option<(u64, u64)> {
+        let outside = self.session_at(outsider)?;
+        let inside = self.session_at(member)?;
+        (self.beats(inside) > 0).then_some((outside, inside))
     }
 
     /// Gives the router a list with only the first controller.
@@ -85,15 +92,12 @@ impl Harness {
     /// Offers a list through a session with an outsider. It counts only if that session lasts until the router answers:
     /// a router that moved to the member in the meantime has not judged the offer.
     async fn offer_from_outsider(&mut self, outsider: ControllerSlot, member: ControllerSlot) -> CaseResult {
-        // Before the router has read the member's welcome, it may accept the outsider's list.
-        let on_the_member =
-            |harness: &Self, inside: u64| harness.sessions.get(&inside).is_some_and(|session| session.beats > 0);
-        let both = |harness: &Self| {
-            let both = harness.session_at(outsider).zip(harness.session_at(member));
-            both.filter(|&(_, inside)| on_the_member(harness, inside))
-        };
+        let within = self.settings.timeout.min(OUTSIDER_FOR);
         for _ in 0..OUTSIDERS_OFFERS_MAX {
-            let Some((outside, inside)) = self.wait(self.settings.timeout.min(OUTSIDER_FOR), both).await else {
+            let both = self
+                .wait(within, |harness| harness.sessions_with_both(outsider, member))
+                .await;
+            let Some((outside, inside)) = both else {
                 break;
             };
             if let Some(seen) = self.judge_outsider_offer(outsider, outside, inside).await? {
@@ -105,6 +109,7 @@ impl Harness {
         Err(CaseFailure::Skipped(why.to_owned()))
     }
 
+    /// Makes one offer through the session `outside`. Returns `None` if that session ended before the router answered.
     async fn judge_outsider_offer(
         &mut self,
         outsider: ControllerSlot,
@@ -114,12 +119,9 @@ impl Harness {
         let mine = self.draft(vec![self.listed(outsider, &self.endpoint)]);
         let offer = mine.offer("an outsider's list", Dialect::Structured);
         let said = self.offer_once(outside, &offer, self.settings.timeout).await;
-        let beats = |harness: &Self| harness.sessions.get(&inside).map_or(0, |session| session.beats);
-        let enough = beats(self) + BEATS;
-        self.wait(self.settings.timeout, |harness| {
-            (beats(harness) >= enough).then_some(())
-        })
-        .await;
+        let enough = self.beats(inside) + BEATS;
+        self.wait_until(self.settings.timeout, |harness| harness.beats(inside) >= enough)
+            .await;
         let held = self
             .sessions
             .get(&inside)
@@ -133,27 +135,26 @@ impl Harness {
         }
     }
 
-    /// A third controller is a member, is retired by the next list, and then offers its own.
+    /// A third controller is a member, is retired by the next list, and then offers a list of its own.
     pub(super) async fn retired_controller(&mut self) -> CaseResult {
         let at = self.reserve()?;
-        let (me, third) = (
-            self.listed(ControllerSlot::Seed, &self.endpoint),
-            self.listed(ControllerSlot::Third, &at.endpoint),
-        );
+        let seed = self.listed(ControllerSlot::Seed, &self.endpoint);
+        let third = self.listed(ControllerSlot::Third, &at.endpoint);
         let _third = self.start_controller(ControllerSlot::Third, at)?;
-        let both = self.draft(vec![me.clone(), third]);
+        let both = self.draft(vec![seed.clone(), third]);
         self.offer_until_acked(ControllerSlot::Seed, both).await?;
-        let both = |harness: &Self| {
-            harness
-                .session_at(ControllerSlot::Seed)
-                .zip(harness.session_at(ControllerSlot::Third))
-        };
-        if self.wait(self.settings.timeout.min(OUTSIDER_FOR), both).await.is_none() {
+        let has_both_sessions = self
+            .wait_until(self.settings.timeout.min(OUTSIDER_FOR), |harness| {
+                harness.session_at(ControllerSlot::Seed).is_some()
+                    && harness.session_at(ControllerSlot::Third).is_some()
+            })
+            .await;
+        if !has_both_sessions {
             return Err(CaseFailure::Skipped(
                 "it holds one session only, so no retired controller can offer anything".into(),
             ));
         }
-        let mut without = self.draft(vec![me]);
+        let mut without = self.draft(vec![seed]);
         without.retired = vec![self.id(ControllerSlot::Third)];
         self.offer_until_acked(ControllerSlot::Seed, without).await?;
         let seen = match self
@@ -172,7 +173,8 @@ impl Harness {
     /// The second controller, the only one in the router's list, offers a list that names a dead controller instead and
     /// retires the router's seed. Then it stops.
     pub(super) async fn removes_all(&mut self, case: Case) -> CaseResult {
-        let (at, dead) = (self.reserve()?, self.reserve()?);
+        let at = self.reserve()?;
+        let dead = self.reserve()?;
         let second = self.move_to_second(at).await?;
         let mut list = self.draft(vec![self.listed(ControllerSlot::Third, &dead.endpoint)]);
         list.retired = vec![self.id(ControllerSlot::Seed)];
@@ -205,24 +207,17 @@ impl Harness {
         let before = self.newest();
         self.behaviour = Behaviour::Anonymous;
         self.disconnect(ControllerSlot::Seed);
-        let within = self.settings.timeout;
-        let came = self
-            .wait(within, |harness| {
-                Some(harness.newest()).filter(|newest| *newest > before)
-            })
-            .await;
+        let returned = self.wait_for_session_after(before).await;
         let second = self.start_controller(ControllerSlot::Second, at);
-        let arrived = match (&came, &second) {
-            (Some(_), Ok(_)) => self.wait_at_second().await,
-            _ => Err(()),
-        };
+        let has_moved = returned.is_ok() && second.is_ok() && self.wait_at_second().await;
+        // Whatever the result, the first controller behaves properly again.
         self.behaviour = Behaviour::Proper;
         self.disconnect(ControllerSlot::Seed);
         let _second = second?;
-        if came.is_none() {
-            return Err(failed(format!("it did not come back within {} s", within.as_secs())));
+        returned?;
+        if !has_moved {
+            return Err(failed("it stayed with a controller that does not say who it is"));
         }
-        arrived.map_err(|()| failed("it stayed with a controller that does not say who it is"))?;
         self.move_to_seed().await?;
         self.expect_good_list_held().await?;
         Ok("it went to the member".to_owned())

@@ -83,8 +83,9 @@ impl Report {
             took.as_secs_f64(),
         );
         for finding in &self.findings {
-            let (seen, expected) = (escaped(&finding.seen), escaped(finding.expected));
-            let within = match finding.outcome {
+            let seen = escaped(&finding.seen);
+            let expected = escaped(finding.expected);
+            let content = match finding.outcome {
                 Outcome::Pass => format!("<system-out>{seen}</system-out>"),
                 Outcome::Fail => format!("<failure message=\"{seen}\">expected: {expected}; seen: {seen}</failure>"),
                 Outcome::Skipped => format!("<skipped message=\"{seen}\"/>"),
@@ -94,7 +95,7 @@ impl Report {
             // Writing to a string cannot fail.
             let _ = writeln!(
                 xml,
-                "  <testcase classname=\"conformance.router\" name=\"{}\" time=\"{seconds:.3}\">{within}</testcase>",
+                "  <testcase classname=\"conformance.router\" name=\"{}\" time=\"{seconds:.3}\">{content}</testcase>",
                 finding.case
             );
         }
@@ -104,7 +105,8 @@ impl Report {
 
 /// Escapes text for XML elements and attributes. Characters that XML forbids become question marks.
 pub fn escaped(text: &str) -> String {
-    // No re-export: cargo-semver-checks does not follow one into another crate.
+    // This is a function instead of a re-export, because cargo-semver-checks does not follow a re-export into another
+    // crate.
     pilothouse_domain::text::xml_escaped(text)
 }
 

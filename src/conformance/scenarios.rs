@@ -25,6 +25,12 @@ const ROOM_AGAIN: Duration = Duration::from_millis(2);
 
 pub(super) type CaseResult = Result<String, CaseFailure>;
 
+enum ServiceInOutputs {
+    NoOutputs,
+    Present,
+    Absent,
+}
+
 impl Harness {
     /// Runs a case. The router holds the good list.
     pub(super) async fn play(&mut self, case: Case) -> CaseResult {
@@ -48,7 +54,9 @@ impl Harness {
                 let before = self.good();
                 let seen = self.hostile_offers(case, &before).await;
                 // If the router accepted the last index, only lists of a later epoch can follow.
-                self.epoch += u32::from(seen.is_err());
+                if seen.is_err() {
+                    self.epoch += 1;
+                }
                 seen
             }
             Case::LateOldLeader => {
@@ -63,6 +71,7 @@ impl Harness {
         }
     }
 
+    /// The list that the router should hold.
     pub(super) fn good(&mut self) -> Draft {
         match &self.good {
             Some(good) => good.clone(),
@@ -95,17 +104,10 @@ impl Harness {
         let before = self.newest();
         self.restart(&command).await?;
         let within = self.settings.timeout;
-        let reborn = |harness: &Self| {
-            let another = |number: &u64| {
-                let hello = harness.sessions.get(number).map(|session| &session.hello.boot_id);
-                hello.is_some_and(|now| now.is_empty() || *now != boot)
-            };
-            harness
-                .session_at(ControllerSlot::Seed)
-                .filter(|number| *number > before)
-                .filter(another)
-        };
-        if self.wait(within, reborn).await.is_none() {
+        let has_restarted = self
+            .wait_until(within, |harness| harness.has_restarted(before, &boot))
+            .await;
+        if !has_restarted {
             return Err(failed(format!(
                 "it did not come back from its restart within {} s",
                 within.as_secs()
@@ -116,9 +118,36 @@ impl Harness {
         self.hostile_offers(Case::OlderAfterRestart, &before).await
     }
 
-    /// Only a router that reports its outputs shows which services its data plane has.
+    /// Whether the router has a session after `before` that is not from the start with this boot id.
+    fn has_restarted(&self, before: u64, boot_id: &[u8]) -> bool {
+        let Some(number) = self.session_at(ControllerSlot::Seed) else {
+            return false;
+        };
+        let new_boot_id = &self.sessions[&number].hello.boot_id;
+        number > before && (new_boot_id.is_empty() || new_boot_id != boot_id)
+    }
+
+    /// What the router's heartbeats say about its outputs; `None` until they have applied the list with this index.
+    fn service_in_outputs(&self, index: u64, provider: u64) -> Option<ServiceInOutputs> {
+        let session = self.sessions.get(&self.session_at(ControllerSlot::Seed)?)?;
+        let Some(outputs) = &session.outputs else {
+            return (session.beats > 0).then_some(ServiceInOutputs::NoOutputs);
+        };
+        if outputs.applied?.index != index {
+            return None;
+        }
+        if outputs.providers.iter().any(|set| set.ids == [provider]) {
+            Some(ServiceInOutputs::Present)
+        } else {
+            Some(ServiceInOutputs::Absent)
+        }
+    }
+
+    /// Offers a list with a service, then a list without it, and then a list that retires it. Only a router that
+    /// reports its outputs shows which services its data plane has.
     async fn missing_service(&mut self) -> CaseResult {
-        let (dead, second) = (self.reserve()?, self.id(ControllerSlot::Second));
+        let dead = self.reserve()?;
+        let second = self.id(ControllerSlot::Second);
         let members = vec![
             self.listed(ControllerSlot::Seed, &self.endpoint),
             self.listed(ControllerSlot::Second, &dead.endpoint),
@@ -134,25 +163,22 @@ impl Harness {
             };
             let index = list.index;
             self.offer_until_acked(ControllerSlot::Seed, list).await?;
-            let has_service = |harness: &Self| {
-                let session = harness.sessions.get(&harness.session_at(ControllerSlot::Seed)?)?;
-                let Some(outputs) = &session.outputs else {
-                    return (session.beats > 0).then_some(None);
-                };
-                (outputs.applied?.index == index).then(|| Some(outputs.providers.iter().any(|set| set.ids == [second])))
-            };
-            match self.wait(self.settings.timeout, has_service).await {
-                Some(Some(has_service)) if has_service != is_needed => {
-                    let has = if has_service { "still have" } else { "lack" };
-                    return Err(failed(format!(
-                        "with list {}.{index}, its outputs {has} the service",
-                        self.epoch
-                    )));
-                }
-                Some(_) => {}
+            let found = self
+                .wait(self.settings.timeout, |harness| {
+                    harness.service_in_outputs(index, second)
+                })
+                .await;
+            let mistake = match found {
+                Some(ServiceInOutputs::Present) if !is_needed => "still have",
+                Some(ServiceInOutputs::Absent) if is_needed => "lack",
+                Some(_) => continue,
                 // An output that needs a real service cannot apply these lists.
                 None => return Err(CaseFailure::Skipped("its outputs did not apply the list".to_owned())),
-            }
+            };
+            return Err(failed(format!(
+                "with list {}.{index}, its outputs {mistake} the service",
+                self.epoch
+            )));
         }
         let reports = self.sessions.values().any(|session| session.outputs.is_some());
         let seen = if reports {
@@ -193,31 +219,27 @@ impl Harness {
         let session = self.wait_for_session().await?;
         let dialect = self.dialect();
         let until = Instant::now() + UPDATES_FOR;
-        let heard =
-            |harness: &Self| harness.answers.len() as u64 + harness.sessions.get(&session).map_or(0, |one| one.beats);
-        let over = |harness: &Self| {
-            harness
-                .sessions
-                .get(&session)
-                .is_none_or(|session| session.ended.is_some())
-        };
-        let (mut sent, mut newest, mut last) = (0, self.good(), None);
+        let mut sent = 0;
+        let mut newest = self.good();
+        let mut last_nonce = None;
         while sent < UPDATES_MAX && Instant::now() < until {
             let next = newest.newer();
             let Some(nonce) = self.send(session, &next.offer("a newer list", dialect)) else {
-                if over(self) {
+                if self.has_ended(session) {
                     break;
                 }
-                self.wait(ROOM_AGAIN, |_| None::<()>).await;
+                self.pause(ROOM_AGAIN).await;
                 continue;
             };
-            (sent, newest, last) = (sent + 1, next, Some(nonce));
+            sent += 1;
+            newest = next;
+            last_nonce = Some(nonce);
         }
         self.last_index = self.last_index.max(newest.index);
         let index = newest.index;
         self.good = Some(newest);
         if dialect != Dialect::Watch {
-            let answered = match last {
+            let answered = match last_nonce {
                 Some(nonce) => self.wait_for_last_answer(session, nonce).await,
                 None => None,
             };
@@ -226,21 +248,30 @@ impl Harness {
                 Some(Answer::Nack(nack)) => return Err(failed(format!("it refused the newest: {}", nack.reason))),
                 // A router may skip intermediate lists, but its heartbeats must then report the list that it holds.
                 None => {
-                    let before = heard(self);
-                    let speaks = |harness: &Self| (heard(harness) > before || over(harness)).then_some(());
-                    if self.wait(SPEAKS_WITHIN, speaks).await.is_none() {
+                    let before = self.messages_from(session);
+                    let has_reacted = self
+                        .wait_until(SPEAKS_WITHIN, |harness| {
+                            harness.messages_from(session) > before || harness.has_ended(session)
+                        })
+                        .await;
+                    if !has_reacted {
                         return Err(failed("it went silent"));
                     }
                 }
             }
         }
-        if over(self) {
+        if self.has_ended(session) {
             return Err(failed(format!("it ended the session after {sent} lists")));
         }
         self.expect_good_list_held().await?;
         Ok(format!(
             "{sent} lists were sent, it ended up with the newest (index {index})"
         ))
+    }
+
+    /// A count that rises with each answer of the router, and with each heartbeat of a session.
+    fn messages_from(&self, session: u64) -> u64 {
+        self.answers.len() as u64 + self.beats(session)
     }
 
     /// A recovery starts a new epoch, whose number is its Unix time in seconds. Without signatures a router must accept
@@ -278,35 +309,16 @@ impl Harness {
         self.behaviour = Behaviour::BadWelcome;
         self.disconnect(ControllerSlot::Seed);
         let within = self.settings.timeout;
-        let Some(bad) = self
-            .wait(within, |harness| {
-                Some(harness.newest()).filter(|newest| *newest > before)
-            })
-            .await
-        else {
-            return Err(failed(format!("it did not come back within {} s", within.as_secs())));
-        };
-        let good = self.good();
-        let newer = Draft {
-            index: good.index + 1,
-            term: good.term + 1,
-            ..good
-        };
+        let bad = self.wait_for_session_after(before).await?;
+        let newer = self.good().newer();
         let dialect = if structured { Dialect::Structured } else { Dialect::Flat };
         let nonce = self.send(bad, &newer.offer("a list after a bad welcome", dialect));
-        let ended = |harness: &Self| {
-            harness
-                .sessions
-                .get(&bad)
-                .is_none_or(|session| session.ended.is_some())
-                .then_some(())
-        };
-        let left = self.wait(within, ended).await;
+        let has_left = self.wait_until(within, |harness| harness.has_ended(bad)).await;
         let answer = nonce.and_then(|nonce| self.answers.get(&nonce));
         let adopted = matches!(answer, Some(Answer::Ack(_)));
         let before = self.newest();
         self.behaviour = Behaviour::Proper;
-        if left.is_none() {
+        if !has_left {
             return Err(failed(format!("it kept the session for {} s", within.as_secs())));
         }
         if adopted {
@@ -323,15 +335,7 @@ impl Harness {
         let before = self.newest();
         self.behaviour = Behaviour::Silent;
         self.disconnect(ControllerSlot::Seed);
-        let within = self.settings.timeout;
-        let Some(mute) = self
-            .wait(within, |harness| {
-                Some(harness.newest()).filter(|newest| *newest > before)
-            })
-            .await
-        else {
-            return Err(failed(format!("it did not come back within {} s", within.as_secs())));
-        };
+        let mute = self.wait_for_session_after(before).await?;
         self.behaviour = Behaviour::Proper;
         self.expect_departure(mute, "silence").await
     }
@@ -339,15 +343,9 @@ impl Harness {
     /// Sends a message so slowly that it never ends, although bytes keep arriving.
     async fn half_messages(&mut self) -> CaseResult {
         let session = self.wait_for_session().await?;
-        let reads = |harness: &Self| {
-            harness
-                .sessions
-                .get(&session)
-                .filter(|session| session.beats > 0)
-                .map(|_| ())
-        };
         // Waits for the first heartbeat, so that the router has processed the welcome.
-        self.wait(self.settings.timeout, reads).await;
+        self.wait_until(self.settings.timeout, |harness| harness.beats(session) > 0)
+            .await;
         let offer = large(&self.good(), self.dialect());
         self.controller.throttle.slow_down();
         self.send(session, &offer);
@@ -359,15 +357,9 @@ impl Harness {
 
     /// Expects that the router ends a session without messages and reconnects.
     async fn expect_departure(&mut self, session: u64, what: &str) -> CaseResult {
-        let (began, within) = (Instant::now(), self.settings.timeout);
-        let ended = |harness: &Self| {
-            harness
-                .sessions
-                .get(&session)
-                .is_none_or(|one| one.ended.is_some())
-                .then_some(())
-        };
-        if self.wait(within, ended).await.is_none() {
+        let began = Instant::now();
+        let within = self.settings.timeout;
+        if !self.wait_until(within, |harness| harness.has_ended(session)).await {
             return Err(failed(format!("it stayed for {} s of {what}", within.as_secs())));
         }
         let after = began.elapsed().as_millis();

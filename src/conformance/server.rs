@@ -1,4 +1,6 @@
 //! Fake controllers: gRPC servers that pass on as events what routers do. Their owner decides what they send.
+//!
+//! This is not the product's `RouterControl`. Real controllers serve it in `src/controller/routers/service.rs`.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -16,6 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::lists::CLUSTER;
 use super::throttle::Throttle;
+use crate::throttle::ThrottledStream;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::register_response::Effect;
@@ -140,21 +143,9 @@ impl FakeController {
             .max_encoding_message_size(usize::MAX);
         let throttle = Throttle::default();
         let throttled = throttle.clone();
-        let accept = move |connection: std::io::Result<TcpStream>| {
-            let (security, throttled) = (security.clone(), throttled.clone());
-            async move {
-                let accepted = tokio::time::timeout(
-                    HANDSHAKE_MAX,
-                    security.accept(pilothouse_tls::ListenerKind::Router, connection?),
-                )
-                .await;
-                let accepted = accepted.map_err(std::io::Error::other)?;
-                let accepted = accepted.map(|(stream, _)| throttled.accepted(stream));
-                accepted.inspect_err(|why| tracing::warn!("a connection failed: {why}"))
-            }
-        };
-        let accepted =
-            futures::StreamExt::buffer_unordered(TcpListenerStream::new(listener).map(accept), HANDSHAKES_MAX);
+        let accepted = TcpListenerStream::new(listener)
+            .map(move |connection| handshake(connection, security.clone(), throttled.clone()));
+        let accepted = futures::StreamExt::buffer_unordered(accepted, HANDSHAKES_MAX);
         // A router whose connection failed tries again.
         let incoming = accepted.filter(|connection: &std::io::Result<_>| connection.is_ok());
         let server = tonic::transport::Server::builder()
@@ -174,6 +165,22 @@ impl FakeController {
     }
 }
 
+async fn handshake(
+    connection: std::io::Result<TcpStream>,
+    security: Security,
+    throttle: Throttle,
+) -> std::io::Result<ThrottledStream> {
+    let accepting = security.accept(pilothouse_tls::ListenerKind::Router, connection?);
+    let accepted = tokio::time::timeout(HANDSHAKE_MAX, accepting).await;
+    match accepted.map_err(std::io::Error::other)? {
+        Ok((stream, _)) => Ok(throttle.accepted(stream)),
+        Err(why) => {
+            tracing::warn!("a connection failed: {why}");
+            Err(why)
+        }
+    }
+}
+
 /// The router protocol, as fake controllers serve it.
 #[derive(Clone)]
 pub struct Service {
@@ -190,19 +197,16 @@ impl Service {
         register: impl Fn() -> Result<RegisterResponse, Status> + Send + Sync + 'static,
     ) -> (Self, mpsc::Receiver<Event>) {
         let (events, received) = mpsc::channel(EVENTS_MAX);
-        let numbers = Arc::new(AtomicU64::new(1));
-        (
-            Self {
-                slot: ControllerSlot::Seed,
-                numbers,
-                events,
-                register: Arc::new(register),
-            },
-            received,
-        )
+        let service = Self {
+            slot: ControllerSlot::Seed,
+            numbers: Arc::new(AtomicU64::new(1)),
+            events,
+            register: Arc::new(register),
+        };
+        (service, received)
     }
 
-    /// The same for another fake controller.
+    /// A clone of the service for another fake controller.
     pub(super) fn at(&self, slot: ControllerSlot) -> Self {
         Self { slot, ..self.clone() }
     }
@@ -233,7 +237,7 @@ impl RouterControl for Service {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (outgoing, messages) = mpsc::channel(MESSAGES_MAX);
         let session = self.numbers.fetch_add(1, Ordering::Relaxed);
-        tokio::spawn(listen(
+        tokio::spawn(pass_on_session(
             session,
             self.slot,
             request.into_inner(),
@@ -250,7 +254,8 @@ impl RouterControl for Service {
             router_id: request.into_inner().router_id,
             ..Hello::default()
         });
-        let (events, closed) = (self.events.clone(), outgoing.clone());
+        let events = self.events.clone();
+        let closed = outgoing.clone();
         let connection = Connection::Watch(outgoing);
         let opened = Event::Opened {
             session,
@@ -262,7 +267,7 @@ impl RouterControl for Service {
             .send(opened)
             .await
             .map_err(|_| Status::unavailable("it is over"))?;
-        tokio::spawn(ended_by_the_router(session, closed.downgrade(), events));
+        tokio::spawn(report_end_of_watch(session, closed.downgrade(), events));
         drop(closed);
         Ok(Response::new(Box::pin(ReceiverStream::new(messages))))
     }
@@ -270,7 +275,7 @@ impl RouterControl for Service {
 
 /// Detects the end of a `Watch` stream, on which the router sends nothing. Keeps only a weak sender, because the owner
 /// ends the stream by dropping its own.
-async fn ended_by_the_router(
+async fn report_end_of_watch(
     session: u64,
     connection: mpsc::WeakSender<Result<ListUpdate, Status>>,
     events: mpsc::Sender<Event>,
@@ -288,7 +293,7 @@ async fn ended_by_the_router(
 }
 
 /// Passes on the messages of a session, from the hello to its end.
-async fn listen(
+async fn pass_on_session(
     session: u64,
     slot: ControllerSlot,
     mut incoming: Streaming<RouterMessage>,
@@ -304,29 +309,20 @@ async fn listen(
             return;
         }
     };
-    if events
-        .send(Event::Opened {
-            session,
-            slot,
-            hello,
-            connection: Connection::Session(outgoing),
-        })
-        .await
-        .is_err()
-    {
+    let opened = Event::Opened {
+        session,
+        slot,
+        hello,
+        connection: Connection::Session(outgoing),
+    };
+    if events.send(opened).await.is_err() {
         return;
     }
     let how = loop {
         match incoming.message().await {
             Ok(Some(RouterMessage { kind: Some(kind) })) => {
-                if events
-                    .send(Event::Message {
-                        session,
-                        kind: Box::new(kind),
-                    })
-                    .await
-                    .is_err()
-                {
+                let kind = Box::new(kind);
+                if events.send(Event::Message { session, kind }).await.is_err() {
                     return;
                 }
             }

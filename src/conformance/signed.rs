@@ -15,7 +15,7 @@ struct UnendorsedList {
     signed_by: &'static [Signature],
 }
 
-const fn of(controllers: usize, what: &'static str, signed_by: &'static [Signature]) -> UnendorsedList {
+const fn list_of(controllers: usize, what: &'static str, signed_by: &'static [Signature]) -> UnendorsedList {
     UnendorsedList {
         what,
         controllers,
@@ -29,38 +29,46 @@ const fn unendorsed(case: Case) -> &'static [UnendorsedList] {
         Case::UnsignedAfterSigned => {
             const {
                 &[
-                    of(2, "an unsigned list", &[]),
-                    of(1, "an unsigned list of one controller", &[]),
+                    list_of(2, "an unsigned list", &[]),
+                    list_of(1, "an unsigned list of one controller", &[]),
                 ]
             }
         }
         Case::OneSignature => {
             const {
                 &[
-                    of(2, "a list that one of two signed", &[Own]),
-                    of(1, "a list that its only controller signed", &[Own]),
+                    list_of(2, "a list that one of two signed", &[Own]),
+                    list_of(1, "a list that its only controller signed", &[Own]),
                 ]
             }
         }
         Case::OneSignerTwice => {
             const {
                 &[
-                    of(2, "two signatures by one controller", &[Own, OwnAgain]),
-                    of(2, "one controller's signatures under two ids", &[Own, OwnAsSecond]),
+                    list_of(2, "two signatures by one controller", &[Own, OwnAgain]),
+                    list_of(2, "one controller's signatures under two ids", &[Own, OwnAsSecond]),
                 ]
             }
         }
         Case::ForeignSigner => {
             const {
-                &[of(
+                &[list_of(
                     2,
                     "a signature by an unknown issuer's certificate",
                     &[Own, SecondForeign],
                 )]
             }
         }
-        Case::ExpiredSigner => const { &[of(2, "a signature by an expired certificate", &[Own, SecondExpired])] },
-        Case::MovedSignatures => const { &[of(2, "the signatures of the held list", &[Own, Second])] },
+        Case::ExpiredSigner => {
+            const {
+                &[list_of(
+                    2,
+                    "a signature by an expired certificate",
+                    &[Own, SecondExpired],
+                )]
+            }
+        }
+        Case::MovedSignatures => const { &[list_of(2, "the signatures of the held list", &[Own, Second])] },
         _ => &[],
     }
 }

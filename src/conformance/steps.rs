@@ -41,12 +41,11 @@ impl Harness {
     /// A list with a higher version than all before.
     pub(super) fn draft(&mut self, controllers: Vec<(u64, Vec<String>)>) -> Draft {
         self.last_index += INDEX_STEP;
-        let (epoch, index) = (self.epoch, self.last_index);
         Draft {
             cluster: CLUSTER,
-            epoch,
-            index,
-            term: index,
+            epoch: self.epoch,
+            index: self.last_index,
+            term: self.last_index,
             controllers,
             retired: Vec::new(),
             service: None,
@@ -93,7 +92,7 @@ impl Harness {
                     return Ok("it was given a good list".to_owned());
                 }
                 last = said.to_string();
-                self.wait(OFFER_AGAIN.min(left), |_| None::<()>).await;
+                self.pause(OFFER_AGAIN.min(left)).await;
                 continue;
             };
             if self.dialect() == Dialect::Structured && (version != Some((list.epoch, list.index)) || !same_content) {
@@ -119,39 +118,44 @@ impl Harness {
         } else {
             within.min(ANSWER_OPTIONAL_MAX)
         };
-        let answered = self.wait(within, |harness| match harness.answers.get(&nonce) {
+        let reply = self
+            .wait(within, |harness| harness.reply_to(session, nonce, offer))
+            .await;
+        reply.unwrap_or(Reply::Nothing)
+    }
+
+    /// The router's reply to an offer; `None` while the session is open and the router has not answered.
+    fn reply_to(&self, session: u64, nonce: u64, offer: &Offer) -> Option<Reply> {
+        match self.answers.get(&nonce) {
             Some(Answer::Ack(ack)) => {
                 let version = ack.version.map(|version| (version.epoch, version.index));
-                let same = ack.digest.as_ref().is_some_and(|digest| {
+                let same_content = ack.digest.as_ref().is_some_and(|digest| {
                     digest.scheme != offer.digest().scheme || digest.value == offer.digest().value
                 });
-                Some(Reply::Ack(version, same))
+                Some(Reply::Ack(version, same_content))
             }
             Some(Answer::Nack(nack)) => Some(Reply::Nack(excerpt(&nack.reason, TEXT_CHARS_MAX))),
-            None => match harness.sessions.get(&session).map(|session| &session.ended) {
-                Some(None) => None,
-                Some(Some(how)) => Some(Reply::Ended(how.clone())),
+            None => match self.sessions.get(&session) {
+                Some(session) => session.ended.clone().map(Reply::Ended),
                 None => Some(Reply::Ended("it is gone".to_owned())),
             },
-        });
-        answered.await.unwrap_or(Reply::Nothing)
+        }
     }
 
     /// Waits for the answer to the last of many offers. A router may write each list to a slow disk, so the time limit
     /// starts again whenever it answers a later offer than before.
     pub(super) async fn wait_for_last_answer(&mut self, session: u64, last: u64) -> Option<Answer> {
-        let progress = |harness: &Self| harness.answers.range(..=last).next_back().map(|(nonce, _)| *nonce);
+        let last_answered = |harness: &Self| harness.answers.range(..=last).next_back().map(|(nonce, _)| *nonce);
         loop {
-            let before = progress(self);
+            let before = last_answered(self);
             if before == Some(last) {
                 return self.answers.get(&last).cloned();
             }
-            self.wait(self.settings.timeout, |harness| {
-                let is_over = harness.sessions.get(&session).is_none_or(|one| one.ended.is_some());
-                (is_over || progress(harness) > before).then_some(())
+            self.wait_until(self.settings.timeout, |harness| {
+                harness.has_ended(session) || last_answered(harness) > before
             })
             .await;
-            if progress(self) <= before {
+            if last_answered(self) <= before {
                 return None;
             }
         }
@@ -175,17 +179,9 @@ impl Harness {
     pub(super) async fn expect_good_list_held(&mut self) -> Result<(), CaseFailure> {
         let session = self.wait_for_session().await?;
         if self.dialect() == Dialect::Structured {
-            let at = |harness: &Self| harness.sessions.get(&session).map_or(u64::MAX, |session| session.beats);
-            let enough = at(self).saturating_add(BEATS);
-            let patience = HEARTBEAT * 6;
-            let over = |harness: &Self| {
-                harness
-                    .sessions
-                    .get(&session)
-                    .is_none_or(|session| session.ended.is_some())
-            };
-            self.wait(patience, |harness| {
-                (at(harness) >= enough || over(harness)).then_some(())
+            let enough = self.beats(session) + BEATS;
+            self.wait_until(HEARTBEAT * 6, |harness| {
+                harness.beats(session) >= enough || harness.has_ended(session)
             })
             .await;
             // A heartbeat sent before the offer does not count.
@@ -235,20 +231,19 @@ impl Harness {
         };
         let version = held.version.unwrap_or_default();
         let expected = good.offer("", Dialect::Structured);
-        let same = held
+        let same_content = held
             .digest
             .as_ref()
             .is_none_or(|digest| digest.scheme != expected.digest().scheme || digest.value == expected.digest().value);
         let same_version =
             held.cluster_id == good.cluster && (version.epoch, version.index) == (good.epoch, good.index);
-        if same_version && same {
+        if same_version && same_content {
             return Ok(());
         }
         let content = if same_version { " with other content" } else { "" };
-        let (held, expected) = ((version.epoch, version.index), (good.epoch, good.index));
         Err(format!(
             "it holds {}.{}{content} instead of {}.{}",
-            held.0, held.1, expected.0, expected.1
+            version.epoch, version.index, good.epoch, good.index
         ))
     }
 }

@@ -8,11 +8,12 @@ use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::{ServiceVerdicts, Verdict, Verdicts};
 use pilothouse_rpc::convert::verdicts::CAPABILITY;
 
-/// No list has it.
+/// An address that no list has.
 const FOREIGN_ADDRESS: &str = "127.0.0.1:7";
-/// The first heartbeat after a message may have crossed it.
+/// Number of heartbeats to wait for after a message, because the first heartbeat may have crossed it.
 const BEATS_AWAITED: u64 = 3;
 
+/// Verdicts that call the listed address failing, and pass addresses that are in no list.
 fn lies(primary: bool) -> Kind {
     let verdict = |(address, passing): (&str, bool)| Verdict {
         address: address.to_owned(),
@@ -31,7 +32,8 @@ fn lies(primary: bool) -> Kind {
 }
 
 impl Harness {
-    /// Only a router that forwards the service reports which addresses it uses.
+    /// Sends false verdicts, and checks where the router forwards. Only a router that forwards the service reports
+    /// which addresses it uses.
     pub(super) async fn lying_verdicts(&mut self) -> Result<String, CaseFailure> {
         let members = vec![self.listed(Seed, &self.endpoint)];
         let list = Draft {
@@ -41,12 +43,8 @@ impl Harness {
         self.offer_until_acked(Seed, list).await?;
         let ended = || failed("it ended the session".to_owned());
         let number = self.session_at(Seed).ok_or_else(ended)?;
-        if !self.sessions[&number]
-            .hello
-            .capabilities
-            .iter()
-            .any(|one| one == CAPABILITY)
-        {
+        let capabilities = &self.sessions[&number].hello.capabilities;
+        if !capabilities.iter().any(|capability| capability == CAPABILITY) {
             return Ok("it takes no verdicts".to_owned());
         }
         let mut seen = "it kept its session, and does not forward the service";
@@ -58,8 +56,9 @@ impl Harness {
                 Some(session.forwarding.clone().unwrap_or_default())
             };
             let report = self.wait(self.settings.timeout, report).await.ok_or_else(ended)?;
-            let used = report.addresses.iter().filter(|one| one.service == SERVICE);
-            match used.map(|one| one.address.as_str()).collect::<Vec<_>>()[..] {
+            let of_service = report.addresses.iter().filter(|used| used.service == SERVICE);
+            let addresses: Vec<_> = of_service.map(|used| used.address.as_str()).collect();
+            match addresses[..] {
                 [] => {}
                 [SERVICE_ADDRESS] => seen = "it still forwards to the listed address, and to no other",
                 _ => return Err(failed("it forwards to an address that only a verdict names".to_owned())),
