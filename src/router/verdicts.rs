@@ -39,8 +39,9 @@ pub(crate) struct Verdicts {
     /// The services that have a primary.
     pub(crate) modes: watch::Sender<Modes>,
     pub(crate) dials: ClientDials,
-    /// The forwarders' report; `None` without outputs. Receivers are notified only if the number of sessions changes,
-    /// because each controller counts only its share of the report. Any other change can wait for a heartbeat.
+    /// The forwarders' report; `None` without outputs. Receivers are notified only if the number of sessions that
+    /// deliver verdicts changes, because each controller counts only its share of the report. Any other change can wait
+    /// for a heartbeat.
     report: watch::Sender<Option<Forwarding>>,
 }
 

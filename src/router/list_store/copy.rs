@@ -71,7 +71,8 @@ pub fn was_copied_to(original: &Path, dir: &Path) -> bool {
     recorded.is_some() && recorded == std::path::absolute(dir).ok()
 }
 
-/// The directory with the newest state: the latest copy of `original` if its list is newer, and else `original` itself.
+/// The directory with the newest state: the latest copy of `original` if its list file was modified later, and else
+/// `original` itself.
 fn newest_state(original: &Path) -> PathBuf {
     let copy = read_path(&original.join(COPIED_TO)).filter(|copy| is_copy_of(copy, original));
     match copy {

@@ -238,7 +238,7 @@ impl ListStore {
         Some((path, reason))
     }
 
-    /// Reads all files. Those that are unusable, or belong to another cluster, are set aside.
+    /// Reads the saved lists and the floor. Files that are unusable, or belong to another cluster, are set aside.
     fn load(&self) -> SavedState {
         let mut set_aside = Vec::new();
         let trust = self.read::<Trust>(FLOOR, &mut set_aside, |_| Ok(()));

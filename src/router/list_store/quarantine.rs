@@ -1,4 +1,5 @@
 //! Names the files that are set aside because they were unusable or replaced, and decides which of them are kept.
+//! Nothing here does I/O.
 
 /// Number of the oldest set-aside files that are kept for each file. They show how a problem began.
 pub(super) const KEPT_FIRST: usize = 3;

@@ -20,7 +20,7 @@ pub(crate) struct Mailbox {
 /// Reasons to ask the controllers. Any single controller can give them.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
-    /// The highest number of anchors that a heartbeat has stated.
+    /// The highest serial number of a statement of trust anchors that a heartbeat has named.
     pub(crate) anchors: u64,
     /// The latest start of an issuer that a heartbeat has stated.
     pub(crate) issuer_s: u64,

@@ -1,4 +1,4 @@
-//! Converts the keeper's responses to protocol messages.
+//! Converts the keeper's responses to protocol messages. Nothing here does I/O.
 
 use crate::keeper::Answer;
 use pilothouse_domain::acceptance::Refusal;

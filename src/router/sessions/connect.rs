@@ -216,7 +216,7 @@ async fn handshake(
     })
 }
 
-/// Tells the task that looks after the certificate if a controller has refused it as lapsed or banned.
+/// Tells the task that looks after the certificate if a controller has refused a lapsed certificate or a banned router.
 fn note_denial(context: &Context, status: &Status) {
     let mut mailbox = context.telemetry.upkeep.lock();
     mailbox.hints.has_lapsed |= reason_of(status) == Some(Denial::Lapsed.code());

@@ -1,4 +1,4 @@
-//! Why a controller of the router's own cluster is of no use, although it responds.
+//! Why a controller of the router's own cluster is of no use, although it responds. Nothing here does I/O.
 
 use crate::keeper::Answer;
 use pilothouse_domain::acceptance::Refusal;

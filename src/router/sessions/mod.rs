@@ -175,9 +175,11 @@ async fn end_twins_when_stable(context: &Context) -> std::convert::Infallible {
 /// Searches for a session, runs it until it ends, pauses, and begins again.
 async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
     let mut known = context.known.clone();
-    // These count in a row: the searches and short sessions, the sessions that a twin has ended, and the moves.
+    // The failed searches and short sessions in a row.
     let mut attempt = 0_u32;
+    // The sessions in a row that a twin has ended.
     let mut superseded = 0_u32;
+    // The moves to another controller in a row.
     let mut searches = 0_u32;
     // The session that the previous one has opened before it ended.
     let mut moved = None;

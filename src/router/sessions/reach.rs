@@ -55,8 +55,9 @@ pub(crate) async fn watch_listed_addresses(context: Arc<Context>) {
     context.stop.run_until_cancelled(forever).await;
 }
 
-/// The condition to raise if no session uses a listed address, and no listed address accepts a connection. `working`
-/// remembers a listed address that has accepted one, so that it is tested only once.
+/// The condition to raise if no session uses a listed address, and no listed address accepts a connection. There is
+/// none without an open session, or if a session may go through a load balancer. `working` remembers a listed address
+/// that has accepted a connection, so that it is tested only once.
 async fn find_outdated(context: &Context, working: &mut Option<Endpoint>) -> Option<Event> {
     let list = context.known().list.clone()?;
     let sessions = open_sessions(context);

@@ -14,7 +14,7 @@ use pilothouse_ops::events::{Event, Kind, Subject};
 use pilothouse_tls::rotation::{Statement, Update};
 use pilothouse_tls::{CredentialStore, Security};
 
-/// The number of controllers that are asked. Two of them agree even if one lies.
+/// The survey ends when this many controllers have answered. Two of them agree even if one lies.
 const WITNESSES: usize = 3;
 
 impl CertificateRenewer {

@@ -56,7 +56,8 @@ pub(super) fn keep(model: &Path, new: &File) -> io::Result<()> {
         return Ok(());
     }
     match fsetxattr(new, ACL, &encode(&acl), XattrFlags::empty()) {
-        // If only the group of root would lose access, that is no failure, because root can read any file.
+        // The error is ignored if the owner stays and the old group is root's, because root can read any file. Users
+        // that only an ACL of the old file names then lose their access.
         Err(error) if loses_owner || old.gid() != 0 => Err(io::Error::other(format!(
             "its readers would lose access ({error}): let all read it, or give it the router's user and group"
         ))),

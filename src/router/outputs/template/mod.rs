@@ -158,7 +158,7 @@ impl Program {
     }
 }
 
-/// Renders a template, and replaces its destination if the text differs from what the program has accepted.
+/// Renders a template, and replaces its destination if the text differs from the file on the disk.
 fn begin(
     template: &Template,
     view: &ListView,
@@ -184,8 +184,8 @@ impl Drop for Unchecked<'_> {
 }
 
 impl Change<'_> {
-    /// Has the program check and reload the new files, and goes back to the previous ones if it refuses them. An error
-    /// is a message for the operator.
+    /// Has the program check and reload the new files. The previous files come back after a failed check, and after a
+    /// failed reload if they do reload. An error is a message for the operator.
     async fn install(&self, rejected: &mut Option<u32>) -> Result<(), String> {
         let mut unchecked = Unchecked(Some(self));
         let checked = self.check().await;

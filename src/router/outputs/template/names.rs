@@ -1,5 +1,5 @@
-//! Resolves the host names of services for templates. nginx and HAProxy resolve names only when they load a file. If a
-//! name has no address then, nginx does not start, and HAProxy never asks again.
+//! Resolves the host names of services for templates. nginx and HAProxy resolve names only when they load a file, so
+//! they miss a later change of an address. nginx also refuses to start if a name has no address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
