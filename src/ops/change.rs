@@ -20,7 +20,7 @@ pub enum Change<C> {
     Upgrade {
         /// The command that starts the new process.
         successor: Command,
-        /// The configuration that the successor will read; `None` if this release cannot parse it, which a later
+        /// The configuration that the successor will read; `None` if this release does not accept it, which a later
         /// release may.
         config: Option<C>,
     },

@@ -1,7 +1,7 @@
-//! The client for operators. It finds a controller that responds, and every error names the controller. Controllers
+//! The client for operators. It finds a controller that responds, and every error names the controller.
 //!
-//! forward requests to the leader, so any live member can receive a change. The front page of the crate `pilothouse`
-//! shows a whole call.
+//! Controllers forward requests to the leader, so any live member can receive a change. The front page of the crate
+//! `pilothouse` shows a whole call.
 
 mod best;
 mod calls;

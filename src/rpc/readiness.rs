@@ -1,5 +1,5 @@
 //! Decides whether a server is ready, by giving `domain::services::readiness` the facts in a status and in fresh
-//! trials.
+//! trials. Nothing here does I/O.
 //!
 //! The leader does that. The command line does it only for a leader before 0.11, which sends no answer.
 

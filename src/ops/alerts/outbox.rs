@@ -182,7 +182,8 @@ impl Outbox {
         self.settle(batch, now_ms, true);
     }
 
-    /// Schedules the next post of each active alert of a batch, and forgets the other alerts.
+    /// Schedules the next post of each active alert of a batch, and forgets the other alerts. An alert that was never
+    /// `accepted` has not fired, so it needs no end.
     fn settle(&mut self, batch: &[AlertPayload], now_ms: u64, accepted: bool) {
         for payload in batch {
             match self.entries.get_mut(&payload.labels) {

@@ -77,8 +77,8 @@ impl CheckTls {
     }
 }
 
-/// Loads a client certificate and its key. It is not parsed, because it may be of X.509 version 1, which only the
-/// server has to understand.
+/// Loads a client certificate and its key. The certificate need not be readable here, because it may be of X.509
+/// version 1, which only the server has to understand.
 fn load_identity(certificate: &Path, key: &Path) -> io::Result<SingleCertAndKey> {
     let signer = ring()
         .key_provider

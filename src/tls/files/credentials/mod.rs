@@ -238,8 +238,9 @@ impl Credentials {
         &self.trusted
     }
 
-    /// The validity of each certificate file, by name. A chain expires with the first of its certificates. A file of
-    /// trust anchors expires with the anchor that this process's chain depends on, or else with its last anchor.
+    /// The validity of each certificate file, by name. A chain ends with the certificate that expires first. A file of
+    /// trust anchors ends with the anchor that this process's chain depends on, or else with the anchor that expires
+    /// last.
     pub fn validities(&self) -> &[(&'static str, Validity)] {
         &self.validities
     }
