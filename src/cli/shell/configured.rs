@@ -16,7 +16,8 @@ pub(crate) trait Daemon: RawConfig {
     fn resolve(self) -> Result<Self::Config, InvalidConfig>;
 }
 
-/// Loads all layers: defaults, file, environment and flags.
+/// Loads all layers: defaults, file, environment and flags. If a router's home was moved, the paths in that home
+/// replace configured ones that lead nowhere.
 pub(crate) fn layered<T: RawConfig>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<MergedConfig<T>, Failure> {
     let mut layers = Layers {
         file,
@@ -42,11 +43,12 @@ pub(crate) fn moved_home<T: RawConfig>(file: Option<PathBuf>, flags: Vec<FlagVal
 }
 
 fn find_move<T>(layers: &Layers, loaded: &MergedConfig<T>) -> Option<MovedHome> {
-    // A pipe can be read only once.
+    // A move makes the caller load the file again, and a pipe can be read only once.
     let file = layers.file.as_deref().filter(|file| file.is_file())?;
     MovedHome::find(file, &loaded.settings)
 }
 
+/// Loads all layers, and validates the result.
 pub(crate) fn configured<T: Daemon>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<T::Config, Failure> {
     let has_no_source = file.is_none() && flags.is_empty() && variables()?.is_empty();
     let config = validated(layered::<T>(file, flags)?);

@@ -53,25 +53,22 @@ impl Args for OutputFlag {
 
 impl FromArgMatches for OutputFlag {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let is = |format| {
-            matches
-                .get_one::<String>("output")
-                .is_some_and(|chosen| chosen == format)
-        };
-        let output = if is("json") || matches.get_flag("json") {
+        let format = matches.get_one::<String>("output").map(String::as_str);
+        let output = if format == Some("json") || matches.get_flag("json") {
             Output::Json
         } else {
             Output::Table
         };
         Ok(Self {
             output,
-            wide: is("wide"),
-            junit: is("junit"),
+            wide: format == Some("wide"),
+            junit: format == Some("junit"),
         })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|flag| *self = flag)
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
     }
 }
 

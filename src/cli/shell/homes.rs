@@ -1,4 +1,5 @@
-//! The usual directories: that of an operator, and those of a controller and a router that set themselves up.
+//! Finds the default directories: that of an operator, and the homes of a controller and a router. A home holds the
+//! configuration, the certificates and the data of a daemon that has set itself up.
 
 use std::env::var_os;
 use std::path::{Path, PathBuf};
@@ -13,23 +14,27 @@ use super::{first_process, user_home};
 
 pub(crate) const CONTROLLER: &str = "controller";
 pub(crate) const ROUTER: &str = "router";
-/// The operator's settings, in their directory.
+/// The file with the operator's settings, in the operator's directory.
 pub(crate) const CLIENT: &str = "client.toml";
-/// What a controller's home remembers of its cluster.
+/// The file in which a controller's home remembers its cluster.
 pub(crate) const HISTORY: &str = "history.toml";
 
-/// A base directory of freedesktop.org, whose variable counts only if it is absolute.
-fn base(variable: &str, in_home: &str) -> PathBuf {
-    let usual = || user_home::find().unwrap_or_default().join(in_home);
-    absolute_in(variable).unwrap_or_else(usual).join("pilothouse")
+/// Our folder in a base directory of freedesktop.org. That directory is `variable` if it is an absolute path, and
+/// otherwise `in_home` below the user's home.
+fn xdg_directory(variable: &str, in_home: &str) -> PathBuf {
+    let base = match absolute_path_in(variable) {
+        Some(named) => named,
+        None => user_home::find().unwrap_or_default().join(in_home),
+    };
+    base.join("pilothouse")
 }
 
-fn absolute_in(variable: &str) -> Option<PathBuf> {
+fn absolute_path_in(variable: &str) -> Option<PathBuf> {
     var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
 pub(crate) fn operator() -> PathBuf {
-    base("XDG_CONFIG_HOME", ".config")
+    xdg_directory("XDG_CONFIG_HOME", ".config")
 }
 
 pub(crate) fn authority() -> PathBuf {
@@ -41,14 +46,15 @@ pub(crate) fn client() -> Option<PathBuf> {
     Some(operator().join(CLIENT)).filter(|file| file.exists())
 }
 
-/// The directory of a daemon.
+/// The home of a daemon that was started without `--home`.
 pub(crate) fn of(role: &str) -> PathBuf {
-    let usual = usual(role);
-    misplaced(role, &usual).unwrap_or(usual)
+    let usual = usual_home(role);
+    misplaced_home(role, &usual).unwrap_or(usual)
 }
 
-/// systemd names the directories that a unit may write to, in alphabetical order.
-fn usual(role: &str) -> PathBuf {
+/// Where the home of a daemon belongs. In a unit of systemd, `STATE_DIRECTORY` lists the directories that the unit may
+/// write to, in alphabetical order, so the home need not be the first.
+fn usual_home(role: &str) -> PathBuf {
     let named = var_os("STATE_DIRECTORY").unwrap_or_default();
     let of_unit: Vec<_> = std::env::split_paths(&named)
         .filter(|path| path.is_absolute())
@@ -58,16 +64,19 @@ fn usual(role: &str) -> PathBuf {
         None if nix::unistd::geteuid().is_root() && var_os("XDG_STATE_HOME").is_none() => {
             Path::new(SYSTEM_STATE).join(role)
         }
-        None => of_user(role),
+        None => home_of_ordinary_user(role),
     }
 }
 
-/// The image's user has no home, so the image names its volume as a fallback. It cannot set `XDG_STATE_HOME`, which would
-/// also move the data of containers that run as root, or that do have a home.
-fn of_user(role: &str) -> PathBuf {
-    let own = base("XDG_STATE_HOME", ".local/state").join(role);
-    match absolute_in("FALLBACK_STATE_HOME") {
-        Some(volume) if absolute_in("XDG_STATE_HOME").is_none() && cannot_be_created(&own) => {
+/// The home of a daemon that does not run as root.
+///
+/// The user of our container image has no home directory, so the image names its volume in `FALLBACK_STATE_HOME`. It
+/// cannot set `XDG_STATE_HOME`, because that would also move the data of containers that run as root, or that do have a
+/// home directory.
+fn home_of_ordinary_user(role: &str) -> PathBuf {
+    let own = xdg_directory("XDG_STATE_HOME", ".local/state").join(role);
+    match absolute_path_in("FALLBACK_STATE_HOME") {
+        Some(volume) if absolute_path_in("XDG_STATE_HOME").is_none() && cannot_be_created(&own) => {
             volume.join("pilothouse").join(role)
         }
         _ => own,
@@ -81,29 +90,32 @@ fn cannot_be_created(directory: &Path) -> bool {
     is_missing && access(nearest.unwrap_or(Path::new(".")), AccessFlags::W_OK).is_err()
 }
 
-/// A home that 0.6 made in another directory of the unit. Without it the daemon would start blank.
-fn misplaced(role: &str, usual: &Path) -> Option<PathBuf> {
+/// Finds a home that version 0.6 has created in another directory of the daemon's unit. If that home were overlooked,
+/// the daemon would start blank.
+fn misplaced_home(role: &str, usual: &Path) -> Option<PathBuf> {
     if config_in(usual, role).exists() {
         return None;
     }
     let named = var_os("STATE_DIRECTORY").unwrap_or_default();
-    // Root's commands run outside of the unit.
+    // Root's commands run outside of the unit, without its variable, so they look where the package's unit made the
+    // home.
     let packaged = usual.with_file_name(if role == CONTROLLER { "backups" } else { "outputs" });
     let mut others = std::env::split_paths(&named).take(1).chain([packaged]);
     others.find(|home| home.is_absolute() && config_in(home, role).exists() && home.join("tls").exists())
 }
 
-/// Says how to move the home of the daemon with this configuration, if it is misplaced.
+/// If the daemon with this configuration has a misplaced home, returns a text that says how to move it.
 pub(crate) fn misplacement(role: &str, config: Option<PathBuf>) -> Option<String> {
-    let usual = usual(role);
-    let home = misplaced(role, &usual).filter(|home| config == Some(config_in(home, role)))?;
+    let usual = usual_home(role);
+    let home = misplaced_home(role, &usual).filter(|home| config == Some(config_in(home, role)))?;
     // The controller writes this file again from its data.
     let forget = if role == CONTROLLER {
         format!(" && rm -f {HISTORY}")
     } else {
         String::new()
     };
-    let [from, to] = [&home, &usual].map(|path| path.display());
+    let from = home.display();
+    let to = usual.display();
     Some(format!(
         "the keys and data of this {role} are in {from}, which is meant for other files; stop it, and move them: \
          cd {from} && mv {role}.toml data tls {to}{forget} && sed -Ei 's,{from}/(data|tls)([^a-z._-]),{to}/\\1\\2,' {to}/{role}.toml"
@@ -134,8 +146,10 @@ pub(crate) fn config(role: &str) -> Option<PathBuf> {
         .or_else(|| existing(first_process::path_of(role, "--config")?))
 }
 
+/// Returns the file if it exists, unless `PILOTHOUSE_DATA_DIR` shows that variables configure the daemon.
 fn existing(file: PathBuf) -> Option<PathBuf> {
-    (file.exists() && var_os("PILOTHOUSE_DATA_DIR").is_none()).then_some(file)
+    let is_used = file.exists() && var_os("PILOTHOUSE_DATA_DIR").is_none();
+    is_used.then_some(file)
 }
 
 /// The configuration of this host's controller, or else of its router.
@@ -151,7 +165,8 @@ pub(crate) struct OtherDaemon {
 }
 
 impl OtherDaemon {
-    /// The daemon besides the one whose configuration a command has found. Without a file, it has found a controller.
+    /// The host's other daemon, besides the one whose configuration a command has `found`. A command that has found no
+    /// file uses the controller's socket.
     pub(crate) fn besides(found: Option<&Path>) -> Option<Self> {
         let is_router = found.is_some_and(|file| file.file_stem() == Some(ROUTER.as_ref()));
         let role = if is_router { CONTROLLER } else { ROUTER };
@@ -176,6 +191,7 @@ pub(crate) fn or_home(config: Arg) -> Arg {
         .value_parser(PathBufValueParser::new().map(config_at))
 }
 
+/// Returns a file as it is. For a directory, returns the configuration of the daemon whose home it is.
 fn config_at(path: PathBuf) -> PathBuf {
     if !path.is_dir() {
         return path;

@@ -1,6 +1,7 @@
-//! Notices that a command has failed on the host of a system's daemon, such as one from the Debian package.
+//! Gives better advice for a command that has failed on a host with a system-wide daemon, such as one from the Debian
+//! package. The usual remedy there is `sudo`.
 //!
-//! It only chooses the words of an error. Which files a command or a daemon uses is decided in `homes`.
+//! This module only chooses the words of an error. Which files a command or a daemon uses is decided in `homes`.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -22,7 +23,7 @@ pub(crate) struct Advice {
 }
 
 /// Whether the system has a daemon of this role, as far as this user can see. It need not run, or have started yet.
-fn has(role: &str) -> bool {
+fn system_has(role: &str) -> bool {
     let traces = [
         format!("{SYSTEM_STATE}/{role}"),
         format!("{SYSTEM_SETTINGS}/{role}.toml"),
@@ -32,16 +33,17 @@ fn has(role: &str) -> bool {
 }
 
 /// Whether this user cannot even see which daemons the system has.
-fn are_hidden() -> bool {
+fn are_daemons_hidden() -> bool {
     let inside = Path::new(SYSTEM_STATE).join(".").try_exists();
     inside.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
 }
 
-/// For a command that has found no settings of a daemon with one of these roles. `None` if the system has no such daemon.
+/// The advice for a command that has found no settings of a daemon with one of these roles. It is `None` if the system
+/// has no such daemon.
 pub(crate) fn without_settings(roles: &[&str]) -> Option<Advice> {
-    let role = match roles.iter().find(|role| has(role)) {
+    let role = match roles.iter().find(|role| system_has(role)) {
         Some(role) => role,
-        None if are_hidden() => "daemon",
+        None if are_daemons_hidden() => "daemon",
         None => return None,
     };
     if !geteuid().is_root() {
@@ -58,9 +60,10 @@ pub(crate) fn without_settings(roles: &[&str]) -> Option<Advice> {
     })
 }
 
-/// For `run` without settings. It must not be repeated with `sudo`, or the service's files would then belong to root.
+/// The advice for `controller run` or `router run` without settings. That command must not be repeated with `sudo`,
+/// because the service's files would then belong to root.
 pub(crate) fn instead_of_run(role: &str, flag: &str) -> Option<Advice> {
-    (!geteuid().is_root() && has(role)).then(|| Advice {
+    (!geteuid().is_root() && system_has(role)).then(|| Advice {
         problem: format!("this user has no {role}, but the system has one"),
         hint: format!(
             "if that {role} is a service, start it with `sudo systemctl start pilothouse-{role}`; for a further {role} of \
@@ -69,7 +72,7 @@ pub(crate) fn instead_of_run(role: &str, flag: &str) -> Option<Advice> {
     })
 }
 
-/// For a command that knows no controller to ask.
+/// The advice for a command that knows no controller to ask.
 pub(crate) fn without_controller() -> Option<Advice> {
     if let Some(advice) = without_settings(&["controller"]) {
         return Some(advice);
@@ -81,7 +84,7 @@ pub(crate) fn without_controller() -> Option<Advice> {
     } else {
         "`systemctl status pilothouse-router` shows this host's router"
     };
-    has("router").then(|| Advice {
+    system_has("router").then(|| Advice {
         problem: "no controller is given, and this host has only a router".to_owned(),
         hint: format!(
             "{own_router}; run commands for the cluster on the operator's machine, or on a controller's host"
@@ -90,19 +93,20 @@ pub(crate) fn without_controller() -> Option<Advice> {
 }
 
 /// Whether the system has a daemon, so that a cluster exists or is being set up.
-fn has_any() -> bool {
-    has("controller") || has("router") || are_hidden()
+fn system_has_any_daemon() -> bool {
+    system_has("controller") || system_has("router") || are_daemons_hidden()
 }
 
 /// A further hint for a command that has looked only at the daemon of an ordinary user.
 pub(crate) fn hint_for_ordinary_user(role: &str) -> Option<String> {
-    let is_overlooked = !geteuid().is_root() && (has(role) || are_hidden());
+    let is_overlooked = !geteuid().is_root() && (system_has(role) || are_daemons_hidden());
     is_overlooked.then(|| format!("for this host's {role}, {SUDO}"))
 }
 
-/// A further hint for an error that quotes a denied access. Most errors have become text before they are printed.
+/// A further hint for an error that quotes a denied access. It searches the message, because most errors have become
+/// text before they are printed.
 pub(crate) fn hint_after_denial(error: &str) -> Option<&'static str> {
     let is_denied = error.contains(&io::Error::from(Errno::EACCES).to_string());
-    (is_denied && !geteuid().is_root() && has_any())
+    (is_denied && !geteuid().is_root() && system_has_any_daemon())
         .then_some("for the files of this host's daemons, repeat the command with `sudo`")
 }

@@ -1,4 +1,4 @@
-//! How long new certificates are valid.
+//! The lifetimes of new certificates, and the check that this host's clock is fit to issue them.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const ADMIN_DAYS: u32 = 90;
 /// Longest lifetime in days: a century, so that every expiry date can be encoded.
 pub(crate) const DAYS_MAX: u32 = 36_500;
 
-/// For every command that takes a member away.
+/// The note that every command prints which takes a member away.
 pub(crate) const KEYS_LEFT_BEHIND: &str = "note: a host that has left still has its controller's key, and usually that of the \
     issuer of routers: destroy its disk, or replace both issuers (`pilothouse help security`)";
 
@@ -47,10 +47,11 @@ pub(crate) fn days() -> clap::builder::RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=i64::from(DAYS_MAX))
 }
 
-/// Fails if no controller's clock agrees with this host's, by which new certificates begin. An older build tells 0.
+/// Fails if no controller's clock agrees with this host's clock, which sets the start of new certificates. The
+/// controllers' times are seconds since 1970; an older build reports 0.
 pub(crate) fn check_clock(controllers_s: impl IntoIterator<Item = i64>) -> Result<(), Failure> {
-    let told = controllers_s.into_iter().filter(|clock_s| *clock_s != 0);
-    let ahead_s = told.map(|clock_s| unix_now().saturating_sub(clock_s));
+    let reported = controllers_s.into_iter().filter(|clock_s| *clock_s != 0);
+    let ahead_s = reported.map(|clock_s| unix_now().saturating_sub(clock_s));
     match ahead_s.min_by_key(|by_s| by_s.unsigned_abs()) {
         Some(by_s) if by_s.unsigned_abs() > CLOCK_SKEW.as_secs() => {
             let by = lasting(Duration::from_secs(by_s.unsigned_abs()));

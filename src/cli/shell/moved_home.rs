@@ -1,5 +1,5 @@
-//! Notices that a daemon's directory was copied or moved. Its configuration has absolute paths, which then still lead to
-//! the old place. Relative paths would not be safe, because they prefer the working directory.
+//! Notices that a daemon's home was copied or moved. Its configuration has absolute paths, which then still lead to the
+//! old place. Relative paths would be no remedy, because they are first looked up in the working directory.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -23,19 +23,23 @@ pub(crate) struct MovedHome {
 
 /// A directory or a socket in the home, while the configuration names another.
 struct Conflict {
+    /// The path in the daemon's home.
     own: PathBuf,
+    /// The path in the configuration.
     named: PathBuf,
+    /// Whether the daemon's files exist at the configured path.
     named_has_files: bool,
     /// False for a socket, which the operator need not copy.
     is_directory: bool,
-    /// It is a router's `data_dir` that exists but has no list, as on a new disk.
+    /// Whether the configured path is a router's `data_dir` that exists but has no list, as on a new disk.
     awaits_copy: bool,
-    /// The router has moved to this `data_dir` before, so the state in its home may be old.
+    /// Whether the router has moved to this `data_dir` before. If so, the state in its home may be old.
     was_in_use: bool,
     /// The changes after which the configuration names the home's directory.
     edits: Vec<Edit>,
 }
 
+/// A line of the configuration, with the value that it should have.
 struct Edit {
     line: Origin,
     key: String,
@@ -82,7 +86,8 @@ impl MovedHome {
         Some(Self { role, conflicts })
     }
 
-    /// The values that make a router use its home where the named directory has nothing, because it must always start.
+    /// Values that make a router use its home wherever the configured directory has no files, because a router must
+    /// always start.
     pub(super) fn fallbacks(&self) -> Vec<FlagValue> {
         let lost = self
             .conflicts
@@ -136,7 +141,7 @@ impl MovedHome {
         Vec::from_iter(sentences).join("; ")
     }
 
-    /// It repeats no path, because the cluster shortens the hints that it passes on.
+    /// The remedy. It repeats no path, because the cluster shortens the hints that it passes on.
     fn hint(&self) -> String {
         if self.conflicts.iter().all(|conflict| conflict.awaits_copy) {
             return "the router copies its state when it starts: make sure that its user can write to data_dir, and \
@@ -166,6 +171,7 @@ impl MovedHome {
 }
 
 impl Conflict {
+    /// Returns a conflict if the daemon's files are in `own`, but the configuration file names another directory.
     fn between(own: PathBuf, setting: &Setting, has_files: fn(&Path) -> bool) -> Option<Self> {
         let named = PathBuf::from(setting.value.as_str()?);
         // A flag or a variable was not copied with the directory, so it is the operator's choice.
@@ -280,6 +286,7 @@ fn tls_conflict(home: &Path, settings: &[Setting]) -> Option<Conflict> {
 
 /// Several daemons may keep their configurations in one folder, where `data` and `tls` belong to only one of them.
 fn is_of_another_daemon(role: &str, home: &Path, settings: &[Setting]) -> bool {
+    // The home may have no certificate, and a certificate may name no owner.
     let Ok(Some(Some(owner))) = identity::certificate_owner(&home.join("tls")) else {
         return false;
     };
@@ -301,7 +308,7 @@ fn socket_in(data_dir: &Path) -> String {
     format!("unix:{}", data_dir.join("http.sock").display())
 }
 
-/// A link or a bind mount gives one directory several paths.
+/// The device and the inode of a path. They identify a directory even if a link or a bind mount gives it several paths.
 fn inode(path: &Path) -> Option<(u64, u64)> {
     let metadata = path.metadata().ok()?;
     Some((metadata.dev(), metadata.ino()))

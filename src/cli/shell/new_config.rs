@@ -1,4 +1,5 @@
-//! Writes the first configuration of a daemon; never overwrites an existing one.
+//! Writes the first configuration of a daemon or an operator, with absolute paths. An existing file is never
+//! overwritten.
 
 use std::fs;
 use std::io::Write;
@@ -14,14 +15,19 @@ use pilothouse_ops::files::NewFile;
 pub(crate) fn absolute(path: &Path) -> Result<PathBuf, Failure> {
     let absolute =
         std::path::absolute(path).map_err(|why| Failure::from(why).doing("cannot determine the current directory"))?;
-    // The way back from the working directory ends when that directory is deleted.
-    let back = absolute.ancestors().find(|part| part.ends_with(".."));
-    let resolved = back.and_then(|back| Some(back.canonicalize().ok()?.join(absolute.strip_prefix(back).ok()?)));
-    let absolute = resolved.unwrap_or(absolute);
+    let absolute = without_parent_steps(&absolute).unwrap_or(absolute);
     if absolute.to_str().is_none() {
         return Err(Failure::usage(format!("{} is not valid UTF-8", path.display())).hint("use a path in UTF-8"));
     }
     Ok(absolute)
+}
+
+/// Resolves the part of a path up to its last `..`. Such a path stops working if a directory before the `..`, usually
+/// the working directory, is deleted. Returns `None` if there is no `..`, or if that part does not exist.
+fn without_parent_steps(path: &Path) -> Option<PathBuf> {
+    let up_to_last_step = path.ancestors().find(|ancestor| ancestor.ends_with(".."))?;
+    let rest = path.strip_prefix(up_to_last_step).ok()?;
+    Some(up_to_last_step.canonicalize().ok()?.join(rest))
 }
 
 /// A path in the same directory as another one.
@@ -44,41 +50,52 @@ pub(crate) fn refuse_existing(path: &Path) -> Result<(), Failure> {
 
 /// A line of TOML for each value.
 pub(crate) fn toml_lines(values: &[FlagValue]) -> String {
-    fn toml(value: &Value) -> String {
-        let joined = |parts: Vec<String>| parts.join(", ");
-        let field = |(key, value): (&String, _)| match key.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-            true if !key.is_empty() => format!("{key} = {}", toml(value)),
-            _ => format!("{} = {}", quoted(key), toml(value)),
-        };
-        let is_set = |(_, value): &(&String, &Value)| !value.is_null();
-        match value {
-            Value::Array(all) => format!("[{}]", joined(all.iter().map(toml).collect())),
-            Value::Object(fields) => format!("{{ {} }}", joined(fields.iter().filter(is_set).map(field).collect())),
-            other => other.to_string(),
-        }
+    let mut lines = String::new();
+    for FlagValue { key, value, .. } in values {
+        lines += &format!("{key} = {}\n", inline_toml(value));
     }
-    let line = |one: &FlagValue| format!("{} = {}\n", one.key, toml(&one.value));
-    values.iter().map(line).collect()
+    lines
+}
+
+/// Formats a value as TOML on one line. Fields that are null are left out, because TOML has no null.
+fn inline_toml(value: &Value) -> String {
+    match value {
+        Value::Array(elements) => {
+            let elements: Vec<_> = elements.iter().map(inline_toml).collect();
+            format!("[{}]", elements.join(", "))
+        }
+        Value::Object(table) => {
+            let mut fields = Vec::new();
+            for (key, value) in table.iter().filter(|(_, value)| !value.is_null()) {
+                let needs_quotes = key.is_empty() || !key.bytes().all(|byte| byte.is_ascii_alphanumeric());
+                let key = if needs_quotes { quoted(key) } else { key.clone() };
+                fields.push(format!("{key} = {}", inline_toml(value)));
+            }
+            format!("{{ {} }}", fields.join(", "))
+        }
+        other => other.to_string(),
+    }
 }
 
 /// Writes a new file; fails if it exists.
 pub(crate) fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
     refuse_existing(path)?;
-    let written = || {
-        if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent)?;
-        }
-        // A start that finds the file takes it for complete.
-        let new = NewFile::begin(path, 0o666)?;
-        new.file().write_all(text.as_bytes())?;
-        new.file().sync_all()?;
-        new.commit().map_err(|error| error.why)
-    };
-    written().map_err(|why| {
+    write_atomically(path, text).map_err(|why| {
         Failure::from(why)
             .doing(format!("cannot write the configuration {}", path.display()))
             .hint("make its directory writable, and repeat the command; the earlier steps are complete and are not repeated")
     })
+}
+
+/// The file must never be seen half written, because a daemon that finds it at its start takes it for complete.
+fn write_atomically(path: &Path, text: &str) -> std::io::Result<()> {
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    let new = NewFile::begin(path, 0o666)?;
+    new.file().write_all(text.as_bytes())?;
+    new.file().sync_all()?;
+    new.commit().map_err(|error| error.why)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! An operator's settings, and the id of the cluster that they lead to.
+//! Writes an operator's settings (`client.toml`), and binds them to the id of the cluster that they lead to.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -14,9 +14,10 @@ use pilothouse_domain::ids::ClusterId;
 use pilothouse_ops::files::{NewFile, open_regular};
 use pilothouse_rpc::client::AdminClient;
 
-/// The file beside the settings. It is empty until a leader has responded.
+/// The file beside the settings that holds the id of their cluster. It is empty until a leader has responded.
 const CLUSTER_ID: &str = "cluster-id";
 const CLUSTER_ID_BYTES_MAX: u64 = 100;
+/// How long a command waits for the id of the cluster, while the settings are not bound yet.
 const LEARNED_WITHIN: Duration = Duration::from_secs(1);
 const ENDPOINTS: &str = "endpoints = [";
 
@@ -28,14 +29,16 @@ pub(crate) fn write_settings(path: &Path, endpoints: impl Iterator<Item = String
     write_new(path, &format!("{ENDPOINTS}\n{endpoints}]\n\ntls.dir = {tls}\n"))
 }
 
-/// Adds an endpoint to the settings, which must outlive the founders.
+/// Adds an endpoint to the settings, so that they still work when all founding controllers have been replaced.
 pub(crate) fn add_endpoint(path: &Path, endpoint: &str) -> io::Result<()> {
-    let (text, endpoint) = (fs::read_to_string(path)?, quoted(endpoint));
+    let text = fs::read_to_string(path)?;
+    let endpoint = quoted(endpoint);
     if text.contains(&endpoint) {
         return Ok(());
     }
-    let at = text.find(ENDPOINTS).ok_or_else(|| io::Error::other("it was edited"))? + ENDPOINTS.len();
-    replace(path, &format!("{}\n    {endpoint},{}", &text[..at], &text[at..]))
+    let key_start = text.find(ENDPOINTS).ok_or_else(|| io::Error::other("it was edited"))?;
+    let (before, list) = text.split_at(key_start + ENDPOINTS.len());
+    replace(path, &format!("{before}\n    {endpoint},{list}"))
 }
 
 /// Makes an endpoint the only one in the settings. All other lines stay as they are.
@@ -67,7 +70,8 @@ pub(crate) fn saved_cluster(settings: &Path) -> Option<ClusterId> {
     read_cluster_id(settings).ok()?.trim().parse().ok()
 }
 
-/// Binds the settings to a cluster. Only a file with the usual name is bound, so another one leaves its neighbour alone.
+/// Binds the settings to a cluster. Only `client.toml` is bound, so that other settings in the same directory do not
+/// overwrite its binding.
 pub(crate) fn save_cluster(settings: &Path, cluster: ClusterId) -> io::Result<()> {
     if !settings.ends_with(homes::CLIENT) {
         return Ok(());
@@ -89,20 +93,21 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     new.commit().map_err(|error| error.why)
 }
 
-/// Binds a client to the cluster that these settings have first led to. Founders whose disks were wiped can form a second
-/// one with the same certificates. Settings that were written by hand may lead to any.
+/// Restricts a client to the cluster that these settings have first led to, because founders whose disks were wiped can
+/// form a second cluster with the same certificates. If that cluster is not known yet, this tries to learn and save its
+/// id. Settings that were written by hand may lead to any cluster.
 pub(crate) async fn bind(mut client: AdminClient, settings: &Path) -> AdminClient {
     let saved = read_cluster_id(settings);
-    let is_of_init = ["ca", "tls"].iter().all(|name| settings.with_file_name(name).is_dir());
+    let is_written_by_init = ["ca", "tls"].iter().all(|name| settings.with_file_name(name).is_dir());
     match saved.as_deref().map(|text| text.trim().parse()) {
         Ok(Ok(id)) => return client.in_cluster(id),
-        Err(_) if !is_of_init => return client,
+        Err(_) if !is_written_by_init => return client,
         _ => {}
     }
     if let Ok(Ok(status)) = tokio::time::timeout(LEARNED_WITHIN, client.status()).await
         && let Some(id) = ClusterId::from_slice(&status.cluster_id).filter(|_| View::of(&status).current)
     {
-        // Commands also work in a directory that is read-only.
+        // A failure is ignored, so that commands also work in a directory that is read-only.
         _ = save_cluster(settings, id);
     }
     client

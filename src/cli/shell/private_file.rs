@@ -20,7 +20,7 @@ impl PrivateFile {
         if names_folder || path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
             return Err(Failure::new(format!("{} is not a regular file", path.display())).hint(hint));
         }
-        // The library's own message names the temporary file.
+        // The reason is worded here, because the message of `tempfile` names the temporary file.
         let reason = match NamedTempFile::new_in(path.parent().unwrap_or(&path)) {
             Ok(new) => return Ok(Self { path, new }),
             Err(why) if why.kind() == ErrorKind::NotFound => "its folder does not exist".to_owned(),

@@ -1,4 +1,5 @@
-//! Connects to a controller: to --endpoint or PILOTHOUSE_ENDPOINT, to the addresses in a file, or to the local socket.
+//! Finds the controllers that an operator's command should ask, and connects to one of them. Their addresses come from
+//! `--endpoint` or `PILOTHOUSE_ENDPOINT`, from a file, or else the command uses the local admin socket.
 
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -32,8 +33,9 @@ pub(crate) const CHANGE_MAX: Duration = Duration::from_secs(60);
 /// no progress.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-/// A command right after the start of a cluster waits this long for its first election, and a second for its ports.
+/// How long a command right after the start of a cluster waits for the first election.
 const FORMS_WITHIN: Duration = Duration::from_secs(7);
+/// How long such a command waits for a controller to open its ports.
 const LISTENS_WITHIN: Duration = Duration::from_secs(1);
 const FORMING_CHECKED_EVERY: Duration = Duration::from_millis(100);
 
@@ -62,6 +64,7 @@ impl RawConfig for OperatorFile {
     }
 }
 
+/// Where a command connects to, and with which certificate.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Destination {
     endpoints: Vec<Endpoint>,
@@ -81,9 +84,10 @@ pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
     if HAS_WAITED.swap(true, Relaxed) {
         return Ok(bound(dial().await?, reach).await);
     }
-    // Controllers that `cluster init` has prepared first unpack their files.
+    // Controllers that `cluster init` has prepared need longer to listen, because they first unpack their files.
     let is_prepared = reach.endpoints.is_empty() && with_usual_file(reach).config != reach.config;
-    let (began, patience) = (Instant::now(), FORMS_WITHIN.min(reach.deadline_or(ANSWER_MAX) / 2));
+    let began = Instant::now();
+    let patience = FORMS_WITHIN.min(reach.deadline_or(ANSWER_MAX) / 2);
     let listens_within = if is_prepared {
         patience
     } else {
@@ -91,11 +95,11 @@ pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
     };
     loop {
         let dialed = dial().await;
-        let waits = match &dialed {
+        let should_wait = match &dialed {
             Ok(client) => began.elapsed() < patience && is_forming(client.clone()).await,
             Err(why) => began.elapsed() < listens_within && matches!(why, ClientError::Unreachable { .. }),
         };
-        if !waits {
+        if !should_wait {
             return Ok(bound(dialed?, reach).await);
         }
         tokio::time::sleep(FORMING_CHECKED_EVERY).await;
@@ -114,15 +118,21 @@ pub(crate) async fn bound(client: AdminClient, reach: &Reach) -> AdminClient {
 
 /// Whether the controllers wait for their first election.
 async fn is_forming(mut client: AdminClient) -> bool {
-    let asking = async {
-        let own = client.inspect(InspectRequest::default()).await.ok()?;
-        let is_new = own.list.is_empty() && own.applied_index == 0;
-        Some(is_new && client.status().await.ok()?.list_index == 0)
-    };
-    tokio::time::timeout(LISTENS_WITHIN, asking).await == Ok(Some(true))
+    tokio::time::timeout(LISTENS_WITHIN, has_no_list_yet(&mut client)).await == Ok(true)
 }
 
-/// A warning if the certificate that the command shows ends soon.
+/// Whether a controller has applied nothing, and knows of no controller list. It is false if a request fails.
+async fn has_no_list_yet(client: &mut AdminClient) -> bool {
+    let Ok(own) = client.inspect(InspectRequest::default()).await else {
+        return false;
+    };
+    if !own.list.is_empty() || own.applied_index != 0 {
+        return false;
+    }
+    client.status().await.is_ok_and(|status| status.list_index == 0)
+}
+
+/// A warning if the certificate that the command presents has expired, or will soon.
 fn own_expiry(security: &Security) -> Option<String> {
     let store = security.store()?;
     let (_, validity) = *store.current().validities().first()?;
@@ -136,20 +146,20 @@ fn own_expiry(security: &Security) -> Option<String> {
 
 /// The endpoints, the socket and the credentials that the operator has named.
 pub(crate) fn open(reach: &Reach) -> Result<(Vec<Endpoint>, Option<PathBuf>, Security), Failure> {
-    let Destination { endpoints, socket, tls } = find(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?;
-    let security = match (tls, endpoints.is_empty()) {
-        (Some(tls), _) => tls.open().map_err(|why| Failure::new(why.to_string()))?,
-        // Only the socket is left, which needs no certificate.
-        (None, true) if socket.is_none() && homes::authority().is_dir() => {
-            return Err(Failure::new("no controller is given, and this host has only the CA").hint(REBUILD));
-        }
-        (None, true) => Security::default(),
-        (None, false) => {
+    let Destination { endpoints, socket, tls } = find_destination(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?;
+    let security = match tls {
+        Some(tls) => tls.open().map_err(|why| Failure::new(why.to_string()))?,
+        None if !endpoints.is_empty() => {
             return Err(Failure::new("no certificate to show to the controllers").hint(
                 "give one with --tls-dir DIR (created by `pilothouse pki issue … admin NAME`) or --config FILE, or use \
                  --insecure for a controller on this host",
             ));
         }
+        None if socket.is_none() && homes::authority().is_dir() => {
+            return Err(Failure::new("no controller is given, and this host has only the CA").hint(REBUILD));
+        }
+        // Only the socket is left, which needs no certificate.
+        None => Security::default(),
     };
     Ok((endpoints, socket, security))
 }
@@ -188,10 +198,10 @@ pub(crate) async fn repeat(
 
 /// The admin endpoints that the operator has named, with flags or in a file.
 pub(crate) fn endpoints(reach: &Reach) -> Result<Vec<Endpoint>, Failure> {
-    Ok(find(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?.endpoints)
+    Ok(find_destination(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?.endpoints)
 }
 
-/// Fails after the deadline.
+/// Waits for `asking`, and fails after the deadline. A terminal shows that the command waits if it takes long.
 pub(crate) async fn within<T>(
     deadline: Duration,
     asking: impl Future<Output = Result<T, Failure>>,
@@ -212,15 +222,21 @@ pub(crate) async fn within<T>(
 
 /// Without --config, the settings of `cluster init` apply, or else those of the controller on this host.
 fn with_usual_file(reach: &Reach) -> Reach {
-    let of_controller = || homes::written_config(homes::CONTROLLER).filter(|_| !Path::new(ADMIN_SOCKET).exists());
-    let usual = || homes::client().or_else(of_controller).filter(|_| !reach.insecure);
+    let mut config = reach.config.clone();
+    if config.is_none() && !reach.insecure {
+        config = homes::client();
+        if config.is_none() && !Path::new(ADMIN_SOCKET).exists() {
+            config = homes::written_config(homes::CONTROLLER);
+        }
+    }
     Reach {
-        config: reach.config.clone().or_else(usual),
+        config,
         ..reach.clone()
     }
 }
 
-fn find(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {
+/// Reads the file of `--config`, and lays the other flags over it. Without a file, the default is `socket`.
+fn find_destination(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {
     let mut found = match &reach.config {
         Some(path) => from_file(path)?,
         None => Destination {
@@ -237,14 +253,19 @@ fn find(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {
     } else if let Some(dir) = &reach.tls_dir {
         found.tls = tls_in(dir)?;
     }
-    let tls = found.endpoints.iter().find(|endpoint| endpoint.scheme() == Scheme::Tls);
-    if let (Some(TlsConfig::Insecure { .. }), Some(endpoint)) = (&found.tls, tls) {
+    let tls_endpoint = found.endpoints.iter().find(|endpoint| endpoint.scheme() == Scheme::Tls);
+    if let Some(endpoint) = tls_endpoint
+        && matches!(found.tls, Some(TlsConfig::Insecure { .. }))
+    {
         return Err(
             Failure::usage(format!("{endpoint} uses TLS, which --insecure turns off"))
                 .hint("replace --insecure (PILOTHOUSE_INSECURE, tls.insecure) by --tls-dir, or use http://"),
         );
     }
-    if let (Some(path), true, None) = (&reach.config, found.endpoints.is_empty(), &found.socket) {
+    if let Some(path) = &reach.config
+        && found.endpoints.is_empty()
+        && found.socket.is_none()
+    {
         return Err(Failure::new(format!("{} names no endpoint", path.display()))
             .hint("add endpoints = [\"https://HOST:PORT\"] with the admin ports of the controllers"));
     }
@@ -253,13 +274,13 @@ fn find(reach: &Reach, socket: &Path) -> Result<Destination, Failure> {
 
 /// The TLS settings for a directory with an operator's certificate.
 pub(crate) fn tls_in(dir: &Path) -> Result<Option<TlsConfig>, Failure> {
-    resolve(TlsFile {
+    resolve_tls(TlsFile {
         dir: Some(dir.to_owned()),
         ..TlsFile::default()
     })
 }
 
-fn resolve(file: TlsFile) -> Result<Option<TlsConfig>, Failure> {
+fn resolve_tls(file: TlsFile) -> Result<Option<TlsConfig>, Failure> {
     if file == TlsFile::default() {
         return Ok(None);
     }
@@ -302,7 +323,7 @@ fn from_file(path: &Path) -> Result<Destination, Failure> {
             Ok(Destination {
                 endpoints,
                 socket: None,
-                tls: resolve(file.written.tls)?,
+                tls: resolve_tls(file.written.tls)?,
             })
         }
         Err(LoadError::UnknownKey { .. }) => from_controller(&load::<ControllerFile>(&layers)?.written, path),
@@ -310,6 +331,7 @@ fn from_file(path: &Path) -> Result<Destination, Failure> {
     }
 }
 
+/// How to reach the controller with this configuration from its own host.
 fn from_controller(file: &ControllerFile, path: &Path) -> Result<Destination, Failure> {
     let listen = file.listen.admin.as_deref().unwrap_or_default();
     let address: SocketAddr = listen.parse().map_err(|_| {
@@ -386,8 +408,9 @@ mod tests {
             "controller.toml",
             "name = \"c\"\n[listen]\nadmin = \"0.0.0.0:7003\"\n[tls]\ninsecure = true\n",
         );
-        let find =
-            |endpoints: &[&str], config: Option<&PathBuf>| shown(find(&reach(endpoints, config.cloned()), &socket));
+        let find = |endpoints: &[&str], config: Option<&PathBuf>| {
+            shown(find_destination(&reach(endpoints, config.cloned()), &socket))
+        };
 
         assert_eq!(find(&["http://x:9"], Some(&operator)), "http://x:9 None");
         assert_eq!(find(&[], Some(&operator)), "http://a:1 http://b:2 None");

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 /// `HOME`, or else the user's entry in the system's database.
 pub(super) fn find() -> Option<PathBuf> {
-    // The GNU C library loads the host's name service modules to look a user up, and they crash a static binary.
+    // The GNU C library loads the host's name service modules to look a user up, and they crash a static binary. Only
+    // such a binary reads `/etc/passwd` itself.
     if !cfg!(all(target_feature = "crt-static", target_env = "gnu")) {
         return std::env::home_dir();
     }

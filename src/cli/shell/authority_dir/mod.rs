@@ -53,13 +53,14 @@ impl AuthorityDir<'_> {
         )?;
         make_authority(self.0)?;
         self.mark_operators_known()?;
-        let made = RoleKind::VARIANTS.iter().copied().map(|kind| {
+        let mut issuers = Vec::new();
+        for &kind in RoleKind::VARIANTS {
             let issuer = Issuer::create(domain, kind, valid).map_err(Failure::of)?;
             self.put_issuer(&issuer)?;
             write_certificates(&self.bundle(kind), &issuer.certificate_pem()).map_err(Failure::of)?;
-            Ok(issuer)
-        });
-        made.collect()
+            issuers.push(issuer);
+        }
+        Ok(issuers)
     }
 
     pub(crate) fn issuer(&self, kind: RoleKind) -> Result<Issuer, Failure> {
@@ -173,7 +174,8 @@ impl AuthorityDir<'_> {
     /// Copies the issuer of routers. The other issuers never leave this directory.
     pub(crate) fn copy_router_issuer(&self, out: &Path) -> Result<(), Failure> {
         let issuer = self.issuer(RoleKind::Router)?;
-        let (key, certificate) = (out.join(ROUTER_ISSUER_KEY), out.join(ROUTER_ISSUER));
+        let key = out.join(ROUTER_ISSUER_KEY);
+        let certificate = out.join(ROUTER_ISSUER);
         write_pair(&key, &issuer.key_pem(), &certificate, &issuer.certificate_pem()).map_err(Failure::of)
     }
 }
@@ -225,22 +227,26 @@ pub(crate) fn make_private(dir: &Path) -> Result<(), Failure> {
 /// Creates the directory of an authority, or uses an existing one if it is empty or private.
 pub(crate) fn make_authority(dir: &Path) -> Result<(), Failure> {
     make_private(dir)?;
-    let inspected = || -> io::Result<bool> {
-        if dir.metadata()?.mode() & 0o077 == 0 {
-            return Ok(true);
-        }
-        let empty = fs::read_dir(dir)?.next().is_none();
-        if empty {
-            fs::set_permissions(dir, fs::Permissions::from_mode(DIR_MODE))?;
-        }
-        Ok(empty)
-    };
-    match inspected().map_err(|why| Failure::from(why).doing(format!("cannot use the directory {}", dir.display())))? {
-        true => Ok(()),
-        false => Err(Failure::new(format!(
+    let is_private = restrict_if_empty(dir)
+        .map_err(|why| Failure::from(why).doing(format!("cannot use the directory {}", dir.display())))?;
+    if !is_private {
+        return Err(Failure::new(format!(
             "{} is not empty, and other users have access to it",
             dir.display()
         ))
-        .hint("choose a new directory, or run `chmod 700` on this one")),
+        .hint("choose a new directory, or run `chmod 700` on this one"));
     }
+    Ok(())
+}
+
+/// Makes a directory private if it is empty. Returns whether it is private now.
+fn restrict_if_empty(dir: &Path) -> io::Result<bool> {
+    if dir.metadata()?.mode() & 0o077 == 0 {
+        return Ok(true);
+    }
+    let is_empty = fs::read_dir(dir)?.next().is_none();
+    if is_empty {
+        fs::set_permissions(dir, fs::Permissions::from_mode(DIR_MODE))?;
+    }
+    Ok(is_empty)
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::{AuthorityDir, make_private};
@@ -12,14 +13,20 @@ use pilothouse_domain::principal::{Role, RoleKind};
 use pilothouse_tls::authority::{ValidityPeriod, leaf_issued_by, read_certificates, write_certificates};
 use pilothouse_tls::config::file_names::CERTIFICATE;
 
+/// The file with the number of days for which the cluster's certificates are valid.
 const DAYS: &str = "lifetime-days";
+/// The folder with the newest certificate of each operator.
 const OPERATORS: &str = "operators";
-/// In that folder: every certificate of the issuer of admins is noted. Versions up to 0.6 noted only some. It names
-/// its folder, because a backup misses the operators that were added later. Version 0.7 left it empty.
+/// A file in the folder of the operators. It says that every certificate of the issuer of admins is noted there;
+/// versions up to 0.6 noted only some.
+///
+/// The file holds the identity of its folder, so it does not count in a backup, which misses the operators that were
+/// added later. Version 0.7 left the file empty.
 const COMPLETE: &str = "complete";
 
 impl AuthorityDir<'_> {
-    /// The lifetime of the controllers and of this authority's operator. Without one, each certificate keeps its own.
+    /// The lifetime in days of the certificates of the controllers and of this authority's operator. With `None`, a
+    /// renewal keeps the lifetime that a certificate had.
     pub(crate) fn days(&self) -> Result<Option<u32>, Failure> {
         let path = self.0.join(DAYS);
         if !path.exists() {
@@ -36,16 +43,18 @@ impl AuthorityDir<'_> {
         write_certificates(&self.0.join(DAYS), &format!("{days}\n")).map_err(Failure::of)
     }
 
-    /// The period of a new certificate for the directory `out`. An operator's lasts long only beside the authority, which
-    /// could renew it anyway.
+    /// The validity of a new certificate that goes into the directory `out`. An operator's certificate gets the
+    /// cluster's lifetime only if it lies beside the authority, which could renew it anyway.
     pub(crate) fn validity(
         &self,
         kind: RoleKind,
         asked: Option<u32>,
         out: Option<&Path>,
     ) -> Result<ValidityPeriod, Failure> {
+        if asked.is_some() {
+            return Ok(ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(asked, kind)));
+        }
         let days = match kind {
-            _ if asked.is_some() => asked,
             RoleKind::Controller => self.days()?,
             RoleKind::Admin if out.is_some_and(|out| self.is_beside(out)) => self.days()?,
             RoleKind::Admin | RoleKind::Router => None,
@@ -53,7 +62,7 @@ impl AuthorityDir<'_> {
         Ok(ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(days, kind)))
     }
 
-    /// Whether these are the certificates of this authority's own operator.
+    /// Whether `tls` is the directory with the certificate of this authority's own operator, which lies beside it.
     pub(crate) fn is_beside(&self, tls: &Path) -> bool {
         let parent = |path: &Path| Some(path.canonicalize().ok()?.parent()?.to_owned());
         tls.ends_with("tls") && parent(tls) == parent(self.0)
@@ -71,28 +80,35 @@ impl AuthorityDir<'_> {
 
     /// The operators whose noted certificate is from one of these issuers, and has not expired.
     pub(crate) fn operators_of(&self, issuers: &str) -> Vec<String> {
-        let paths = |name| {
-            let entries = fs::read_dir(self.0.join(name)).into_iter().flatten();
-            entries.flatten().map(|entry| entry.path())
-        };
-        // Version 0.5 kept some in `issued`.
-        let all = paths(OPERATORS).chain(paths("issued").map(|folder| folder.join(CERTIFICATE)));
-        let held = all.filter_map(|path| leaf_issued_by(&read_certificates(&path).ok()?, issuers).ok());
-        let valid = held.filter(|one| one.not_after > SystemTime::now());
-        let mut names: Vec<_> = valid.filter_map(|one| Some(one.principal?.role.to_string())).collect();
+        let mut files = entries_of(&self.0.join(OPERATORS));
+        // Version 0.5 kept some certificates in `issued`.
+        for folder in entries_of(&self.0.join("issued")) {
+            files.push(folder.join(CERTIFICATE));
+        }
+        let mut names = Vec::new();
+        for file in files {
+            if let Ok(chain) = read_certificates(&file)
+                && let Ok(leaf) = leaf_issued_by(&chain, issuers)
+                && leaf.not_after > SystemTime::now()
+                && let Some(principal) = leaf.principal
+            {
+                names.push(principal.role.to_string());
+            }
+        }
         names.sort();
         names.dedup();
         names
     }
 
+    /// Whether [`Self::operators_of`] is certain to name all operators.
     pub(crate) fn knows_its_operators(&self) -> bool {
         let mark = fs::read_to_string(self.0.join(OPERATORS).join(COMPLETE));
-        mark.is_ok_and(|mark| mark.is_empty() || Some(mark) == self.operators_instance())
+        mark.is_ok_and(|mark| mark.is_empty() || Some(mark) == self.identity_of_operators_folder())
     }
 
     pub(crate) fn mark_operators_known(&self) -> Result<(), Failure> {
         make_private(&self.0.join(OPERATORS))?;
-        let mark = self.operators_instance().unwrap_or_default();
+        let mark = self.identity_of_operators_folder().unwrap_or_default();
         write_certificates(&self.0.join(OPERATORS).join(COMPLETE), &mark).map_err(Failure::of)
     }
 
@@ -101,10 +117,16 @@ impl AuthorityDir<'_> {
         _ = fs::remove_file(self.0.join(OPERATORS).join(COMPLETE));
     }
 
-    /// Tells the folder of operators from its copies.
-    fn operators_instance(&self) -> Option<String> {
+    /// The inode and the time of creation of the operators' folder. They differ in every copy of it.
+    fn identity_of_operators_folder(&self) -> Option<String> {
         let folder = fs::metadata(self.0.join(OPERATORS)).ok()?;
         let created = folder.created().unwrap_or(UNIX_EPOCH).duration_since(UNIX_EPOCH).ok()?;
         Some(format!("{} {}\n", folder.ino(), created.as_nanos()))
     }
+}
+
+/// The paths in a directory. There are none if it cannot be read.
+fn entries_of(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten();
+    entries.flatten().map(|entry| entry.path()).collect()
 }

@@ -1,6 +1,8 @@
-//! The replacement of an issuer in the directory of an authority. A crash at any step leaves it usable.
+//! Replaces an issuer in the directory of an authority. A crash at any step leaves the directory usable.
 //!
-//! A replacement is in progress for as long as the anchors of a role have a predecessor of its issuer.
+//! The anchors of a role are the issuers whose certificates the cluster accepts for that role. A replacement is in
+//! progress for as long as they include a predecessor of the current issuer. The authority tells the controllers about
+//! the anchors in a signed statement, and numbers its statements so that an old one is not accepted again.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -17,21 +19,32 @@ use pilothouse_tls::authority::{
 };
 use pilothouse_tls::rotation::{Anchors, Statement, anchor_names, newest_s};
 
-/// Most replaced issuers of routers that stay good for renewals.
+/// The most replaced issuers of routers whose certificates can still be renewed.
 const FORMER_ISSUERS_MAX: usize = 8;
-/// Most statements that a backup may have missed. A lying controller must not use the numbers up.
+/// The most statements that a backup of the authority may have missed. Without a limit, a lying controller could use up
+/// the numbers.
 const SKIPPED_NUMBERS_MAX: u64 = 10_000;
 
+/// The anchors of one role, each as PEM.
+struct AnchorsByOrigin {
+    /// The current issuer of this authority, and those that it has replaced.
+    own: Vec<String>,
+    /// The issuers that an operator has added to the file.
+    added: Vec<String>,
+}
+
 impl AuthorityDir<'_> {
-    fn crosses(&self) -> PathBuf {
+    /// The file in which a former issuer of controllers vouches for the current one.
+    fn cross_certificates_file(&self) -> PathBuf {
         self.0.join("issuer-controllers-cross.pem")
     }
 
+    /// Adds the cross-certificates to the issuer of controllers, if there are any.
     pub(super) fn with_crosses(&self, issuer: Issuer) -> Result<Issuer, Failure> {
-        if issuer.kind() != RoleKind::Controller || !self.crosses().exists() {
+        if issuer.kind() != RoleKind::Controller || !self.cross_certificates_file().exists() {
             return Ok(issuer);
         }
-        let crosses = read_certificates(&self.crosses()).map_err(Failure::of)?;
+        let crosses = read_certificates(&self.cross_certificates_file()).map_err(Failure::of)?;
         issuer.with_cross_certificates(&crosses).map_err(Failure::of)
     }
 
@@ -41,70 +54,81 @@ impl AuthorityDir<'_> {
         merge_bundles(&[&text]).map_err(Failure::of)
     }
 
-    /// The anchors of a role in two parts: this authority's own issuers, and those that an operator has added.
-    fn own_and_added(&self, kind: RoleKind) -> Result<(Vec<String>, Vec<String>), Failure> {
+    fn anchors_by_origin(&self, kind: RoleKind) -> Result<AnchorsByOrigin, Failure> {
         let all = split_bundle(&self.anchors(kind)?).map_err(Failure::of)?;
         let scope = issuer_scope(&self.current(kind)?).map_err(Failure::of)?;
-        Ok(all
+        let (own, added) = all
             .into_iter()
-            .partition(|one| issuer_scope(one).as_ref() == Ok(&scope)))
+            .partition(|anchor| issuer_scope(anchor).as_ref() == Ok(&scope));
+        Ok(AnchorsByOrigin { own, added })
     }
 
     /// The issuers of a role that are still trusted although they were replaced, as PEM.
     pub(crate) fn predecessors(&self, kind: RoleKind) -> Result<String, Failure> {
-        let (current, (own, _)) = (self.current(kind)?, self.own_and_added(kind)?);
-        // A later one is left from an interrupted beginning, and has signed nothing.
+        let current = self.current(kind)?;
+        let own = self.anchors_by_origin(kind)?.own;
+        // An issuer that is newer than the current one is left from an interrupted replacement, and has signed nothing.
         Ok(own
             .into_iter()
-            .filter(|one| *one != current && newest_s(one) <= newest_s(&current))
+            .filter(|anchor| *anchor != current && newest_s(anchor) <= newest_s(&current))
             .collect())
     }
 
     /// Creates the next issuer of a role, and trusts both. The old key is needed only for the cross-certificate.
     pub(crate) fn begin_replacement(&self, kind: RoleKind, lifetime: Duration) -> Result<Issuer, Failure> {
         let old = self.current(kind)?;
-        let (domain, held) = issuer_scope(&old).map_err(Failure::of)?;
-        if held != kind {
-            return Err(
-                Failure::new(format!("issuer-{}.pem is the issuer of {}", plural(kind), plural(held)))
-                    .hint("restore the files of this directory as `pilothouse pki init` created them"),
-            );
+        let (domain, kind_in_file) = issuer_scope(&old).map_err(Failure::of)?;
+        if kind_in_file != kind {
+            return Err(Failure::new(format!(
+                "issuer-{}.pem is the issuer of {}",
+                plural(kind),
+                plural(kind_in_file)
+            ))
+            .hint("restore the files of this directory as `pilothouse pki init` created them"));
         }
-        let (own, added) = self.own_and_added(kind)?;
-        // Its start tells an issuer from its predecessors.
-        let earliest = UNIX_EPOCH + CLOCK_SKEW + Duration::from_secs(newest_s(&(own.concat() + &old)) + 1);
+        let AnchorsByOrigin { own, added } = self.anchors_by_origin(kind)?;
+        // The new issuer must begin after all its predecessors, because only that tells it from them.
+        let latest_start_s = newest_s(&(own.concat() + &old));
+        let earliest = UNIX_EPOCH + CLOCK_SKEW + Duration::from_secs(latest_start_s + 1);
         let valid = ValidityPeriod::starting(SystemTime::now().max(earliest), lifetime);
         let new = Issuer::create(&domain, kind, valid).map_err(Failure::of)?;
         self.write_anchors(kind, &[added.concat(), old, new.certificate_pem()].concat())?;
-        if let (RoleKind::Controller, Ok(old)) = (kind, self.issuer(kind)) {
-            write_certificates(&self.crosses(), &old.cross_sign(&new).map_err(Failure::of)?).map_err(Failure::of)?;
+        if kind == RoleKind::Controller
+            && let Ok(old_issuer) = self.issuer(kind)
+        {
+            let cross_certificate = old_issuer.cross_sign(&new).map_err(Failure::of)?;
+            write_certificates(&self.cross_certificates_file(), &cross_certificate).map_err(Failure::of)?;
         }
         replace_issuer(&self.key(kind), &self.certificate(kind), &new).map_err(Failure::of)?;
         Ok(new)
     }
 
-    /// Replaces the anchors of a role. The statement stays, for its number.
+    /// Replaces the anchors of a role in their file. The last statement stays there, because the next one needs its
+    /// number.
     pub(crate) fn write_anchors(&self, kind: RoleKind, pem: &str) -> Result<(), Failure> {
         write_certificates(&self.bundle(kind), &(pem.to_owned() + &self.appendix(kind))).map_err(Failure::of)
     }
 
-    /// What follows the anchors of a role in their file.
+    /// The text that follows the anchors of a role in their file. Only the controllers' file has one: the last
+    /// statement.
     pub(super) fn appendix(&self, kind: RoleKind) -> String {
         let statement = self.statement().filter(|_| kind == RoleKind::Controller);
         statement.as_ref().map(Statement::to_pem).unwrap_or_default()
     }
 
-    /// The last statement of anchors, which the files may have left behind since.
+    /// The last statement that was saved. The anchors in the files may have changed since.
     pub(crate) fn statement(&self) -> Option<Statement> {
         Statement::in_file(read_certificates(&self.bundle(RoleKind::Controller)).ok()?.as_bytes())
     }
 
-    /// The statement of the anchors in the files. Signs and saves a new one if they have changed.
+    /// A statement of the anchors that are in the files now. If the last statement has other anchors, this signs and
+    /// saves a new one.
     pub(crate) fn state_anchors(&self) -> Result<Statement, Failure> {
         let last = self.statement();
         let mut anchors = last.as_ref().map(|last| last.anchors().clone()).unwrap_or_default();
         anchors.controllers = self.anchors(RoleKind::Controller)?;
-        (anchors.routers, anchors.admins) = (self.anchors(RoleKind::Router)?, self.anchors(RoleKind::Admin)?);
+        anchors.routers = self.anchors(RoleKind::Router)?;
+        anchors.admins = self.anchors(RoleKind::Admin)?;
         if let Some(last) = last.filter(|last| *last.anchors() == anchors) {
             return Ok(last);
         }
@@ -139,12 +163,13 @@ impl AuthorityDir<'_> {
 
     /// The highest number that this directory has given a statement.
     fn last_number(&self) -> Result<u64, Failure> {
-        // The statement that ends a replacement is saved last.
+        // The statement that ends a replacement is saved last, so controllers may already have it.
         let unsaved = u64::from(self.replacing()?.is_some());
         Ok(self.statement().map_or(0, |last| last.number()) + unsaved)
     }
 
-    /// Continues from the number of a statement that another copy of this authority has made for the same issuers.
+    /// Continues from `in_use`, the number of a statement that another copy of this authority has made for the same
+    /// issuers.
     pub(crate) fn catch_up(&self, in_use: u64) -> Result<(), Failure> {
         if in_use > self.last_number()? {
             let mut anchors = self.state_anchors()?.anchors().clone();
@@ -154,10 +179,11 @@ impl AuthorityDir<'_> {
         Ok(())
     }
 
-    /// Fails if a controller has a later statement than this directory, and trusts other issuers.
+    /// Fails if a controller has a later statement than this directory, and trusts other issuers. `in_use` is the
+    /// number of the controller's statement, and `trusted` names its anchors.
     pub(crate) fn check_not_outdated(&self, in_use: u64, trusted: &[String]) -> Result<(), Failure> {
-        let unknown = in_use.saturating_sub(self.last_number()?);
-        if unknown == 0 || unknown <= SKIPPED_NUMBERS_MAX && self.trusted()?.iter().eq(trusted) {
+        let missed = in_use.saturating_sub(self.last_number()?);
+        if missed == 0 || (missed <= SKIPPED_NUMBERS_MAX && self.trusted()?.iter().eq(trusted)) {
             return Ok(());
         }
         Err(Failure::new(format!(
@@ -170,7 +196,7 @@ impl AuthorityDir<'_> {
     /// The statement that ends the replacement of an issuer. It is not saved, so the replacement is still in progress.
     pub(crate) fn without_predecessors(&self, kind: RoleKind) -> Result<Statement, Failure> {
         let mut anchors = self.state_anchors()?.anchors().clone();
-        let remaining = self.own_and_added(kind)?.1.concat() + &self.current(kind)?;
+        let remaining = self.anchors_by_origin(kind)?.added.concat() + &self.current(kind)?;
         match kind {
             RoleKind::Controller => anchors.controllers = remaining,
             RoleKind::Admin => anchors.admins = remaining,
@@ -189,7 +215,8 @@ impl AuthorityDir<'_> {
         Statement::sign(anchors, &self.issuer(RoleKind::Controller)?).map_err(Failure::of)
     }
 
-    /// Writes a statement and its anchors. The number comes first, so that it is never used twice.
+    /// Writes a statement and its anchors. The file with the statement is written first, so that a crash cannot make
+    /// this directory use its number twice.
     pub(crate) fn save(&self, statement: &Statement) -> Result<(), Failure> {
         let anchors = statement.anchors();
         let controllers = anchors.controllers.clone() + &statement.to_pem();

@@ -32,16 +32,21 @@ const EMPTY_MEANS_OFF: [&str; 4] = [
 
 /// Reads all `PILOTHOUSE_…` variables of this process. Most empty ones count as unset.
 pub fn variables() -> Result<Vec<(String, String)>, LoadError> {
-    let ours = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value)));
-    ours.filter(|(name, value)| {
-        name.strip_prefix(PREFIX)
-            .is_some_and(|key| !value.is_empty() || EMPTY_MEANS_OFF.contains(&key))
-    })
-    .map(|(variable, value)| match value.into_string() {
-        Ok(value) => Ok((variable, value)),
-        Err(_) => Err(LoadError::NotUnicode { variable }),
-    })
-    .collect()
+    let mut variables = Vec::new();
+    for (name, value) in std::env::vars_os() {
+        let Ok(variable) = name.into_string() else { continue };
+        let Some(key) = variable.strip_prefix(PREFIX) else {
+            continue;
+        };
+        if value.is_empty() && !EMPTY_MEANS_OFF.contains(&key) {
+            continue;
+        }
+        match value.into_string() {
+            Ok(value) => variables.push((variable, value)),
+            Err(_) => return Err(LoadError::NotUnicode { variable }),
+        }
+    }
+    Ok(variables)
 }
 
 /// The key that a variable sets, or `None` if it is not a configuration variable.
@@ -57,17 +62,21 @@ pub(super) fn key(variable: &str) -> Option<String> {
 #[must_use]
 pub fn parse_value(text: &str) -> Value {
     let text = text.trim();
-    // No key is a fraction or a date, but a name can look like one.
-    let value = text
-        .parse::<toml_edit::Value>()
-        .ok()
-        .filter(|value| !value.is_float() && !value.is_datetime());
-    value
-        .map(toml_edit::Item::Value)
-        .filter(|item| positions(item).is_some())
-        .and_then(|item| item.into_value().ok())
-        .and_then(|value| Value::deserialize(value.into_deserializer()).ok())
-        .unwrap_or_else(|| text.into())
+    as_toml(text).unwrap_or_else(|| text.into())
+}
+
+fn as_toml(text: &str) -> Option<Value> {
+    let value = text.parse::<toml_edit::Value>().ok()?;
+    // No key takes a fraction or a date, but a name can look like one.
+    if value.is_float() || value.is_datetime() {
+        return None;
+    }
+    let item = toml_edit::Item::Value(value);
+    let exceeds_limit_of_keys = positions(&item).is_none();
+    if exceeds_limit_of_keys {
+        return None;
+    }
+    Value::deserialize(item.into_value().ok()?.into_deserializer()).ok()
 }
 
 #[cfg(test)]

@@ -116,11 +116,10 @@ pub(super) fn explain(
     known: &[(String, Value)],
 ) -> LoadError {
     if !reason.starts_with("unknown field") {
-        let (key, value, origin) = (key.to_owned(), toml_text(value), origins.of(key));
         return LoadError::BadValue {
-            key,
-            value,
-            origin,
+            key: key.to_owned(),
+            value: toml_text(value),
+            origin: origins.of(key),
             reason: reason.to_owned(),
         };
     }
@@ -128,7 +127,7 @@ pub(super) fn explain(
     let mut names = reason.split('`').skip(1).step_by(2).map(|name| dotted(key, name));
     let unknown = names.next().unwrap_or_default();
     let in_table = dotted("tls", &unknown);
-    // A file's top level accepts the keys of that table, unless the file sets them there too.
+    // A file may set a key of `[tls]` at its top level. That key is only unknown there if the table has it too.
     if let Origin::File(..) = origins.exact(&unknown)
         && let first @ Origin::File(..) = origins.exact(&in_table)
         && known.iter().any(|(key, _)| *key == in_table)
@@ -140,7 +139,7 @@ pub(super) fn explain(
         };
     }
     let allowed: Vec<_> = names.collect();
-    // In a list element, only suggest keys of the same element.
+    // For a key in an element of a list, only the keys of that element are suggested.
     let anywhere = known.iter().map(|(key, _)| key).filter(|_| !unknown.contains('['));
     let nearest = nearest(&unknown, anywhere.chain(&allowed).map(String::as_str)).map(str::to_owned);
     LoadError::UnknownKey {

@@ -6,8 +6,14 @@ use serde_path_to_error::Segment;
 
 use super::dotted;
 
-/// On failure, returns the innermost key and value that do not fit, and the reason. For an unknown key that is its table.
-pub(super) fn deserialize<T: DeserializeOwned>(values: &Value) -> Result<T, (String, &Value, Error)> {
+/// The innermost value that does not fit its key. If a key is unknown, this is the table around that key.
+pub(super) struct Misfit<'a> {
+    pub(super) key: String,
+    pub(super) value: &'a Value,
+    pub(super) error: Error,
+}
+
+pub(super) fn deserialize<T: DeserializeOwned>(values: &Value) -> Result<T, Misfit<'_>> {
     serde_path_to_error::deserialize(values).map_err(|error| {
         let mut path = Vec::from_iter(error.path());
         if error.inner().to_string().starts_with("unknown field") {
@@ -16,12 +22,22 @@ pub(super) fn deserialize<T: DeserializeOwned>(values: &Value) -> Result<T, (Str
         let mut key = String::new();
         let mut value = values;
         for segment in path {
-            (key, value) = match segment {
-                Segment::Seq { index } => (format!("{key}[{index}]"), &value[index]),
-                Segment::Map { key: name } => (dotted(&key, name), &value[name]),
+            match segment {
+                Segment::Seq { index } => {
+                    key = format!("{key}[{index}]");
+                    value = &value[index];
+                }
+                Segment::Map { key: name } => {
+                    key = dotted(&key, name);
+                    value = &value[name];
+                }
                 Segment::Enum { .. } | Segment::Unknown => break,
-            };
+            }
         }
-        (key, value, error.into_inner())
+        Misfit {
+            key,
+            value,
+            error: error.into_inner(),
+        }
     })
 }

@@ -1,5 +1,8 @@
-//! Reads a value as version 0.2 did: strings in lists and tables need no quotes, as in `[a, b]` and `{rack=a7}`, and
-//! numbers are decimal, as in `02`. It applies only where the value does not fit its key as TOML.
+//! Reads the text of a variable or a flag as version 0.2 did: strings in lists and tables need no quotes, as in `[a,
+//! b]` and `{rack=a7}`, and numbers are decimal, as in `02`. This reading applies only if the text does not fit its key
+//! as TOML.
+//!
+//! Each `take_…` function removes what it has read from the start of `rest`.
 
 use serde_json::{Deserializer, Value};
 
@@ -9,64 +12,79 @@ const DEPTH_MAX: usize = 8;
 /// Returns the whole text as a string if it has no other meaning.
 pub(crate) fn parse(text: &str) -> Value {
     let mut rest = text;
-    let whole = value(&mut rest, DEPTH_MAX).filter(|_| rest.trim().is_empty());
+    let whole = take_value(&mut rest, DEPTH_MAX).filter(|_| rest.trim().is_empty());
     whole.unwrap_or_else(|| text.into())
 }
 
-fn value(rest: &mut &str, depth: usize) -> Option<Value> {
-    let depth = depth.checked_sub(1)?;
-    if skip(rest, '[') {
-        return items(rest, ']', |rest| value(rest, depth)).map(Value::Array);
+fn take_value(rest: &mut &str, levels_left: usize) -> Option<Value> {
+    let levels_left = levels_left.checked_sub(1)?;
+    if take_mark(rest, '[') {
+        return take_items(rest, ']', |rest| take_value(rest, levels_left)).map(Value::Array);
     }
-    if skip(rest, '{') {
-        let field = |rest: &mut &str| {
-            let key = quoted(rest).or_else(|| word(rest, &['=']).map(str::to_owned))?;
-            skip(rest, '=').then_some(())?;
-            Some((key, value(rest, depth)?))
-        };
-        return items(rest, '}', field).map(Value::from_iter);
+    if take_mark(rest, '{') {
+        return take_items(rest, '}', |rest| take_field(rest, levels_left)).map(Value::from_iter);
     }
-    quoted(rest).map(Value::String).or_else(|| {
-        let word = word(rest, &[',', '[', ']', '{', '}'])?;
-        let typed = word
-            .parse::<u64>()
-            .map(Value::from)
-            .or_else(|_| word.parse::<bool>().map(Value::from));
-        Some(typed.unwrap_or_else(|_| word.into()))
-    })
+    if let Some(string) = take_quoted(rest) {
+        return Some(Value::String(string));
+    }
+    let word = take_word(rest, &[',', '[', ']', '{', '}'])?;
+    if let Ok(number) = word.parse::<u64>() {
+        return Some(number.into());
+    }
+    if let Ok(switch) = word.parse::<bool>() {
+        return Some(switch.into());
+    }
+    Some(word.into())
 }
 
-fn items<T>(rest: &mut &str, end: char, item: impl Fn(&mut &str) -> Option<T>) -> Option<Vec<T>> {
+/// Reads `KEY=VALUE`.
+fn take_field(rest: &mut &str, levels_left: usize) -> Option<(String, Value)> {
+    let key = match take_quoted(rest) {
+        Some(key) => key,
+        None => take_word(rest, &['='])?.to_owned(),
+    };
+    if !take_mark(rest, '=') {
+        return None;
+    }
+    Some((key, take_value(rest, levels_left)?))
+}
+
+/// Reads items that commas separate, and then the mark `end`.
+fn take_items<T>(rest: &mut &str, end: char, item: impl Fn(&mut &str) -> Option<T>) -> Option<Vec<T>> {
     let mut items = Vec::new();
-    while !skip(rest, end) {
+    while !take_mark(rest, end) {
         items.push(item(rest)?);
-        if !skip(rest, ',') {
-            return skip(rest, end).then_some(items);
+        if !take_mark(rest, ',') {
+            return take_mark(rest, end).then_some(items);
         }
     }
     Some(items)
 }
 
-fn skip(rest: &mut &str, mark: char) -> bool {
-    let after = rest.trim_start().strip_prefix(mark);
-    after.map(|after| *rest = after).is_some()
+/// Whether the text continues with this mark. If not, `rest` stays as it is.
+fn take_mark(rest: &mut &str, mark: char) -> bool {
+    let Some(after) = rest.trim_start().strip_prefix(mark) else {
+        return false;
+    };
+    *rest = after;
+    true
 }
 
-fn quoted(rest: &mut &str) -> Option<String> {
+fn take_quoted(rest: &mut &str) -> Option<String> {
     let mut strings = Deserializer::from_str(rest).into_iter::<String>();
     let string = strings.next()?.ok()?;
     *rest = &rest[strings.byte_offset()..];
     Some(string)
 }
 
-fn word<'t>(rest: &mut &'t str, ends: &[char]) -> Option<&'t str> {
-    let word;
-    (word, *rest) = rest.split_at(length(rest, ends));
+fn take_word<'t>(rest: &mut &'t str, ends: &[char]) -> Option<&'t str> {
+    let (word, after) = rest.split_at(word_length(rest, ends));
+    *rest = after;
     Some(word.trim()).filter(|word| !word.is_empty())
 }
 
-/// The braces of a check's placeholders do not end a word.
-fn length(text: &str, ends: &[char]) -> usize {
+/// The number of bytes before the first of these `ends`. The braces of a check's placeholders do not end a word.
+fn word_length(text: &str, ends: &[char]) -> usize {
     let mut end = 0;
     loop {
         end += text[end..].find(ends).unwrap_or(text.len() - end);

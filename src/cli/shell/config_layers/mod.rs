@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use toml_edit::de::from_document;
 use toml_edit::{Document, Item};
 
+use self::keyed::Misfit;
 use pilothouse_ops::files::open_regular;
 
 pub use environment::{parse_value, variables};
@@ -32,11 +33,11 @@ pub use error::LoadError;
 pub use origins::{Origin, Origins};
 pub(crate) use tidy::without_enrolled_http;
 
-/// The key with which a file names one other file, whose values lie below its own.
+/// The key with which a file includes one other file. The values of the including file take precedence.
 const INCLUDE: &str = "include";
 pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
-/// Largest total length of the full keys in a file or value, as in `members[0].name`; 64 founding members need 6 KiB.
-/// Each key repeats those around it, so this also limits the nesting.
+/// The largest total length of the full keys in a file or a value, as in `members[0].name`. A file with 64 founding
+/// members needs 6 KiB. Each key repeats those around it, so this also limits the nesting.
 const ALL_KEYS_BYTES_MAX: usize = 32 * 1024;
 /// Most parts in the key of a variable or flag. Known keys have up to three.
 const KEY_PARTS_MAX: usize = 16;
@@ -45,8 +46,8 @@ const KEY_PARTS_MAX: usize = 16;
 pub trait RawConfig: Serialize + DeserializeOwned {
     fn defaults() -> Self;
 
-    /// For a flag that adds to a list of the lower layers: whether its element `upper` replaces `lower`. Other flags
-    /// replace the whole value.
+    /// Some flags add to a list of the lower layers. For such a flag, this returns a function that tells whether the
+    /// flag's element `upper` takes the place of the element `lower`. All other flags replace the whole value.
     #[doc(hidden)]
     fn replaces(_flag: &str) -> Option<fn(upper: &Value, lower: &Value) -> bool> {
         None
@@ -103,77 +104,74 @@ pub struct MergedConfig<T> {
 /// Reads and merges all layers.
 pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError> {
     let mut merged = json!(T::defaults());
-    let known = flatten("", &merged);
+    let known_keys = flatten("", &merged);
     let mut origins = Origins::default();
     if let Some(path) = &layers.file {
-        let document = read(path)?;
-        let included = document
-            .get(INCLUDE)
-            .and_then(Item::as_str)
-            .map(|name| path.with_file_name(name));
-        if let Some(included) = &included {
-            // A pipe would block a reload.
-            open_regular(included).map_err(|source| LoadError::Include {
-                path: included.clone(),
-                source,
-            })?;
-            overlay(&mut merged, values_of::<T>(included, read(included)?, &mut origins)?);
-            if merged.get(INCLUDE).is_some() {
-                return Err(LoadError::UnknownKey {
-                    key: INCLUDE.to_owned(),
-                    origin: origins.of(INCLUDE),
-                    nearest: None,
-                    allowed: Vec::new(),
-                });
-            }
-        }
-        let mut values = values_of::<T>(path, document, &mut origins)?;
-        if let Some(table) = values.as_object_mut().filter(|_| included.is_some()) {
-            table.remove(INCLUDE);
-        }
-        overlay(&mut merged, values);
+        merge_file::<T>(path, &mut merged, &mut origins)?;
     }
     let mut overrides = overrides(layers);
+    // The text of a variable or a flag can have several readings. Each round tries the next reading of one that
+    // misfits.
     loop {
-        let (mut merged, mut origins) = (merged.clone(), origins.clone());
-        for Override { key, origin, value, .. } in &overrides {
-            if let Origin::Flag(flag) = origin
-                && let Some(replaces) = T::replaces(flag)
-                && let Some(Value::Array(lower)) = merged.pointer_mut(&format!("/{}", key.replace('.', "/")))
-                && !lower.is_empty()
-            {
-                let upper = value.as_array().map(Vec::as_slice).unwrap_or_default();
-                for place in join(lower, upper, replaces) {
-                    origins.add(&json!({ format!("{key}[{place}]"): null }), origin);
-                }
-                continue;
-            }
-            // `a.b` becomes `{a: {b: value}}`.
-            let mut values = key
-                .rsplitn(KEY_PARTS_MAX, '.')
-                .fold(value.clone(), |inner, part| json!({ part: inner }));
-            short_forms::expand(&mut values);
-            origins.add(&values, origin);
-            overlay(&mut merged, values);
+        let mut merged = merged.clone();
+        let mut origins = origins.clone();
+        for one in &overrides {
+            one.apply::<T>(&mut merged, &mut origins);
         }
         tidy::urls(&mut merged);
-        let (key, value, why) = match keyed::deserialize(&merged) {
+        let Misfit { key, value, error } = match keyed::deserialize(&merged) {
             Ok(written) => return Ok(with_settings(written, &merged, origins)),
             Err(misfit) => misfit,
         };
-        let misfit = overrides.iter_mut().rfind(|set| origins::contains(&set.key, &key));
-        match misfit.and_then(|set| Some((set.other_readings.pop()?, set))) {
-            Some((next, set)) => set.value = next,
-            None => return Err(error::explain(&key, value, &why.to_string(), &origins, &known)),
+        if let Some(culprit) = overrides.iter_mut().rfind(|one| origins::contains(&one.key, &key))
+            && let Some(next_reading) = culprit.other_readings.pop()
+        {
+            culprit.value = next_reading;
+            continue;
         }
+        return Err(error::explain(&key, value, &error.to_string(), &origins, &known_keys));
     }
 }
 
+/// Lays the values of a file over `merged`, after those of the file that it includes.
+fn merge_file<T: RawConfig>(path: &Path, merged: &mut Value, origins: &mut Origins) -> Result<(), LoadError> {
+    let document = read(path)?;
+    let included = document
+        .get(INCLUDE)
+        .and_then(Item::as_str)
+        .map(|name| path.with_file_name(name));
+    if let Some(included) = &included {
+        // Only a regular file can be included, because a pipe would block a reload.
+        open_regular(included).map_err(|source| LoadError::Include {
+            path: included.clone(),
+            source,
+        })?;
+        overlay(merged, values_of::<T>(included, read(included)?, origins)?);
+        if merged.get(INCLUDE).is_some() {
+            return Err(LoadError::UnknownKey {
+                key: INCLUDE.to_owned(),
+                origin: origins.of(INCLUDE),
+                nearest: None,
+                allowed: Vec::new(),
+            });
+        }
+    }
+    let mut values = values_of::<T>(path, document, origins)?;
+    if included.is_some()
+        && let Some(table) = values.as_object_mut()
+    {
+        table.remove(INCLUDE);
+    }
+    overlay(merged, values);
+    Ok(())
+}
+
+/// Converts the file at `path` to values in their long forms, and records the line of each key in `origins`.
 fn values_of<T: RawConfig>(path: &Path, document: Document<String>, origins: &mut Origins) -> Result<Value, LoadError> {
     origins
         .add_file(path, &document)
         .ok_or_else(|| LoadError::TooManyKeys { path: path.into() })?;
-    // serde_json reserves some keys for itself.
+    // The conversion can fail although the file was parsed, because serde_json reserves some keys for itself.
     let mut values = from_document(document).map_err(|why| LoadError::NotToml {
         path: path.into(),
         why: why.to_string(),
@@ -191,7 +189,7 @@ pub(crate) const HOME_FALLBACK: &str = "--home";
 
 /// Describes each value of a file that has no effect, because a higher layer replaces it.
 pub(crate) fn hidden_keys<T: RawConfig>(effective: &MergedConfig<T>) -> Vec<String> {
-    let alone = effective.origins.files().iter().map(|file| {
+    let each_file_alone = effective.origins.files().iter().map(|file| {
         load::<T>(&Layers {
             file: Some(file.clone()),
             ..Layers::default()
@@ -199,10 +197,13 @@ pub(crate) fn hidden_keys<T: RawConfig>(effective: &MergedConfig<T>) -> Vec<Stri
     });
     let defaults = flatten("", &json!(T::defaults()));
     let mut hidden = BTreeSet::new();
-    for Setting { key, value, origin } in alone.flatten().flat_map(|alone| alone.settings) {
-        // The key of a short form has no line of its own, and no default.
+    for Setting { key, value, origin } in each_file_alone.flatten().flat_map(|alone| alone.settings) {
+        // A short form, such as a URL for a check, sets a key that has neither a line of its own nor a default.
         let is_written = origin != Origin::Default || defaults.iter().all(|(known, _)| *known != key);
-        let Some(used) = effective.settings.iter().find(|used| is_written && used.key == key) else {
+        if !is_written {
+            continue;
+        }
+        let Some(used) = effective.settings.iter().find(|used| used.key == key) else {
             continue;
         };
         let is_kept = match value.as_array().zip(used.value.as_array()) {
@@ -229,38 +230,71 @@ struct Override {
     key: String,
     origin: Origin,
     value: Value,
-    /// What its text means if the value does not fit the key; the last comes first.
+    /// The values to try, from the last to the first, if `value` does not fit the key.
     other_readings: Vec<Value>,
 }
 
+impl Override {
+    /// Lays this value over `merged`, and records its origin.
+    fn apply<T: RawConfig>(&self, merged: &mut Value, origins: &mut Origins) {
+        let Self { key, origin, value, .. } = self;
+        if let Origin::Flag(flag) = origin
+            && let Some(replaces) = T::replaces(flag)
+            && let Some(Value::Array(lower)) = merged.pointer_mut(&format!("/{}", key.replace('.', "/")))
+            && !lower.is_empty()
+        {
+            let upper = value.as_array().map(Vec::as_slice).unwrap_or_default();
+            for place in add_to_list(lower, upper, replaces) {
+                origins.add(&json!({ format!("{key}[{place}]"): null }), origin);
+            }
+            return;
+        }
+        // The key `a.b` becomes the tables `{a: {b: value}}`.
+        let mut values = value.clone();
+        for part in key.rsplitn(KEY_PARTS_MAX, '.') {
+            values = json!({ part: values });
+        }
+        short_forms::expand(&mut values);
+        origins.add(&values, origin);
+        overlay(merged, values);
+    }
+}
+
+/// The variables and then the flags, so that a flag takes precedence.
 fn overrides(layers: &Layers) -> Vec<Override> {
-    let variables = layers.environment.iter().filter_map(|(variable, text)| {
-        Some(Override {
-            key: environment::key(variable)?,
+    let mut overrides = Vec::new();
+    for (variable, text) in &layers.environment {
+        let Some(key) = environment::key(variable) else {
+            continue;
+        };
+        overrides.push(Override {
+            key,
             origin: Origin::Environment(variable.clone()),
             value: parse_value(text),
             other_readings: vec![lenient::parse(text)],
-        })
-    });
-    let readings = |text| vec![lenient::parse(text), parse_value(text)];
-    let flags = layers.flags.iter().map(|flag| Override {
-        key: flag.key.clone(),
-        origin: Origin::Flag(flag.flag.clone()),
-        value: flag.value.clone(),
-        other_readings: flag.value.as_str().map(readings).unwrap_or_default(),
-    });
-    variables.chain(flags).collect()
+        });
+    }
+    for flag in &layers.flags {
+        let other_readings = match flag.value.as_str() {
+            Some(text) => vec![lenient::parse(text), parse_value(text)],
+            None => Vec::new(),
+        };
+        overrides.push(Override {
+            key: flag.key.clone(),
+            origin: Origin::Flag(flag.flag.clone()),
+            value: flag.value.clone(),
+            other_readings,
+        });
+    }
+    overrides
 }
 
 fn with_settings<T>(written: T, merged: &Value, origins: Origins) -> MergedConfig<T> {
-    let settings = flatten("", merged).into_iter();
-    let settings = settings
-        .map(|(key, value)| Setting {
-            origin: origins.exact(&key),
-            key,
-            value,
-        })
-        .collect();
+    let mut settings = Vec::new();
+    for (key, value) in flatten("", merged) {
+        let origin = origins.exact(&key);
+        settings.push(Setting { key, value, origin });
+    }
     MergedConfig {
         written,
         settings,
@@ -273,7 +307,7 @@ fn read(path: &Path) -> Result<Document<String>, LoadError> {
         path: path.into(),
         source,
     };
-    // Pipes and devices do not state their size.
+    // The limit applies while reading, because pipes and devices do not state their size.
     let mut file = File::open(path).map_err(unreadable)?.take(FILE_BYTES_MAX + 1);
     let mut bytes = Vec::new();
     let read = file.read_to_end(&mut bytes);
@@ -281,15 +315,21 @@ fn read(path: &Path) -> Result<Document<String>, LoadError> {
         return Err(LoadError::TooLarge { path: path.into() });
     }
     read.map_err(unreadable)?;
-    let other_encoding = || unreadable(std::io::Error::new(std::io::ErrorKind::InvalidData, "save it as UTF-8"));
-    let text = super::input::decoded(&bytes).ok_or_else(other_encoding)?;
-    let again = |why| Document::parse(without_enrolled_http(&text)).map_err(|_| why);
-    Document::parse(text.clone())
-        .or_else(again)
-        .map_err(|why| LoadError::NotToml {
-            path: path.into(),
-            why: why.to_string(),
-        })
+    let Some(text) = super::input::decoded(&bytes) else {
+        return Err(unreadable(std::io::Error::new(
+            std::io::ErrorKind::InvalidData,
+            "save it as UTF-8",
+        )));
+    };
+    let first_error = match Document::parse(text.clone()) {
+        Ok(document) => return Ok(document),
+        Err(error) => error,
+    };
+    // The file may only have the key `http` twice.
+    Document::parse(without_enrolled_http(&text)).map_err(|_| LoadError::NotToml {
+        path: path.into(),
+        why: first_error.to_string(),
+    })
 }
 
 /// Merges tables. Any other value replaces that of the lower layer.
@@ -304,16 +344,17 @@ fn overlay(lower: &mut Value, upper: Value) {
     }
 }
 
-/// Adds elements to a list, each in place of one that it replaces, so that the others keep their origins. Returns their
-/// places.
-fn join(lower: &mut Vec<Value>, upper: &[Value], replaces: fn(&Value, &Value) -> bool) -> Vec<usize> {
-    let (written, mut places) = (lower.len(), Vec::new());
-    for one in upper {
-        let replaced = (0..written).find(|place| !places.contains(place) && replaces(one, &lower[*place]));
+/// Adds the elements of `upper` to the list `lower`, and returns their indexes there. An element takes the place of one
+/// that it replaces, so that the other elements keep their indexes and origins.
+fn add_to_list(lower: &mut Vec<Value>, upper: &[Value], replaces: fn(&Value, &Value) -> bool) -> Vec<usize> {
+    let original_length = lower.len();
+    let mut places = Vec::new();
+    for element in upper {
+        let replaced = (0..original_length).find(|place| !places.contains(place) && replaces(element, &lower[*place]));
         places.push(replaced.unwrap_or(lower.len()));
         match replaced {
-            Some(place) => lower[place] = one.clone(),
-            None => lower.push(one.clone()),
+            Some(place) => lower[place] = element.clone(),
+            None => lower.push(element.clone()),
         }
     }
     places

@@ -10,25 +10,32 @@ pub(super) fn nearest<'a>(written: &str, known: impl IntoIterator<Item = &'a str
     if written.len() > WRITTEN_BYTES_MAX {
         return None;
     }
-    let likeness = |key: &str| {
-        let last = |key: &str| key.rsplit('.').next().unwrap_or_default().to_lowercase();
-        let whole = strsim::damerau_levenshtein(&written.to_lowercase(), key) as f64;
-        // The long name of a common table must not make all of its keys similar.
-        let table = written
-            .rfind('.')
-            .filter(|dot| key.starts_with(&written[..=*dot]))
-            .unwrap_or(0);
-        let whole = 1.0 - whole / (written.len().max(key.len()) - table).max(1) as f64;
-        // Subtract a little, to prefer a key in the table that was written.
-        let part = strsim::jaro_winkler(&last(written), &last(key)) - 0.05;
-        whole.max(part)
-    };
     known
         .into_iter()
-        .map(|key| (likeness(key), key))
+        .map(|key| (likeness(written, key), key))
         .filter(|(likeness, _)| *likeness >= LIKENESS_MIN)
         .max_by(|(a, _), (b, _)| a.total_cmp(b))
         .map(|(_, key)| key)
+}
+
+/// How similar two keys are, from 0 to 1. The better of two comparisons counts: that of the whole keys, and that of
+/// their last parts.
+fn likeness(written: &str, known: &str) -> f64 {
+    let edits = strsim::damerau_levenshtein(&written.to_lowercase(), known);
+    // The name of a common table does not count, or a long one would make all its keys similar.
+    let common_table_length = match written.rfind('.') {
+        Some(dot) if known.starts_with(&written[..=dot]) => dot,
+        _ => 0,
+    };
+    let compared_length = (written.len().max(known.len()) - common_table_length).max(1);
+    let of_whole_keys = 1.0 - edits as f64 / compared_length as f64;
+    // This one counts a little less, to prefer a key in the table that was written.
+    let of_last_parts = strsim::jaro_winkler(&last_part(written), &last_part(known)) - 0.05;
+    of_whole_keys.max(of_last_parts)
+}
+
+fn last_part(key: &str) -> String {
+    key.rsplit('.').next().unwrap_or_default().to_lowercase()
 }
 
 #[cfg(test)]

@@ -44,13 +44,13 @@ pub struct Origins {
 }
 
 impl Origins {
-    /// Returns `None` if the keys exceed their limit.
+    /// Records the line of each key in a file. Returns `None` if the keys exceed [`ALL_KEYS_BYTES_MAX`].
     pub(super) fn add_file(&mut self, path: &Path, document: &Document<String>) -> Option<()> {
-        let ends: Vec<_> = document.raw().match_indices('\n').map(|(end, _)| end).collect();
-        let line = |at: usize| 1 + ends.partition_point(|end| *end < at);
-        let found = positions(document.as_item())?.into_iter();
-        self.keys
-            .extend(found.map(|(key, at)| (key, Origin::File(path.into(), line(at)))));
+        let line_ends: Vec<_> = document.raw().match_indices('\n').map(|(end, _)| end).collect();
+        for (key, offset) in positions(document.as_item())? {
+            let line = 1 + line_ends.partition_point(|end| *end < offset);
+            self.keys.push((key, Origin::File(path.into(), line)));
+        }
         self.files.push(path.into());
         Some(())
     }
@@ -60,6 +60,7 @@ impl Origins {
         &self.files
     }
 
+    /// Records that all keys in `values` come from `origin`.
     pub(super) fn add(&mut self, values: &Value, origin: &Origin) {
         self.keys
             .extend(flatten("", values).into_iter().map(|(key, _)| (key, origin.clone())));
@@ -95,29 +96,36 @@ impl Origins {
     }
 }
 
-/// Whether `key` is `outer` or in it.
+/// Whether `key` is `outer` itself, or lies in the table or the list `outer`.
 pub(super) fn contains(outer: &str, key: &str) -> bool {
     key.strip_prefix(outer)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
 
-/// Lists all keys with their positions; `None` if they exceed their limit. List elements have an index, as in
-/// `members[0].name`.
+/// Lists all keys with their offsets in the text. List elements have an index, as in `members[0].name`. Returns `None`
+/// if the keys exceed [`ALL_KEYS_BYTES_MAX`].
 pub(super) fn positions(item: &Item) -> Option<Vec<(String, usize)>> {
-    let (mut found, mut room) = (Vec::new(), ALL_KEYS_BYTES_MAX);
-    visit("", item, 0, &mut room, &mut found)?;
+    let mut found = Vec::new();
+    let mut bytes_left = ALL_KEYS_BYTES_MAX;
+    collect_positions("", item, 0, &mut bytes_left, &mut found)?;
     Some(found)
 }
 
-fn visit(key: &str, item: &Item, depth: usize, room: &mut usize, found: &mut Vec<(String, usize)>) -> Option<()> {
-    // Tables with empty names nest without making the key longer.
-    *room = room.checked_sub(key.len().max(2 * depth))?;
+fn collect_positions(
+    key: &str,
+    item: &Item,
+    depth: usize,
+    bytes_left: &mut usize,
+    found: &mut Vec<(String, usize)>,
+) -> Option<()> {
+    // The depth counts too, because tables with empty names nest without making the key longer.
+    *bytes_left = bytes_left.checked_sub(key.len().max(2 * depth))?;
     found.extend(item.span().map(|span| (key.to_owned(), span.start)));
     for (name, inner) in item.as_table_like().into_iter().flat_map(|table| table.iter()) {
-        visit(&dotted(key, name), inner, depth + 1, room, found)?;
+        collect_positions(&dotted(key, name), inner, depth + 1, bytes_left, found)?;
     }
     for (place, inner) in (0_usize..).map_while(|place| item.get(place)).enumerate() {
-        visit(&format!("{key}[{place}]"), inner, depth + 1, room, found)?;
+        collect_positions(&format!("{key}[{place}]"), inner, depth + 1, bytes_left, found)?;
     }
     Some(())
 }

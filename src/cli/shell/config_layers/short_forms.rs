@@ -1,10 +1,18 @@
-//! Lets files, variables and flags use the same short forms: a URL for a check, a text for addresses, a bare port.
+//! Expands the short forms that files, variables and flags may use: a URL instead of a check's table, a text instead of
+//! a list of addresses, and a bare port as a forwarder's `listen`.
 
 use serde_json::{Value, json};
 
-/// Rewrites them in one layer. A text that looks like a table or a list is left to the other readings of its flag.
+/// Rewrites the short forms in one layer. A text that looks like a table or a list stays, because its flag or variable
+/// will be read in another way if it does not fit.
 pub(super) fn expand(layer: &mut Value) {
-    for check in table(layer, "checks") {
+    expand_checks(layer);
+    expand_services(layer);
+    expand_forwarders(layer);
+}
+
+fn expand_checks(layer: &mut Value) {
+    for check in values_in_table(layer, "checks") {
         if let Some(url) = check
             .as_str()
             .filter(|text| !(text.starts_with('{') && text.contains('=')))
@@ -12,7 +20,10 @@ pub(super) fn expand(layer: &mut Value) {
             *check = json!({ "url": url });
         }
     }
-    for service in table(layer, "services") {
+}
+
+fn expand_services(layer: &mut Value) {
+    for service in values_in_table(layer, "services") {
         let texts: Option<Vec<&str>> = match &*service {
             Value::String(text) if !text.trim_end().ends_with(']') => Some(vec![text]),
             Value::Array(list) => list.iter().map(Value::as_str).collect(),
@@ -22,6 +33,9 @@ pub(super) fn expand(layer: &mut Value) {
             *service = texts.into_iter().flat_map(|text| text.split(',')).collect();
         }
     }
+}
+
+fn expand_forwarders(layer: &mut Value) {
     let forwarders = layer.pointer_mut("/output/forward").and_then(Value::as_array_mut);
     for listen in forwarders
         .into_iter()
@@ -51,7 +65,7 @@ pub(super) fn move_into_tls(file: &mut Value, defaults: &Value) -> Vec<String> {
     moved
 }
 
-fn table<'a>(layer: &'a mut Value, name: &str) -> impl Iterator<Item = &'a mut Value> {
+fn values_in_table<'a>(layer: &'a mut Value, name: &str) -> impl Iterator<Item = &'a mut Value> {
     layer
         .get_mut(name)
         .and_then(Value::as_object_mut)

@@ -1,10 +1,12 @@
-//! Gives paths and URLs the meaning that their author intended.
+//! Corrects harmless slips in a configuration: a path that is relative to the file, a URL with a final slash or in
+//! capitals, and a second line `http`.
 
 use std::path::Path;
 
 use serde_json::Value;
 
-/// The keys of files and directories that may exist before a start, besides those in `[tls]`.
+/// The keys of files and directories that may exist before a start, as JSON pointers. [`paths`] adds those of `[tls]`,
+/// of checks and of templates.
 const PATHS: [&str; 5] = [
     "/data_dir",
     "/backup/dir",
@@ -13,61 +15,80 @@ const PATHS: [&str; 5] = [
     "/traces/ca",
 ];
 
-/// Turns the line `http` that `router enroll` writes into a comment. Scripts for 0.5, which wrote none, add their own.
+/// Turns the line `http` that `router enroll` writes into a comment. Version 0.5 wrote no such line, so scripts for it
+/// append their own, and the file then has the key twice.
 pub(crate) fn without_enrolled_http(text: &str) -> String {
-    let is_enrolled = |line: &str| line.starts_with("http = \"unix:") && line.trim_end().ends_with("/http.sock\"");
-    let mark = |line| if is_enrolled(line) { "#" } else { "" };
-    text.split_inclusive('\n').flat_map(|line| [mark(line), line]).collect()
-}
-
-/// A relative path follows the working directory, unless it exists only beside the configuration file.
-pub(super) fn paths(values: &mut Value, file: &Path) {
-    let find = |value: &mut Value| {
-        let missing = value
-            .as_str()
-            .map(Path::new)
-            .filter(|path| !path.as_os_str().is_empty() && !path.exists());
-        let beside = missing
-            .map(|path| file.with_file_name(path))
-            .filter(|path| path.exists());
-        if let Some(beside) = beside.as_deref().and_then(Path::to_str) {
-            *value = beside.into();
+    let mut result = String::new();
+    for line in text.split_inclusive('\n') {
+        if line.starts_with("http = \"unix:") && line.trim_end().ends_with("/http.sock\"") {
+            result.push('#');
         }
-    };
-    for key in PATHS {
-        values.pointer_mut(key).map(find);
+        result.push_str(line);
     }
-    let tls = values
-        .get_mut("tls")
-        .and_then(Value::as_object_mut)
-        .into_iter()
-        .flatten();
-    tls.filter(|(key, _)| *key != "trust_domain")
-        .for_each(|(_, value)| find(value));
-    let checks = values
-        .get_mut("checks")
-        .and_then(Value::as_object_mut)
-        .into_iter()
-        .flatten();
-    let keys = checks.filter_map(|(_, check)| check.as_object_mut()).flatten();
-    keys.filter(|(key, _)| ["ca", "cert", "key"].contains(&key.as_str()))
-        .for_each(|(_, value)| find(value));
-    let templates = values
-        .pointer_mut("/output/template")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten();
-    templates.filter_map(|one| one.get_mut("source")).for_each(find);
+    result
 }
 
+/// Resolves the relative paths in the values of `file`. A path stays relative to the working directory, unless it
+/// exists only beside that file.
+pub(super) fn paths(values: &mut Value, file: &Path) {
+    for pointer in PATHS {
+        if let Some(value) = values.pointer_mut(pointer) {
+            look_beside(file, value);
+        }
+    }
+    if let Some(Value::Object(tls)) = values.get_mut("tls") {
+        for (key, value) in tls {
+            if key != "trust_domain" {
+                look_beside(file, value);
+            }
+        }
+    }
+    if let Some(Value::Object(checks)) = values.get_mut("checks") {
+        for (key, value) in checks.values_mut().filter_map(Value::as_object_mut).flatten() {
+            if ["ca", "cert", "key"].contains(&key.as_str()) {
+                look_beside(file, value);
+            }
+        }
+    }
+    if let Some(Value::Array(templates)) = values.pointer_mut("/output/template") {
+        for source in templates.iter_mut().filter_map(|template| template.get_mut("source")) {
+            look_beside(file, source);
+        }
+    }
+}
+
+/// Replaces a path that does not exist by the same path beside `file`, if that one does.
+fn look_beside(file: &Path, value: &mut Value) {
+    let Some(path) = value.as_str().map(Path::new) else {
+        return;
+    };
+    if path.as_os_str().is_empty() || path.exists() {
+        return;
+    }
+    let beside = file.with_file_name(path);
+    if beside.exists()
+        && let Some(beside) = beside.to_str()
+    {
+        *value = beside.into();
+    }
+}
+
+/// Gives every endpoint in `value` its usual spelling. Labels stay as they are, because they are free text.
 pub(super) fn urls(value: &mut Value) {
     match value {
-        Value::String(text) => *text = crate::shell::input::url(text).unwrap_or_else(|| std::mem::take(text)),
-        Value::Array(all) => all.iter_mut().for_each(urls),
-        Value::Object(all) => all
-            .iter_mut()
-            .filter(|(key, _)| *key != "labels")
-            .for_each(|(_, one)| urls(one)),
+        Value::String(text) => {
+            if let Some(url) = crate::shell::input::url(text) {
+                *text = url;
+            }
+        }
+        Value::Array(elements) => elements.iter_mut().for_each(urls),
+        Value::Object(table) => {
+            for (key, inner) in table {
+                if key != "labels" {
+                    urls(inner);
+                }
+            }
+        }
         _ => {}
     }
 }

@@ -1,4 +1,4 @@
-//! Input as people type and save it. Pure.
+//! Parses input as people type and save it: with quotes, white space, capitals or another encoding.
 
 pub(crate) mod addresses;
 pub(crate) mod secret_files;
@@ -10,18 +10,21 @@ use pilothouse_domain::endpoint::Endpoint;
 
 /// The text of a file in UTF-8, or in the UTF-16 that PowerShell writes; `None` if it is neither.
 pub(crate) fn decoded(bytes: &[u8]) -> Option<String> {
-    let wide = |unit: fn([u8; 2]) -> u16, rest: &[u8]| {
-        let units: Vec<_> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok()
-    };
     match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(u16::from_le_bytes, rest),
-        [0xfe, 0xff, rest @ ..] => wide(u16::from_be_bytes, rest),
+        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
     }
 }
 
-/// A token or an invitation, without the quotes of `echo` and `jq`, and the line breaks of mail.
+fn from_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<String> {
+    let (pairs, _odd_byte) = bytes.as_chunks();
+    let units: Vec<_> = pairs.iter().copied().map(to_unit).collect();
+    String::from_utf16(&units).ok()
+}
+
+/// Reads a token or an invitation. It drops the quotes that `echo` and `jq` may add, and the line breaks that mail
+/// adds.
 pub(crate) fn word(bytes: &[u8]) -> String {
     let text = decoded(bytes).unwrap_or_default();
     text.trim().trim_matches(['"', '\'']).split_whitespace().collect()
@@ -34,13 +37,18 @@ pub(crate) fn url(text: &str) -> Option<String> {
     clean.parse::<Endpoint>().ok().map(|_| clean)
 }
 
-/// Numbers with their units, as in `1h30m` or `1.5 days`. A number alone could mean any unit.
+/// Parses numbers with their units, as in `1h30m` or `1.5 days`. A number alone is refused, because it could mean any
+/// unit.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
     let text: String = text.split_whitespace().collect();
-    let (mut rest, mut sum) = (text.as_str(), None::<Duration>);
+    let mut rest = text.as_str();
+    let mut sum = None::<Duration>;
     while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c: char| c.is_ascii_alphabetic())?);
-        let (unit, after) = after.split_at(after.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(after.len()));
+        let (number, after_number) = rest.split_at(rest.find(|c: char| c.is_ascii_alphabetic())?);
+        let unit_length = after_number
+            .find(|c: char| !c.is_ascii_alphabetic())
+            .unwrap_or(after_number.len());
+        let (unit, after_unit) = after_number.split_at(unit_length);
         let seconds = match unit {
             "s" | "sec" | "second" | "seconds" => 1.0,
             "m" | "min" | "minute" | "minutes" => 60.0,
@@ -49,9 +57,13 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
             "w" | "week" | "weeks" => 604_800.0,
             _ => return None,
         };
-        let number: f64 = number.parse().ok().filter(|_| !number.starts_with(['-', '+']))?;
+        if number.starts_with(['-', '+']) {
+            return None;
+        }
+        let number: f64 = number.parse().ok()?;
         let part = Duration::try_from_secs_f64(number * seconds).ok()?;
-        (rest, sum) = (after, Some(sum.unwrap_or_default().checked_add(part)?));
+        sum = Some(sum.unwrap_or_default().checked_add(part)?);
+        rest = after_unit;
     }
     sum
 }

@@ -1,6 +1,8 @@
-//! Selectors of labels, as kubectl writes them: `site=north,rack!=a7,tier in (1,2),slot>4,gpu,!spare`.
+//! Parses and applies selectors of labels, as kubectl writes them: `site=north,rack!=a7,tier in
+//! (1,2),slot>4,gpu,!spare`.
 //!
-//! Our labels can have any value, so the whole text also counts as one `KEY=VALUE`.
+//! The value of one of our labels can contain commas and signs. A selector therefore has two readings: as a list of
+//! terms, and as a single `KEY=VALUE`. A router is selected if either reading matches.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -8,52 +10,86 @@ use std::collections::BTreeMap;
 /// One `--selector`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Selector {
+    /// The key and the value, if the text can be read as a single label.
     whole: Option<(String, String)>,
-    /// `None` if the text has only the other reading.
+    /// The terms, if the text can be read as a list of them.
     terms: Option<Vec<Term>>,
 }
 
+/// One condition of a selector, such as `rack!=a7`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Term {
     key: String,
-    /// `None` stands for any value.
+    /// The label must have one of these values. With `None`, it may have any.
     values: Option<Vec<String>>,
     is_negated: bool,
-    /// The value must be a whole number that compares so to this one.
+    /// For `<` and `>`: the value must be a whole number that has this order relative to this number.
     bound: Option<(Ordering, i64)>,
 }
 
+impl Term {
+    fn holds(&self, labels: &BTreeMap<String, String>) -> bool {
+        let is_met = labels.get(&self.key).is_some_and(|value| self.accepts(value));
+        is_met != self.is_negated
+    }
+
+    fn accepts(&self, value: &String) -> bool {
+        if let Some((order, bound)) = self.bound
+            && !value.parse::<i64>().is_ok_and(|number| number.cmp(&bound) == order)
+        {
+            return false;
+        }
+        self.values.as_ref().is_none_or(|wanted| wanted.contains(value))
+    }
+}
+
+/// Which readings of a selector match the labels of a router.
+struct Matches {
+    as_one_label: bool,
+    as_terms: bool,
+}
+
+/// Whether a text can be a key or a value in a term.
 fn is_word(text: &str) -> bool {
     !text.contains(|c: char| c.is_whitespace() || "=!(),;<>\"'`".contains(c))
 }
 
-fn term(text: &str) -> Option<Term> {
+fn parse_term(text: &str) -> Option<Term> {
     let text = text.trim();
     for (sign, order) in [('<', Ordering::Less), ('>', Ordering::Greater)] {
         if let Some((key, number)) = text.split_once(sign) {
-            let exists = term(key).filter(|term| term.values.is_none() && !term.is_negated && term.bound.is_none())?;
-            let bound = Some((order, number.trim().parse().ok()?));
-            return Some(Term { bound, ..exists });
+            let mut term = checked_term(key, None, false)?;
+            term.bound = Some((order, number.trim().parse().ok()?));
+            return Some(term);
         }
     }
-    let (key, values, is_negated) = if let Some((before, set)) = text.split_once('(') {
+    if let Some((before, set)) = text.split_once('(') {
         let (key, operator) = before.trim().rsplit_once(char::is_whitespace)?;
-        let values = set.strip_suffix(')').filter(|_| matches!(operator, "in" | "notin"))?;
-        (key, Some(values.split(',').collect()), operator == "notin")
-    } else if let Some((key, value)) = text.split_once("!=") {
-        (key, Some(vec![value]), true)
-    } else if let Some((key, value)) = text.split_once("==").or(text.split_once('=')) {
-        (key, Some(vec![value]), false)
-    } else {
-        (
-            text.strip_prefix('!').unwrap_or(text),
-            None::<Vec<&str>>,
-            text.starts_with('!'),
-        )
-    };
+        let is_negated = match operator {
+            "in" => false,
+            "notin" => true,
+            _ => return None,
+        };
+        let values = set.strip_suffix(')')?.split(',').collect();
+        return checked_term(key, Some(values), is_negated);
+    }
+    if let Some((key, value)) = text.split_once("!=") {
+        return checked_term(key, Some(vec![value]), true);
+    }
+    if let Some((key, value)) = text.split_once("==").or(text.split_once('=')) {
+        return checked_term(key, Some(vec![value]), false);
+    }
+    match text.strip_prefix('!') {
+        Some(key) => checked_term(key, None, true),
+        None => checked_term(text, None, false),
+    }
+}
+
+/// Returns `None` unless the key and all values are words.
+fn checked_term(key: &str, values: Option<Vec<&str>>, is_negated: bool) -> Option<Term> {
     let key = key.trim().to_owned();
-    let values: Option<Vec<_>> = values.map(|all| all.into_iter().map(|one| one.trim().to_owned()).collect());
-    let is_valid = !key.is_empty() && is_word(&key) && values.iter().flatten().all(|one| is_word(one));
+    let values: Option<Vec<_>> = values.map(|values| values.into_iter().map(|value| value.trim().to_owned()).collect());
+    let is_valid = !key.is_empty() && is_word(&key) && values.iter().flatten().all(|value| is_word(value));
     is_valid.then_some(Term {
         key,
         values,
@@ -62,30 +98,48 @@ fn term(text: &str) -> Option<Term> {
     })
 }
 
+/// Splits a selector at its commas, except at those in a set such as `(1,2)`.
+fn split_terms(text: &str) -> impl Iterator<Item = &str> {
+    let mut is_in_set = false;
+    text.split(move |character| {
+        match character {
+            '(' => is_in_set = true,
+            ')' => is_in_set = false,
+            _ => {}
+        }
+        character == ',' && !is_in_set
+    })
+}
+
 impl Selector {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let mut is_in_set = false;
-        let separates = |c| {
-            is_in_set = c == '(' || is_in_set && c != ')';
-            c == ',' && !is_in_set
-        };
-        let terms: Option<Vec<_>> = text.split(separates).map(term).collect();
-        // A key with a space has only this reading.
-        let is_key = |key: &str| !key.is_empty() && (is_word(key) || terms.is_none() && key.split(' ').all(is_word));
-        let whole = text.split_once('=').filter(|(key, _)| is_key(key));
-        let whole = whole.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let terms: Option<Vec<_>> = split_terms(text).map(parse_term).collect();
+        let mut whole = None;
+        if let Some((key, value)) = text.split_once('=') {
+            // The key of a label may contain spaces, but only if the text is no list of terms.
+            let is_key_with_spaces = terms.is_none() && key.split(' ').all(is_word);
+            if !key.is_empty() && (is_word(key) || is_key_with_spaces) {
+                whole = Some((key.to_owned(), value.to_owned()));
+            }
+        }
         (whole.is_some() || terms.is_some()).then_some(Self { whole, terms })
     }
 
-    /// The selector of a flag, which has a label with its value, or no key and any text.
+    /// The selector for a parsed flag. The flag holds either a label's key and value, or an empty key and the whole
+    /// text of a selector.
     pub(crate) fn of((key, text): &(String, String)) -> Self {
-        let whole = Some((key.clone(), text.clone()));
-        Self::parse(text)
-            .filter(|_| key.is_empty())
-            .unwrap_or(Self { whole, terms: None })
+        if key.is_empty()
+            && let Some(selector) = Self::parse(text)
+        {
+            return selector;
+        }
+        Self {
+            whole: Some((key.clone(), text.clone())),
+            terms: None,
+        }
     }
 
-    /// Its label and value, if that is all that it asks for. Controllers can check only those.
+    /// The key and the value, if this selector asks for a single label. Controllers can apply only such selectors.
     pub(crate) fn plain(&self) -> Option<(String, String)> {
         self.whole
             .clone()
@@ -93,7 +147,8 @@ impl Selector {
     }
 
     pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.readings(labels).contains(&true)
+        let matches = self.match_readings(labels);
+        matches.as_one_label || matches.as_terms
     }
 
     /// The text of this selector if both of its readings select some of these routers, and not the same ones.
@@ -101,28 +156,27 @@ impl Selector {
         &self,
         routers: impl Iterator<Item = &'a BTreeMap<String, String>>,
     ) -> Option<String> {
-        let all: Vec<_> = routers.map(|labels| self.readings(labels)).collect();
-        let both_select = all.iter().any(|[whole, _]| *whole) && all.iter().any(|[_, terms]| *terms);
-        let differ = all.iter().any(|[whole, terms]| whole != terms);
-        let (key, value) = self.whole.as_ref().filter(|_| both_select && differ)?;
+        let all: Vec<_> = routers.map(|labels| self.match_readings(labels)).collect();
+        let both_select = all.iter().any(|matches| matches.as_one_label) && all.iter().any(|matches| matches.as_terms);
+        let differ = all.iter().any(|matches| matches.as_one_label != matches.as_terms);
+        if !both_select || !differ {
+            return None;
+        }
+        let (key, value) = self.whole.as_ref()?;
         Some(format!("{key}={value}"))
     }
 
-    /// Whether it matches as one label, and as terms.
-    fn readings(&self, labels: &BTreeMap<String, String>) -> [bool; 2] {
-        let holds = |term: &Term| {
-            let is_wanted = |value| term.values.as_ref().is_none_or(|wanted| wanted.contains(value));
-            let is_within = |value: &&String| {
-                let compared = |(order, bound)| value.parse().is_ok_and(|value: i64| value.cmp(&bound) == order);
-                term.bound.is_none_or(compared)
-            };
-            labels.get(&term.key).filter(is_within).is_some_and(is_wanted) != term.is_negated
-        };
-        let is_label = |(key, value): &(String, String)| labels.get(key) == Some(value);
-        [
-            self.whole.as_ref().is_some_and(is_label),
-            self.terms.as_ref().is_some_and(|all| all.iter().all(holds)),
-        ]
+    fn match_readings(&self, labels: &BTreeMap<String, String>) -> Matches {
+        Matches {
+            as_one_label: self
+                .whole
+                .as_ref()
+                .is_some_and(|(key, value)| labels.get(key) == Some(value)),
+            as_terms: self
+                .terms
+                .as_ref()
+                .is_some_and(|terms| terms.iter().all(|term| term.holds(labels))),
+        }
     }
 }
 

@@ -73,9 +73,9 @@ impl Findings {
         if problems.is_empty() {
             self.push(Grade::Ok, check, good, "");
         }
-        problems
-            .iter()
-            .for_each(|problem| self.push(grade, check, problem, hint));
+        for problem in &problems {
+            self.push(grade, check, problem, hint);
+        }
     }
 
     pub fn failures(&self) -> impl Iterator<Item = &Line> {
@@ -85,48 +85,50 @@ impl Findings {
     #[must_use]
     pub fn text(&self, style: Style) -> String {
         let width = self.checks.iter().map(|line| line.check.len()).max().unwrap_or(0);
-        let line = |Line {
-                        check,
-                        result,
-                        finding,
-                        hint,
-                    }: &Line| {
+        let mut text = String::new();
+        for Line {
+            check,
+            result,
+            finding,
+            hint,
+        } in &self.checks
+        {
             let (tone, result) = match result {
                 Grade::Ok => (Tone::Plain, "ok"),
                 Grade::Warn => (Tone::Doubtful, "warn"),
                 Grade::Fail => (Tone::Bad, "fail"),
             };
-            let hint = if hint.is_empty() {
-                String::new()
-            } else {
-                fold(style, &format!("      {:width$}  ", ""), &format!("hint: {hint}")) + "\n"
-            };
-            paint(
-                style.colour,
-                tone,
-                &fold(style, &format!("{result:4}  {check:width$}  "), finding),
-            ) + "\n"
-                + &hint
-        };
-        self.checks.iter().map(line).collect()
+            let row = fold(style, &format!("{result:4}  {check:width$}  "), finding);
+            text += &paint(style.colour, tone, &row);
+            text.push('\n');
+            if !hint.is_empty() {
+                text += &fold(style, &format!("      {:width$}  ", ""), &format!("hint: {hint}"));
+                text.push('\n');
+            }
+        }
+        text
     }
 
     /// JUnit has no warnings, so they are passed cases with an error output.
     #[must_use]
     pub fn junit(&self) -> String {
-        let case = |line: &Line| {
-            let [check, finding, hint] = [&line.check, &line.finding, &line.hint].map(|text| xml_escaped(text));
-            let within = match line.result {
-                Grade::Ok => format!("<system-out>{finding}</system-out>"),
-                Grade::Warn => format!("<system-err>{finding}; {hint}</system-err>"),
-                Grade::Fail => format!("<failure message=\"{finding}\">{hint}</failure>"),
-            };
-            format!("  <testcase classname=\"check\" name=\"{check}\">{within}</testcase>\n")
-        };
-        let (tests, failures) = (self.checks.len(), self.failures().count());
-        let cases: String = self.checks.iter().map(case).collect();
+        let tests = self.checks.len();
+        let failures = self.failures().count();
+        let cases: String = self.checks.iter().map(junit_case).collect();
         format!(
             "<testsuite name=\"pilothouse check\" tests=\"{tests}\" failures=\"{failures}\">\n{cases}</testsuite>\n"
         )
     }
+}
+
+fn junit_case(line: &Line) -> String {
+    let check = xml_escaped(&line.check);
+    let finding = xml_escaped(&line.finding);
+    let hint = xml_escaped(&line.hint);
+    let content = match line.result {
+        Grade::Ok => format!("<system-out>{finding}</system-out>"),
+        Grade::Warn => format!("<system-err>{finding}; {hint}</system-err>"),
+        Grade::Fail => format!("<failure message=\"{finding}\">{hint}</failure>"),
+    };
+    format!("  <testcase classname=\"check\" name=\"{check}\">{content}</testcase>\n")
 }

@@ -22,7 +22,8 @@ pub(crate) fn confirm(console: Console) -> Result<(), Failure> {
     }
 }
 
-/// For a question that an earlier release did not ask. Scripts of that release must keep working.
+/// Asks only on a terminal, and otherwise continues with a warning. It serves the questions that an earlier release did
+/// not ask, because scripts for that release must keep working.
 pub(crate) fn confirm_on_a_terminal(console: Console) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() {
         return confirm(console);

@@ -14,7 +14,7 @@ use super::journal;
 /// Every warning of a command begins with this.
 const WARNING_LABEL: &str = "warning:";
 const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Global, because stdout is.
+/// Whether a write to stdout has failed. It is global, because stdout is.
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
 /// Emphasis of a text.
@@ -55,13 +55,14 @@ pub struct Console {
 impl Console {
     #[must_use]
     pub fn detect() -> Self {
-        let unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
+        let is_colour_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
             || std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-        let (out, err) = (io::stdout().is_terminal(), io::stderr().is_terminal());
+        let is_out_terminal = io::stdout().is_terminal();
+        let is_err_terminal = io::stderr().is_terminal();
         Self {
-            out_colour: out && !unwanted,
-            err_colour: err && !unwanted,
-            err_terminal: err,
+            out_colour: is_out_terminal && !is_colour_unwanted,
+            err_colour: is_err_terminal && !is_colour_unwanted,
+            err_terminal: is_err_terminal,
         }
     }
 
@@ -90,7 +91,7 @@ impl Console {
     pub fn more_data(&self, text: &str) -> io::Result<bool> {
         let mut out = io::stdout().lock();
         match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-            // Writing an empty text does not fail.
+            // Writing an empty text succeeds even on a closed pipe, so the pipe is checked too.
             Ok(()) => Ok(!is_closed(out.as_fd())),
             Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
             Err(error) => {
@@ -100,7 +101,8 @@ impl Console {
         }
     }
 
-    /// Writes a secret that is not shown again, so a closed pipe is an error. Warns if it goes to a file that others can read.
+    /// Writes a secret that is not shown again, so a closed pipe is an error. Warns if it goes to a file that others
+    /// can read.
     pub(crate) fn secret(&self, text: &str) -> io::Result<()> {
         let mut out = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
         out.write_all(text.as_bytes())?;
@@ -157,10 +159,16 @@ impl Console {
 
 /// The width of an output if it is a terminal. `COLUMNS` overrides what the terminal reports.
 fn terminal_columns(output: impl IsTerminal + AsFd) -> Option<usize> {
-    let terminal = Some(output).filter(IsTerminal::is_terminal)?;
-    let stated = std::env::var("COLUMNS").ok().and_then(|text| text.parse().ok());
-    let reported = || terminal_size::terminal_size_of(terminal).map(|(width, _)| width.0.into());
-    stated.filter(|columns| *columns > 0).or_else(reported)
+    if !output.is_terminal() {
+        return None;
+    }
+    if let Ok(stated) = std::env::var("COLUMNS")
+        && let Ok(columns @ 1..) = stated.parse::<usize>()
+    {
+        return Some(columns);
+    }
+    let (width, _height) = terminal_size::terminal_size_of(output)?;
+    Some(width.0.into())
 }
 
 /// Whether the reader of a pipe, or the terminal, is gone.

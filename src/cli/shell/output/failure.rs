@@ -16,7 +16,7 @@ pub struct Failure {
     status: ExitStatus,
     error: anyhow::Error,
     hint: Option<String>,
-    /// Whether it may end without the operator.
+    /// Whether the cause may end by itself, so that another try is worthwhile.
     is_passing: bool,
 }
 
@@ -57,6 +57,7 @@ impl Failure {
         }
     }
 
+    /// Marks the cause as one that may end by itself.
     pub(crate) fn passing(self) -> Self {
         Self {
             is_passing: true,
@@ -96,7 +97,8 @@ impl Failure {
         matches!(self.error.downcast_ref(), Some(LoadError::NotToml { .. }))
     }
 
-    /// The message for logs and alerts. A syntax error quotes the file below its first line, and that may be a secret.
+    /// The message for logs and alerts. Of a syntax error it keeps only the first line, because the further lines quote
+    /// the file, which may hold a secret.
     pub(crate) fn summary(&self) -> String {
         let message = format!("{:#}", self.error);
         match message.split_once('\n') {
@@ -112,14 +114,14 @@ impl Failure {
     /// Formats the chain of causes, then the hint on a separate line; `paint` colours the two labels.
     #[must_use]
     pub fn rendered(&self, paint: impl Fn(&str) -> String) -> String {
-        let mut said = self.error.to_string();
-        let mut text = format!("{} {said}\n", paint("error:"));
+        let mut previous = self.error.to_string();
+        let mut text = format!("{} {previous}\n", paint("error:"));
         for cause in self.error.chain().skip(1).map(ToString::to_string) {
             // Some errors include their cause, because they are also shown without the chain.
-            if !said.contains(&cause) {
+            if !previous.contains(&cause) {
                 text.push_str(&format!("  because {cause}\n"));
             }
-            said = cause;
+            previous = cause;
         }
         if let Some(hint) = &self.hint {
             text.push_str(&format!("{} {hint}\n", paint("hint:")));
@@ -190,9 +192,10 @@ impl From<ClientError> for Failure {
             }
             ClientError::Refused { at, message, hint, .. } => {
                 let (message, hint) = message_and_hint(&message, hint.as_deref());
-                let hint = Some(hint).filter(|hint| !hint.is_empty());
-                let otherwise = || format!("{at} sent this error; `pilothouse cluster status` shows the cluster");
-                Self::new(message).hint(hint.unwrap_or_else(otherwise))
+                if hint.is_empty() {
+                return Self::new(message).hint(format!("{at} sent this error; `pilothouse cluster status` shows the cluster"));
+                }
+                Self::new(message).hint(hint)
             }
             ClientError::Broken { at, message } => Self::new(format!("the response of {at} is incomplete: {message}"))
                 .hint(

@@ -10,12 +10,12 @@ use super::console::Console;
 
 /// Refresh interval of the live line.
 const TICK: Duration = Duration::from_millis(120);
-/// A command that waits for longer says what for, also in a script's log.
+/// A command that waits for longer than this says what it waits for, also in a script's log.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// Time between two such lines.
+/// The time between two lines that say what a command waits for.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Whether a live line is shown. A terminal has room for one.
+/// Whether some `Progress` shows a live line. A terminal has room for only one.
 static LIVE: AtomicBool = AtomicBool::new(false);
 
 #[derive(Debug)]
@@ -30,16 +30,10 @@ impl Progress {
     /// Starts the display. The live line shows `what` and the elapsed time.
     #[must_use]
     pub fn begin(console: Console, what: &str) -> Self {
-        let live = (console.err_terminal() && !LIVE.swap(true, Ordering::Relaxed)).then(|| {
-            let live = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-            live.set_style(
-                ProgressStyle::with_template("{spinner} {elapsed} {msg}")
-                    .unwrap_or_else(|_| ProgressStyle::default_spinner()),
-            );
-            live.set_message(what.to_owned());
-            live.enable_steady_tick(TICK);
-            live
-        });
+        let mut live = None;
+        if console.err_terminal() && !LIVE.swap(true, Ordering::Relaxed) {
+            live = Some(live_line(what));
+        }
         Self {
             console,
             live,
@@ -84,14 +78,25 @@ impl Drop for Progress {
     }
 }
 
+fn live_line(what: &str) -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("{spinner} {elapsed} {msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
+    let live = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+    live.set_style(style);
+    live.set_message(what.to_owned());
+    live.enable_steady_tick(TICK);
+    live
+}
+
 /// Prints `line` if the work takes long. A command that repeats the work prints it only once.
 pub(crate) async fn announced<T>(line: &str, work: impl Future<Output = T>) -> T {
-    static SAID: Mutex<String> = Mutex::new(String::new());
+    static LAST_ANNOUNCED: Mutex<String> = Mutex::new(String::new());
     let mut work = Box::pin(work);
     if let Ok(result) = tokio::time::timeout(SILENCE_MAX, &mut work).await {
         return result;
     }
-    if std::mem::replace(&mut *SAID.lock(), line.to_owned()) != line {
+    let previous = std::mem::replace(&mut *LAST_ANNOUNCED.lock(), line.to_owned());
+    if previous != line {
         Console::detect().note(line);
     }
     work.await

@@ -13,7 +13,8 @@ const ELSEWHERE: &str = "name the cluster's other controllers with --endpoint, o
 /// Prints a note if the data in a response may be outdated.
 pub(crate) fn warn(view: &View, console: Console) {
     let Some(mut warning) = view.warning() else { return };
-    // A member without a leader usually means that the others are down, and not that they were left out.
+    // Only a controller outside the cluster gets this hint. If a member has no leader, the other controllers are
+    // usually down, so naming them would not help.
     if view.is_outside() {
         warning += &format!("; {ELSEWHERE}");
     }
@@ -44,6 +45,7 @@ pub(crate) fn check(view: &View) -> Result<(), Failure> {
     )
 }
 
+/// Prints a note if some controllers did not report which routers are connected to them.
 pub(crate) fn warn_of_gaps(unreachable: &[u64], console: Console) {
     if !unreachable.is_empty() {
         let label = console.err_paint(Tone::Doubtful, "note:");

@@ -29,29 +29,34 @@ impl Table {
         self.rows.push((tone, cells));
     }
 
-    /// Adds a column to the rows so far.
+    /// Adds a column. `cells` has one text for each row that the table has so far.
     pub fn column(&mut self, name: &'static str, cells: impl Iterator<Item = String>) {
         self.header.push(name);
-        self.rows
-            .iter_mut()
-            .zip(cells)
-            .for_each(|((_, row), cell)| row.push(cell));
+        for ((_, row), cell) in self.rows.iter_mut().zip(cells) {
+            row.push(cell);
+        }
     }
 
-    /// Leaves out as many of these columns as a narrow terminal requires: first the empty ones, then in this order.
+    /// Leaves out as many of the `optional` columns as a narrow terminal requires. The empty ones go first, and then
+    /// the others in the given order.
     #[must_use]
     pub(crate) fn fitted(mut self, style: Style, optional: &[&str]) -> Self {
         let mut optional = optional.to_vec();
         optional.sort_by_key(|name| self.is_filled(name));
         for name in optional {
-            if let Some(at) = self.position(name).filter(|_| !self.fits(style)) {
-                self.header.remove(at);
-                self.rows.iter_mut().for_each(|(_, cells)| drop(cells.remove(at)));
+            if let Some(index) = self.position(name)
+                && !self.fits(style)
+            {
+                self.header.remove(index);
+                for (_, cells) in &mut self.rows {
+                    cells.remove(index);
+                }
             }
         }
         self
     }
 
+    /// Whether some row has a value in this column.
     pub(crate) fn is_filled(&self, column: &str) -> bool {
         let at = self.position(column);
         at.is_some_and(|at| self.rows.iter().any(|(_, cells)| cells[at] != "-"))
@@ -76,8 +81,12 @@ impl Table {
             return self.blocks(style);
         }
         let tones = std::iter::once(Tone::Strong).chain(self.rows.iter().map(|(tone, _)| *tone));
-        let line = |(line, tone): (&String, _)| paint(style.colour, tone, &fold(style, "", line.trim_end())) + "\n";
-        self.lines().iter().zip(tones).map(line).collect()
+        let mut text = String::new();
+        for (line, tone) in self.lines().iter().zip(tones) {
+            text += &paint(style.colour, tone, &fold(style, "", line.trim_end()));
+            text.push('\n');
+        }
+        text
     }
 
     fn lines(&self) -> Vec<String> {
@@ -93,12 +102,13 @@ impl Table {
     }
 
     fn blocks(&self, style: Style) -> String {
-        let block = |(tone, cells): &(Tone, Vec<String>)| {
+        let mut blocks = Vec::new();
+        for (tone, cells) in &self.rows {
             let named = self.header.iter().copied().zip(cells.iter().cloned());
             let filled: Vec<_> = named.filter(|(_, cell)| !cell.is_empty()).collect();
-            paint(style.colour, *tone, facts(style, &filled).trim_end()) + "\n"
-        };
-        self.rows.iter().map(block).collect::<Vec<_>>().join("\n")
+            blocks.push(paint(style.colour, *tone, facts(style, &filled).trim_end()) + "\n");
+        }
+        blocks.join("\n")
     }
 }
 
@@ -112,8 +122,9 @@ pub fn facts(style: Style, facts: &[(&str, String)]) -> String {
         .collect()
 }
 
-/// Appends `text` to `label`, and continues below its start if the line is full. It breaks only words that are longer
-/// than a line. A command that does not fit moves to the left, unless it is wider than the terminal.
+/// Appends `text` to `label`, and continues it in further lines that are indented by the label's width. A word is
+/// broken only if it is longer than a line. A command in backticks that does not fit gets a line with less indentation,
+/// unless it is wider than the terminal.
 #[must_use]
 pub fn fold(style: Style, label: &str, mut text: &str) -> String {
     let indent = label.chars().count();
@@ -123,7 +134,7 @@ pub fn fold(style: Style, label: &str, mut text: &str) -> String {
     while !text.is_empty() {
         let (line, rest) = text.split_at(line_end(text, room, style.columns));
         let overhang = line.chars().count().saturating_sub(room);
-        if !is_first || overhang > 0 && indent > 0 {
+        if !is_first || (overhang > 0 && indent > 0) {
             folded.truncate(folded.trim_end().len());
             folded += &format!("\n{:1$}", "", indent.saturating_sub(overhang));
         }
@@ -134,8 +145,10 @@ pub fn fold(style: Style, label: &str, mut text: &str) -> String {
     folded
 }
 
+/// The length in bytes of the next line of `text`. It has at most `room` characters, unless it is a single command that
+/// fits into the terminal's `columns`.
 fn line_end(text: &str, room: usize, columns: usize) -> usize {
-    let Some((full, _)) = text.char_indices().nth(room) else {
+    let Some((end_of_room, _)) = text.char_indices().nth(room) else {
         return text.len();
     };
     let first = &text[..wrap::first_break(text)];
@@ -143,11 +156,11 @@ fn line_end(text: &str, room: usize, columns: usize) -> usize {
     match wrap::last_break(text, room) {
         Some(end) => end,
         None if is_command => first.len(),
-        None => text[..full].rfind(' ').unwrap_or(full),
+        None => text[..end_of_room].rfind(' ').unwrap_or(end_of_room),
     }
 }
 
-/// Remote text may contain line breaks and escape sequences.
+/// Replaces line breaks and escape sequences, which text from another process may contain.
 fn printable(text: &str) -> String {
     text.replace(is_unprintable, " ")
 }

@@ -84,7 +84,6 @@ pub fn listed<T: ToString>(items: &[T]) -> String {
     items.iter().map(T::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Compares with `tests/data/cli/NAME`. `BLESS=1 cargo test` rewrites that file; review the difference.
 /// A path as one word of a shell command.
 pub(crate) fn shell_word(path: &std::path::Path) -> String {
     let text = path.display().to_string();
@@ -96,6 +95,8 @@ pub(crate) fn shell_word(path: &std::path::Path) -> String {
     }
 }
 
+/// Compares `shown` with the file `tests/data/cli/NAME`. `BLESS=1 cargo test` rewrites that file; review the
+/// difference.
 #[cfg(test)]
 pub(crate) fn golden(name: &str, shown: &str) {
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))

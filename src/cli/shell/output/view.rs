@@ -22,7 +22,8 @@ pub struct View {
 impl View {
     #[must_use]
     pub fn of(answer: &impl HasView) -> Self {
-        let (respondent, stated) = (answer.respondent(), answer.view());
+        let respondent = answer.respondent();
+        let stated = answer.view();
         Self {
             controller: stated.map(|view| view.controller).filter(|id| *id > 0),
             respondent: respondent.as_str(),

@@ -104,7 +104,7 @@ impl MakeWriter<'_> for Stderr {
 /// # Errors
 /// If the filter is invalid, or if a mistyped level would be read as a module name.
 pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
-    let bad = |why: String| {
+    let invalid = |why: String| {
         Failure::new(format!(
             "log.level = {:?}: {why}",
             pilothouse_domain::text::excerpt(filter, 200)
@@ -115,18 +115,18 @@ pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
         ))
     };
     if filter.len() > FILTER_BYTES_MAX {
-        return Err(bad(format!("it is longer than {FILTER_BYTES_MAX} bytes")));
+        return Err(invalid(format!("it is longer than {FILTER_BYTES_MAX} bytes")));
     }
     for part in filter.split(',').map(str::trim) {
         // EnvFilter reads a mistyped level as a module name, and then logs nothing at all.
-        let level = part.parse::<LevelFilter>().is_ok() && !part.is_empty();
-        if !level && !part.contains(['=', ':', '[']) && part != "pilothouse" {
-            return Err(bad(format!("{part:?} is not a level")));
+        let is_level = part.parse::<LevelFilter>().is_ok() && !part.is_empty();
+        if !is_level && !part.contains(['=', ':', '[']) && part != "pilothouse" {
+            return Err(invalid(format!("{part:?} is not a level")));
         }
     }
     // Operators name modules as the library does, but the targets of log lines are crates.
     let filter = with_moved_modules(&filter.replace("pilothouse::", "pilothouse_"));
-    EnvFilter::try_new(with_libraries_quiet(&with_subjects(&filter))).map_err(|why| bad(why.to_string()))
+    EnvFilter::try_new(with_libraries_quiet(&with_subjects(&filter))).map_err(|why| invalid(why.to_string()))
 }
 
 /// A warning for each word of a valid filter that is probably a mistyped subject. Such a word selects nothing.
@@ -163,34 +163,36 @@ fn moved_modules() -> impl Iterator<Item = (&'static str, &'static str)> {
 
 /// Repeats each directive for the modules that it selected in an earlier release.
 fn with_moved_modules(filter: &str) -> String {
-    let (mut wide, mut exact) = (String::new(), String::new());
+    // The directives that named a parent of a moved module, and those that named the module or something in it.
+    let mut for_parents = String::new();
+    let mut for_modules = String::new();
     for directive in filter
         .split(',')
         .filter_map(|part| part.trim().strip_prefix("pilothouse_"))
     {
-        let (target, rest) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
+        let (target, level) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
         for (old, new) in moved_modules().filter(|(_, new)| !new.starts_with(target)) {
             if let Some(inner) = target.strip_prefix(old) {
-                exact += &format!("pilothouse_{new}{inner}{rest},");
+                for_modules += &format!("pilothouse_{new}{inner}{level},");
             } else if old.starts_with(target) {
-                wide += &format!("pilothouse_{new}{rest},");
+                for_parents += &format!("pilothouse_{new}{level},");
             }
         }
     }
     // Of two directives for one target, the later one applies.
-    wide + &exact + filter
+    for_parents + &for_modules + filter
 }
 
 /// Adds directives for verbose libraries, unless the filter names them or is no more verbose than their level.
 fn with_libraries_quiet(filter: &str) -> String {
-    let base = filter
+    let default_level = filter
         .split(',')
         .filter_map(|part| part.trim().parse::<LevelFilter>().ok())
         .next_back();
     let mut whole = filter.to_owned();
     for (target, level) in VERBOSE_LIBRARIES {
         let library = target.split(':').next().unwrap_or(target);
-        if base.is_some_and(|base| base > level) && !filter.contains(library) {
+        if default_level.is_some_and(|default_level| default_level > level) && !filter.contains(library) {
             whole.push_str(&format!(",{target}={level}"));
         }
     }

@@ -1,4 +1,5 @@
-//! The process around a command.
+//! What a process needs besides its command: a log, a runtime, and the handling of signals, of panics and of its
+//! parent's end.
 
 pub mod logging;
 pub mod panics;

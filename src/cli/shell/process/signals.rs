@@ -32,9 +32,10 @@ const IGNORED: [NamedSignal; 3] = [
 /// # Errors
 /// If the handlers cannot be installed.
 pub fn stop_requested() -> io::Result<CancellationToken> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let stop = CancellationToken::new();
-    let first = stop.clone();
+    let stopping = stop.clone();
     for (kind, name) in IGNORED {
         let mut ignored = signal(kind())?;
         tokio::spawn(async move {
@@ -53,17 +54,18 @@ pub fn stop_requested() -> io::Result<CancellationToken> {
                 _ = interrupt.recv() => SIGINT,
                 _ = terminate.recv() => SIGTERM,
             };
-            let now = (number, Instant::now());
-            if last.replace(now).is_some_and(|before| is_repetition(before, now)) {
+            let received = (number, Instant::now());
+            let previous = last.replace(received);
+            if previous.is_some_and(|previous| is_repetition(previous, received)) {
                 continue;
             }
-            if first.is_cancelled() {
+            if stopping.is_cancelled() {
                 tracing::warn!(number, "ending at once after a second signal");
                 log_queue::flush();
                 std::process::exit(SIGNALLED + number);
             }
             tracing::info!(number, "stopping; a second signal ends the process at once");
-            first.cancel();
+            stopping.cancel();
         }
     });
     Ok(stop)
