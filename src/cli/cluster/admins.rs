@@ -15,28 +15,28 @@ use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::principal::{Role, RoleKind};
 
 pub(crate) async fn dispatch(command: AdminsCommand, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
-    let (id, reach, lift) = match command {
+    let (id, reach, is_unban) = match command {
         AdminsCommand::Ban { id, reach } => (id, reach, false),
         AdminsCommand::Unban { id, reach } => (id, reach, true),
     };
-    if !lift && is_the_caller(&id, &reach) {
+    if !is_unban && is_the_caller(&id, &reach) {
         console.note(&format!(
             "warning: your own certificate has the name {id}, so the ban locks you out too; first get one with another \
              name, as `pilothouse help certificates` describes"
         ));
         confirm_on_a_terminal(console)?;
     }
-    let changed = decide(&id, &reach, lift).await?;
-    if !changed && lift {
+    let changed = send_ban(&id, &reach, is_unban).await?;
+    if !changed && is_unban {
         let refusal = Failure::new(format!("admin {id} is not banned")).hint("the certificate contains the name");
         return if_done.end(refusal, &reach, console);
     }
-    if !lift {
+    if !is_unban {
         warn_of_unknown(&id, &reach, console);
     }
     console.data(&match reach.output.output {
-        Output::Json => json(&serde_json::json!({ "admin": id.to_string(), "banned": !lift, "changed": changed })),
-        Output::Table if lift => {
+        Output::Json => json(&serde_json::json!({ "admin": id.to_string(), "banned": !is_unban, "changed": changed })),
+        Output::Table if is_unban => {
             format!("admin {id} is no longer banned; certificates with this name are accepted again\n")
         }
         Output::Table => format!(
@@ -56,12 +56,13 @@ fn is_the_caller(id: &AdminId, reach: &Reach) -> bool {
         .is_some_and(|own| own.current().leaf().principal.role == Role::Admin(id.clone()))
 }
 
-async fn decide(id: &AdminId, reach: &Reach, lift: bool) -> Result<bool, Failure> {
-    let asking = async { Ok(connect(reach).await?.ban_admin(id, lift).await?) };
+async fn send_ban(id: &AdminId, reach: &Reach, is_unban: bool) -> Result<bool, Failure> {
+    let asking = async { Ok(connect(reach).await?.ban_admin(id, is_unban).await?) };
     within(reach.deadline_or(ANSWER_MAX), asking).await
 }
 
-/// The cluster does not know its operators, so it cannot notice a mistyped name. The authority on this host can.
+/// Warns if the authority on this host has issued no certificate with this name. The cluster does not know its
+/// operators, so it cannot notice a mistyped name.
 fn warn_of_unknown(id: &AdminId, reach: &Reach, console: Console) {
     let Ok(dir) = authority_for(reach.config.as_deref()) else {
         return;

@@ -23,6 +23,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::placement::{Move, next_move};
 use pilothouse_domain::services::drain_wait::Purpose;
 use pilothouse_domain::text::counted;
+use pilothouse_proto::admin::ChangePlan;
 use pilothouse_proto::admin::{DrainRequest, MoveSessionsRequest, StatusResponse};
 use pilothouse_rpc::convert::status::MemberState;
 
@@ -30,14 +31,9 @@ use pilothouse_rpc::convert::status::MemberState;
 const BALANCED_WITHIN: Duration = Duration::from_secs(600);
 
 pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console) -> Result<ExitStatus, Failure> {
-    let (reach, id) = (&change.reach, asked.controller);
-    let send = async |dry_run| {
-        let sending = in_turn(reach, async |mut client| {
-            client.drain(DrainRequest { dry_run, ..asked }).await
-        });
-        sending.await?.or_fail()
-    };
-    let plan = send(true).await?;
+    let reach = &change.reach;
+    let id = asked.controller;
+    let plan = send_drain(DrainRequest { dry_run: true, ..asked }, reach).await?;
     let before = status::ask(reach).await?;
     for note in unaffected(&before, id, asked.lift) {
         console.note(&format!("note: {note}"));
@@ -50,7 +46,15 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
     if !consent(&plan, change, confirm, console)? {
         return Ok(ExitStatus::Done);
     }
-    let tolerance = send(false).await?.failure_tolerance_after;
+    let result = send_drain(
+        DrainRequest {
+            dry_run: false,
+            ..asked
+        },
+        reach,
+    )
+    .await?;
+    let tolerance = result.failure_tolerance_after;
     let mut open = Open::default();
     let done = if asked.lift {
         "serves again; `pilothouse cluster rebalance` moves routers to it"
@@ -85,6 +89,13 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
     Ok(ExitStatus::Done)
 }
 
+async fn send_drain(request: DrainRequest, reach: &Reach) -> Result<ChangePlan, Failure> {
+    in_turn(reach, async |mut client| client.drain(request).await)
+        .await?
+        .or_fail()
+}
+
+/// Waits until a drained controller has no sessions, and another controller leads.
 async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Failure> {
     let progress = Progress::begin(console, "draining …");
     loop {
@@ -110,8 +121,8 @@ async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Fai
     }
 }
 
-/// Sessions stay in their zone, because routers would return to it.
-fn next(status: &StatusResponse) -> Option<Move> {
+/// The next move of sessions that a rebalance needs. Sessions stay in their zone, because routers would return to it.
+fn next_needed_move(status: &StatusResponse) -> Option<Move> {
     let mut zones = BTreeMap::<_, BTreeMap<_, _>>::new();
     for member in status
         .members
@@ -126,33 +137,10 @@ fn next(status: &StatusResponse) -> Option<Move> {
     zones.values().find_map(next_move)
 }
 
-/// Makes one move at a time, so that no router loses two sessions at once.
+/// Spreads the sessions evenly. It makes one move at a time, so that no router loses two sessions at once.
 pub(crate) async fn rebalance(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let progress = Progress::begin(console, "moving sessions …");
-    let moving = async {
-        let mut client = connect(reach).await?;
-        let mut status = client.status().await?;
-        for _ in 0..2 * status.members.len() {
-            let Some(Move { from, to, sessions }) = next(&status) else {
-                break;
-            };
-            let moved = client
-                .move_sessions(MoveSessionsRequest {
-                    from: from.get(),
-                    to: to.get(),
-                    sessions,
-                })
-                .await?;
-            progress.step(&format!(
-                "moving {} from controller {from} to {to}",
-                counted(moved.sessions, "session")
-            ));
-            tokio::time::sleep(Duration::from_millis(moved.within_ms)).await;
-            status = client.status().await?;
-        }
-        Ok(status)
-    };
-    let status = within(reach.deadline_or(BALANCED_WITHIN), moving).await?;
+    let status = within(reach.deadline_or(BALANCED_WITHIN), move_sessions(reach, &progress)).await?;
     drop(progress);
     let sessions: BTreeMap<_, _> = status
         .members
@@ -166,12 +154,36 @@ pub(crate) async fn rebalance(reach: &Reach, console: Console) -> Result<ExitSta
             .map(|(id, count)| format!("controller {id}: {}\n", counted(count, "session")))
             .collect(),
     })?;
-    match next(&status) {
-        _ if status.leader != status.answered_by => {
-            Err(Failure::new("no leader responded").hint("run `pilothouse check`"))
-        }
-        Some(Move { to, .. }) => Err(Failure::new(format!("routers do not move to controller {to}"))
-            .hint("`pilothouse routers show ID --live` shows why")),
-        None => Ok(ExitStatus::Done),
+    if status.leader != status.answered_by {
+        return Err(Failure::new("no leader responded").hint("run `pilothouse check`"));
     }
+    if let Some(Move { to, .. }) = next_needed_move(&status) {
+        return Err(Failure::new(format!("routers do not move to controller {to}"))
+            .hint("`pilothouse routers show ID --live` shows why"));
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// Makes the moves of a rebalance, and returns the status after the last.
+async fn move_sessions(reach: &Reach, progress: &Progress) -> Result<StatusResponse, Failure> {
+    let mut client = connect(reach).await?;
+    let mut status = client.status().await?;
+    for _ in 0..2 * status.members.len() {
+        let Some(Move { from, to, sessions }) = next_needed_move(&status) else {
+            break;
+        };
+        let request = MoveSessionsRequest {
+            from: from.get(),
+            to: to.get(),
+            sessions,
+        };
+        let moved = client.move_sessions(request).await?;
+        progress.step(&format!(
+            "moving {} from controller {from} to {to}",
+            counted(moved.sessions, "session")
+        ));
+        tokio::time::sleep(Duration::from_millis(moved.within_ms)).await;
+        status = client.status().await?;
+    }
+    Ok(status)
 }

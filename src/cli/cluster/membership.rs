@@ -24,7 +24,9 @@ use pilothouse_proto::admin::{ChangePlan, ChangeProgress, ChangeRequest};
 use pilothouse_rpc::client::{AdminClient, ClientError};
 use pilothouse_rpc::status::{LEADER_TOO_OLD, LEADER_UNREACHABLE};
 
-pub(crate) async fn make(
+/// Makes one change of the membership, after a dry run or a question if the flags call for that. `name` is the change
+/// as the output calls it, and `change` has the flags of the command.
+pub(crate) async fn change_membership(
     name: &'static str,
     wire: Wire,
     change: Change,
@@ -39,7 +41,8 @@ pub(crate) async fn make(
         ..ChangeRequest::default()
     };
     if is_wanted(&asked, &change, console).await? {
-        print(&run(name, asked, &change, console).await?, &change, console)?;
+        let outcome = run(name, asked, &change, console).await?;
+        print(&outcome, &change, console)?;
     }
     Ok(ExitStatus::Done)
 }
@@ -53,6 +56,7 @@ pub(super) fn removal(id: ControllerId, leaving: &RemovalFlags) -> ChangeRequest
     }
 }
 
+/// Removes a controller. The leader refuses if fewer than `voters_min` voters would be left.
 pub(crate) async fn remove(
     id: ControllerId,
     voters_min: u32,
@@ -60,7 +64,7 @@ pub(crate) async fn remove(
     change: &Change,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
-    // If this fails, the removal gives the better reason.
+    // An error is ignored here, because the removal itself then fails with a better reason.
     let before = super::status::ask(&change.reach).await.unwrap_or_default();
     primaries::announce(&before, &primaries::without_member(&before, id.get()), console);
     for address in stored_on(&before, id.get()) {
@@ -71,20 +75,12 @@ pub(crate) async fn remove(
     if !is_wanted(&removal(id, leaving), change, console).await? {
         return Ok(ExitStatus::Done);
     }
-    print(
-        &run(
-            "remove",
-            ChangeRequest {
-                voters_min,
-                ..removal(id, leaving)
-            },
-            change,
-            console,
-        )
-        .await?,
-        change,
-        console,
-    )?;
+    let request = ChangeRequest {
+        voters_min,
+        ..removal(id, leaving)
+    };
+    let outcome = run("remove", request, change, console).await?;
+    print(&outcome, change, console)?;
     await_routers(leaving, change, console).await
 }
 
@@ -97,7 +93,7 @@ pub(super) async fn remove_if_needed(
     if !needed::is_done(&Wire::Remove(id.get()), &change.reach).await? {
         return remove(id, 0, leaving, change, console).await;
     }
-    // The first run may have ended during this wait.
+    // An earlier run may have removed the controller, and then been interrupted while it waited for routers.
     if !change.dry_run {
         await_routers(leaving, change, console).await?;
     }
@@ -111,7 +107,7 @@ async fn await_routers(leaving: &RemovalFlags, change: &Change, console: Console
     Ok(ExitStatus::Done)
 }
 
-pub(super) const fn lowers(plan: &ChangePlan) -> bool {
+pub(super) const fn lowers_tolerance(plan: &ChangePlan) -> bool {
     plan.failure_tolerance_after < plan.failure_tolerance_before
 }
 
@@ -128,31 +124,32 @@ pub(crate) fn consent(
             Output::Json => json(plan),
             Output::Table => render::plan(plan) + "dry run: nothing was changed\n",
         })?;
-    } else if (lowers(plan) || !plan.warning.is_empty()) && !change.yes {
+    } else if (lowers_tolerance(plan) || !plan.warning.is_empty()) && !change.yes {
         console.note(&format!("this would mean:\n{}", render::plan(plan).trim_end()));
         ask(console)?;
     }
     Ok(!change.dry_run)
 }
 
+/// Whether to go on with a change. It asks the leader for a plan only if that may have to be shown.
 async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> Result<bool, Failure> {
     let may_lower = matches!(asked.change, Some(Wire::Demote(_) | Wire::Remove(_)));
     if !change.dry_run && (change.yes || !may_lower) {
         return Ok(true);
     }
-    let is_too_old = |reason: &str| reason == LEADER_TOO_OLD || reason == Denial::Unknown.code();
-    match request(&change.reach, async |mut client| {
+    let planned = request(&change.reach, async |mut client| {
         Ok(client.plan_change(asked.clone()).await)
     })
-    .await?
+    .await?;
+    if let Err(ClientError::Refused { reason, .. }) = &planned
+        && (reason == LEADER_TOO_OLD || reason == Denial::Unknown.code())
+        && !change.dry_run
     {
-        Err(ClientError::Refused { reason, .. }) if is_too_old(&reason) && !change.dry_run => {
-            console
-                .note("this may lower the failure tolerance, or cut routers off: the controllers are too old to say");
-            confirm_on_a_terminal(console).map(|()| true)
-        }
-        plan => consent(&plan?, change, confirm_on_a_terminal, console),
+        console.note("this may lower the failure tolerance, or cut routers off: the controllers are too old to say");
+        confirm_on_a_terminal(console)?;
+        return Ok(true);
     }
+    consent(&planned?, change, confirm_on_a_terminal, console)
 }
 
 /// Makes a membership change and prints its progress to stderr.
@@ -201,14 +198,14 @@ pub(crate) async fn carry_out(
     reach: &Reach,
     on_step: impl Fn(&str),
 ) -> Result<ChangeProgress, Failure> {
-    let mut end = follow(connect(reach).await?, request.clone(), &on_step).await;
+    let mut end = request_and_report(connect(reach).await?, request.clone(), &on_step).await;
     // A leader that leaves hands over first, and may then be unable to forward the rest. A new connection prefers the
     // new leader, which refuses a change that has already happened. The first error describes that case better.
     if matches!(&end, Err(ClientError::Refused { reason, .. }) if reason == LEADER_UNREACHABLE)
         && endpoints(reach)?.len() > 1
         && let Ok(client) = connect(reach).await
     {
-        end = follow(client, request, &on_step).await.or(end);
+        end = request_and_report(client, request, &on_step).await.or(end);
     }
     end?.ok_or_else(|| {
         Failure::new("the connection ended before the change was complete")
@@ -216,8 +213,8 @@ pub(crate) async fn carry_out(
     })
 }
 
-/// Returns `None` if the connection ends before the last message.
-async fn follow(
+/// Sends a change, and reports its steps. Returns the last message, or `None` if the connection ends before it.
+async fn request_and_report(
     mut client: AdminClient,
     request: ChangeRequest,
     on_step: &impl Fn(&str),
@@ -238,9 +235,9 @@ pub(super) fn print(outcome: &MembershipChange, change: &Change, console: Consol
         Output::Table => changed(outcome),
     })?;
     if outcome.failure_tolerance == 0 {
-        let warning = console.err_paint(Tone::Doubtful, "note:");
+        let prefix = console.err_paint(Tone::Doubtful, "note:");
         console.note(&format!(
-            "{warning} the controllers now accept no changes if one more voter fails; three voters tolerate one failure"
+            "{prefix} the controllers now accept no changes if one more voter fails; three voters tolerate one failure"
         ));
     }
     Ok(())

@@ -17,7 +17,7 @@ pub(crate) mod upgrade;
 mod waiting;
 
 use self::arguments::{Change, ClusterCommand, ClusterReplace, ClusterSetAddress, TimeCommand};
-use self::membership::make;
+use self::membership::change_membership;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::if_needed::{IfDone, unchanged};
 use crate::shell::output::console::Console;
@@ -51,23 +51,19 @@ pub(crate) async fn dispatch(
         _ => {}
     }
     match command {
-        ClusterCommand::Init(asked) => setup::init(&asked, console),
-        ClusterCommand::Invite(asked) => setup::invite(&asked, console).await,
-        ClusterCommand::Restore(asked) => setup::restore::restore(&asked, console).await,
-        ClusterCommand::Status(asked) => status::of_cluster(asked, console).await,
+        ClusterCommand::Init(arguments) => setup::init(&arguments, console),
+        ClusterCommand::Invite(arguments) => setup::invite(&arguments, console).await,
+        ClusterCommand::Restore(arguments) => setup::restore::restore(&arguments, console).await,
+        ClusterCommand::Status(arguments) => status::of_cluster(arguments, console).await,
         ClusterCommand::Members(reach) => status::show_members(&reach, console).await,
         ClusterCommand::Add { peer, change } => {
-            make(
-                "add",
-                Wire::Add(AddMember { peer: peer.to_string() }),
-                change,
-                if_done,
-                console,
-            )
-            .await
+            let addition = Wire::Add(AddMember { peer: peer.to_string() });
+            change_membership("add", addition, change, if_done, console).await
         }
         ClusterCommand::Promote { ids, change } => promote(ids, change, if_done, console).await,
-        ClusterCommand::Demote { id, change } => make("demote", Wire::Demote(id.get()), change, if_done, console).await,
+        ClusterCommand::Demote { id, change } => {
+            change_membership("demote", Wire::Demote(id.get()), change, if_done, console).await
+        }
         ClusterCommand::Remove { id, leaving, change } => match if_done {
             IfDone::Refuse => membership::remove(id, 0, &leaving, &change, console).await,
             IfDone::Succeed => membership::remove_if_needed(id, &leaving, &change, console).await,
@@ -78,7 +74,7 @@ pub(crate) async fn dispatch(
             leaving,
             change,
         } => replace::run(ClusterReplace::with_usual_grace(id, peer, leaving, change), console).await,
-        ClusterCommand::Replacement(asked) => replace::run(asked, console).await,
+        ClusterCommand::Replacement(arguments) => replace::run(arguments, console).await,
         ClusterCommand::Drain {
             id,
             accept_risk,
@@ -99,9 +95,9 @@ pub(crate) async fn dispatch(
             };
             maintenance::drain(request, &change, console).await
         }
-        ClusterCommand::Services(asked) => services::dispatch(asked, console).await,
+        ClusterCommand::Services(arguments) => services::dispatch(arguments, console).await,
         ClusterCommand::Rebalance(reach) => maintenance::rebalance(&reach, console).await,
-        ClusterCommand::SetAddress(asked) => set_address(asked, if_done, console).await,
+        ClusterCommand::SetAddress(arguments) => set_address(arguments, if_done, console).await,
         ClusterCommand::Upgrade(command) => upgrade::dispatch(command, console).await,
         ClusterCommand::Time(TimeCommand::Reset(reach)) => reset_time(reach, console).await,
         ClusterCommand::Transfer { to, reach } => transfer(to, reach, console).await,
@@ -126,18 +122,18 @@ async fn promote(
             ids: ids.iter().map(|id| id.get()).collect(),
         }),
     };
-    make("promote", wire, change, IfDone::Refuse, console).await
+    change_membership("promote", wire, change, IfDone::Refuse, console).await
 }
 
-async fn set_address(asked: ClusterSetAddress, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
+async fn set_address(arguments: ClusterSetAddress, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
     let texts = |list: Vec<Endpoint>| list.iter().map(Endpoint::to_string).collect();
     let wire = Readdress {
-        id: asked.id.get(),
-        peer: texts(asked.peer),
-        router: texts(asked.router),
-        admin: texts(asked.admin),
+        id: arguments.id.get(),
+        peer: texts(arguments.peer),
+        router: texts(arguments.router),
+        admin: texts(arguments.admin),
     };
-    make("readdress", Wire::Readdress(wire), asked.change, if_done, console).await
+    change_membership("readdress", Wire::Readdress(wire), arguments.change, if_done, console).await
 }
 
 async fn reset_time(reach: Reach, console: Console) -> Result<ExitStatus, Failure> {

@@ -20,11 +20,12 @@ use pilothouse_domain::ids::{ControllerId, InvalidId};
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::admin::MemberStatus;
 
-/// The commands below these talk to a cluster. `controller join` also takes an id, but that of a future member.
+/// The groups of commands that talk to a cluster. `controller join` also takes an id, but it is that of a future
+/// member.
 const GROUPS: [&str; 2] = ["cluster", "debug"];
 const SHOWN_CHARS_MAX: usize = 100;
 
-/// The value of an argument in the first pass; `None` if it is an id.
+/// The value of an id argument in the first pass: a name, or `None` if the value is an id.
 #[derive(Debug, Clone)]
 struct Name(Option<String>);
 
@@ -104,7 +105,8 @@ fn names_in(matches: &ArgMatches) -> Vec<String> {
     names
 }
 
-/// Any text but an id has always been wrong usage, so it stays that unless the cluster knows it.
+/// The failure if the cluster cannot be asked for a name. It is wrong usage, because releases without names gave that
+/// exit code for any text but an id.
 fn not_looked_up(failure: Failure) -> Failure {
     let (reason, hint) = failure.into_texts();
     Failure::usage(reason)

@@ -9,7 +9,8 @@ use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{ChangeRequest, StatusResponse};
 use pilothouse_rpc::client::ClientError;
 
-/// Any other refusal counts as not done. The change itself then reports it, or waits for it to end.
+/// Whether the leader refuses a dry run of the change because it is already done. Any other refusal counts as not done.
+/// The change itself then reports that refusal, or waits for it to end.
 pub(super) async fn is_done(change: &Wire, reach: &Reach) -> Result<bool, Failure> {
     let asked = ChangeRequest {
         change: Some(change.clone()),
@@ -45,7 +46,7 @@ fn was_removed(id: u64, status: &StatusResponse) -> bool {
     status.used_ids.contains(&id) && status.members.iter().all(|member| member.id != id)
 }
 
-/// An id that no member ever had is probably a typing mistake.
+/// Whether a controller that is no member was one before. An id that no member ever had is probably a typing mistake.
 async fn was_member(id: u64, reach: &Reach) -> Result<bool, Failure> {
     let used_ids = status::ask(reach).await?.used_ids;
     if used_ids.is_empty() {

@@ -17,24 +17,26 @@ use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_proto::admin::Inspection;
 use pilothouse_rpc::convert::verdicts;
 
-/// A router that was restarted without its flag looks healthy otherwise.
+/// Shown for a router without outputs. A router that was restarted without its `--forward` flag would otherwise look
+/// healthy.
 const NO_OUTPUT: &str = "none; --forward is not saved, so give it at every start, or put the forwarder into a file";
 
 /// An address or member, with its response or the reason why there is none.
 pub type InspectionResult = (String, Result<Inspection, String>);
 
+/// A controller's report about itself.
 #[must_use]
 pub fn controller(own: &Inspection, style: Style) -> String {
     let expires = own
         .certificates
         .iter()
-        .map(|one| one.not_after_s.unsigned_abs().saturating_mul(1_000))
+        .map(|certificate| certificate.not_after_s.unsigned_abs().saturating_mul(1_000))
         .min();
     let unready = own.readiness.iter().filter_map(|check| known(&check.failure).cloned());
     let conditions = own
         .conditions
         .iter()
-        .map(|one| format!("{} (hint: {})", one.message, one.hint));
+        .map(|condition| format!("{} (hint: {})", condition.message, condition.hint));
     let lines = vec![
         (
             "controller",
@@ -63,64 +65,79 @@ pub fn controller(own: &Inspection, style: Style) -> String {
 /// The status of a router's HTTP API, with its `conditions`.
 #[must_use]
 pub fn router(own: &Value, style: Style) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or("-").to_owned();
-    let each = |name: &str| own[name].as_array().into_iter().flatten();
-    let primaries: Vec<_> = each("outputs")
+    let primaries: Vec<_> = items(own, "outputs")
         .flat_map(servers)
         .filter(|server| server["primary"] == true && verdict(server) == Some(Verdict::Passing))
         .map(|server| &server["address"])
         .collect();
-    let sessions: Vec<_> = each("sessions")
-        .map(|one| format!("{} ({})", text(&one["endpoint"]), text(&one["state"])))
+    let sessions: Vec<_> = items(own, "sessions")
+        .map(|session| {
+            format!(
+                "{} ({})",
+                text_or_hyphen(&session["endpoint"]),
+                text_or_hyphen(&session["state"])
+            )
+        })
         .collect();
-    let conditions = each("conditions").map(|one| format!("{} (hint: {})", text(&one["message"]), text(&one["hint"])));
-    let failures = own["failures"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|_| lacks_session(own))
-        .map(|(at, why)| format!("{at}, last attempt: {}", text(why)));
+    let registered = if own["registered"] == true {
+        "yes"
+    } else {
+        "not since its start"
+    };
     let mut lines = vec![
         (
             "router",
-            format!("{}, version {}", text(&own["router"]), text(&own["software_version"])),
+            format!(
+                "{}, version {}",
+                text_or_hyphen(&own["router"]),
+                text_or_hyphen(&own["software_version"])
+            ),
         ),
-        ("cluster", text(&own["cluster"])),
+        ("cluster", text_or_hyphen(&own["cluster"])),
         (
             "list",
             format!(
                 "{} (source: {})",
-                text(&own["held"]["version_text"]),
-                text(&own["source"])
+                text_or_hyphen(&own["held"]["version_text"]),
+                text_or_hyphen(&own["source"])
             ),
         ),
         ("sessions", listed(&sessions)),
-        (
-            "registered",
-            if own["registered"] == true {
-                "yes"
-            } else {
-                "not since its start"
-            }
-            .to_owned(),
-        ),
+        ("registered", registered.to_owned()),
     ];
-    lines.extend(each("outputs").flat_map(|one| output(one, &primaries)));
+    lines.extend(items(own, "outputs").flat_map(|output| output_lines(output, &primaries)));
     if own["outputs"].as_array().is_some_and(Vec::is_empty) {
         lines.push(("output", NO_OUTPUT.to_owned()));
     }
-    with_problems(
-        style,
-        lines,
-        conditions
-            .chain(each("outputs").filter_map(|one| without_address(one, &primaries)))
-            .chain(failures)
-            .collect(),
-    )
+    with_problems(style, lines, router_problems(own, &primaries))
+}
+
+fn router_problems(router: &Value, primaries: &[&Value]) -> Vec<String> {
+    let mut problems = Vec::new();
+    for condition in items(router, "conditions") {
+        let message = text_or_hyphen(&condition["message"]);
+        problems.push(format!("{message} (hint: {})", text_or_hyphen(&condition["hint"])));
+    }
+    problems.extend(items(router, "outputs").filter_map(|output| without_address(output, primaries)));
+    if lacks_session(router) {
+        for (at, why) in router["failures"].as_object().into_iter().flatten() {
+            problems.push(format!("{at}, last attempt: {}", text_or_hyphen(why)));
+        }
+    }
+    problems
+}
+
+/// The items of an array in a JSON object; none if it lacks that array.
+fn items<'a>(object: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    object[name].as_array().into_iter().flatten()
+}
+
+fn text_or_hyphen(value: &Value) -> String {
+    value.as_str().unwrap_or("-").to_owned()
 }
 
 /// One line for an output of a router, and one for each address of a forwarder.
-fn output(own: &Value, primaries: &[&Value]) -> Vec<(&'static str, String)> {
+fn output_lines(own: &Value, primaries: &[&Value]) -> Vec<(&'static str, String)> {
     let text = |value: &Value| value.as_str().unwrap_or("none").replace(is_unprintable, " ");
     let name = format!("{} {}", text(&own["output"]), text(&own["target"]));
     let failing = if own["error"].is_null() { "" } else { ", failing" };
@@ -170,7 +187,8 @@ fn servers(output: &Value) -> &[Value] {
     output["addresses"].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Judges a forwarder by what its router knows. `primaries` are the passing ones of all its forwarders.
+/// Judges a forwarder by what its router knows. `primaries` are the addresses of the passing primaries of all its
+/// forwarders.
 fn judgement(servers: &[Value], primaries: &[&Value]) -> ServiceHealth {
     let facts: Vec<_> = servers.iter().map(|server| server_facts(server, primaries)).collect();
     judge(&facts, facts.iter().any(|server| server.is_primary))
@@ -204,7 +222,8 @@ fn server_facts(server: &Value, primaries: &[&Value]) -> ServerFacts {
     }
 }
 
-/// The problem of a forwarder whose service is down. It is no condition, or each router would raise an alert.
+/// The problem of a forwarder whose service is down. Routers raise no condition for it, because each of them would then
+/// send an alert.
 fn without_address(output: &Value, primaries: &[&Value]) -> Option<String> {
     let target = output["target"].as_str()?;
     let judgement = judgement(servers(output), primaries);
@@ -242,19 +261,10 @@ fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<Str
 /// What the controllers that responded do not agree on.
 #[must_use]
 pub fn disagreements(asked: &[InspectionResult]) -> Vec<&'static str> {
-    let differ = |of: fn(&Inspection) -> String| {
-        asked
-            .iter()
-            .flat_map(|(_, own)| own)
-            .map(of)
-            .collect::<BTreeSet<_>>()
-            .len()
-            > 1
-    };
     let topics = [
-        ("cluster", differ(|own| own.cluster.clone())),
-        ("leader", differ(|own| own.leader.to_string())),
-        ("list", differ(|own| own.list.clone())),
+        ("cluster", differ_in(asked, |own| own.cluster.clone())),
+        ("leader", differ_in(asked, |own| own.leader.to_string())),
+        ("list", differ_in(asked, |own| own.list.clone())),
     ];
     topics
         .into_iter()
@@ -263,12 +273,16 @@ pub fn disagreements(asked: &[InspectionResult]) -> Vec<&'static str> {
         .collect()
 }
 
+fn differ_in(asked: &[InspectionResult], field: fn(&Inspection) -> String) -> bool {
+    let responses = asked.iter().filter_map(|(_, response)| response.as_ref().ok());
+    let values: BTreeSet<_> = responses.map(field).collect();
+    values.len() > 1
+}
+
 #[must_use]
 pub fn views(asked: &[InspectionResult], style: Style) -> String {
-    let (mut table, mut silent) = (
-        Table::new(&["ASKED", "ID", "CLUSTER", "LEADER", "TERM", "APPLIED", "LIST"]),
-        String::new(),
-    );
+    let mut table = Table::new(&["ASKED", "ID", "CLUSTER", "LEADER", "TERM", "APPLIED", "LIST"]);
+    let mut silent = String::new();
     for (whom, own) in asked {
         match own {
             Ok(own) => {

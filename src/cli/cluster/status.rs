@@ -38,7 +38,10 @@ pub(crate) async fn of_cluster(Status { all, watch, reach }: Status, console: Co
     .await
 }
 
-async fn asked(whom: String, asking: impl Future<Output = Result<Inspection, ClientError>>) -> InspectionResult {
+async fn inspect_in_time(
+    whom: String,
+    asking: impl Future<Output = Result<Inspection, ClientError>>,
+) -> InspectionResult {
     let own = match tokio::time::timeout(EACH_WITHIN, asking).await {
         Ok(own) => own.map_err(|why| Failure::from(why).into_texts().0),
         Err(_) => Err(format!("{whom} did not respond in time")),
@@ -53,15 +56,17 @@ pub(crate) async fn inspect_members(
     what: InspectRequest,
 ) -> Vec<InspectionResult> {
     join_all(status.members.iter().map(|member| {
-        let (mut client, controller) = (client.clone(), member.id);
-        asked(format!("controller-{controller}"), async move {
+        let mut client = client.clone();
+        let controller = member.id;
+        inspect_in_time(format!("controller-{controller}"), async move {
             client.inspect(InspectRequest { controller, ..what }).await
         })
     }))
     .await
 }
 
-/// Asks directly, because controllers that disagree may not reach each other.
+/// Shows each controller's own view. It asks each controller directly, because controllers that disagree may not reach
+/// each other.
 async fn show_views(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let given = endpoints(reach)?;
     let views = request(reach, async |mut client| {
@@ -74,21 +79,25 @@ async fn show_views(reach: &Reach, console: Console) -> Result<ExitStatus, Failu
             .members
             .iter()
             .filter_map(|member| member.admin.first()?.parse().ok());
-        let all: BTreeSet<Endpoint> = learnt.chain(given).collect();
+        let addresses: BTreeSet<Endpoint> = learnt.chain(given).collect();
         let inspect = async |at| {
             AdminClient::connect(&[at], None, client.security().clone())
                 .await?
                 .inspect(InspectRequest::default())
                 .await
         };
-        Ok(join_all(all.into_iter().map(|at| asked(at.to_string(), inspect(at)))).await)
+        Ok(join_all(
+            addresses
+                .into_iter()
+                .map(|at| inspect_in_time(at.to_string(), inspect(at))),
+        )
+        .await)
     })
     .await?;
     let topics = render_daemon::disagreements(&views);
-    let view = |(asked, own): &InspectionResult| serde_json::json!({ "asked": asked, "view": own.as_ref().ok(), "error": own.as_ref().err() });
     console.data(&match reach.output.output {
         Output::Json => {
-            json(&serde_json::json!({ "disagree": topics, "views": Vec::from_iter(views.iter().map(view)) }))
+            json(&serde_json::json!({ "disagree": topics, "views": Vec::from_iter(views.iter().map(view_json)) }))
         }
         Output::Table => render_daemon::views(&views, console.style()),
     })?;
@@ -100,11 +109,16 @@ async fn show_views(reach: &Reach, console: Console) -> Result<ExitStatus, Failu
     Err(Failure::new(problem).hint("if that lasts for more than a few seconds, run `pilothouse check`"))
 }
 
+fn view_json((asked, response): &InspectionResult) -> serde_json::Value {
+    serde_json::json!({ "asked": asked, "view": response.as_ref().ok(), "error": response.as_ref().err() })
+}
+
 pub(crate) async fn ask(reach: &Reach) -> Result<StatusResponse, Failure> {
     request(reach, async |mut client| client.status().await).await
 }
 
-/// For a command that acts on the response. A controller that has just joined responds first, and knows least.
+/// The status as the leader has it, for a command that acts on it. Any other controller may be outdated: one that has
+/// just joined responds first, and knows least.
 pub(crate) async fn of_leader(reach: &Reach) -> Result<StatusResponse, Failure> {
     announced("waiting for a leader", until_leader(reach)).await
 }
@@ -115,7 +129,8 @@ async fn until_leader(reach: &Reach) -> Result<StatusResponse, Failure> {
         let status = ask(reach).await?;
         if status.leader != 0 && status.leader == status.answered_by {
             return Ok(status);
-        } else if tokio::time::Instant::now() >= deadline {
+        }
+        if tokio::time::Instant::now() >= deadline {
             return Err(Failure::new("the cluster has no leader").hint("run `pilothouse check`"));
         }
         tokio::time::sleep(crate::shell::reach::REPEAT_EVERY).await;

@@ -1,4 +1,4 @@
-//! Waits of planned changes: for the end of another change, and for anything that time may cure.
+//! How planned changes wait: for the end of another change, and for any obstacle that may go away with time.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use pilothouse_rpc::status::CHANGE_IN_PROGRESS;
 /// The response of a controller that was reached.
 pub(crate) enum Reply<T> {
     Done(T),
-    /// With the code of its reason.
+    /// The code of the reason, and the failure to report.
     Refused(String, Failure),
 }
 
@@ -61,12 +61,12 @@ async fn repeat_while_busy<T>(
     }
 }
 
-/// A wait that says each new reason once.
+/// A wait with a deadline, which prints each new reason once.
 pub(super) struct Wait {
     deadline: Instant,
     said: String,
     console: Console,
-    /// Printed with the first reason.
+    /// A text that is printed before the first reason.
     context: Option<String>,
 }
 
@@ -99,12 +99,15 @@ impl Wait {
         self.saying(line, Failure::new(reason).hint(hint)).await
     }
 
+    /// As [`Wait::because`], but prints `line` instead of the obstacle.
     pub(super) async fn saying(&mut self, line: String, obstacle: Failure) -> Result<(), Failure> {
         if Instant::now() >= self.deadline {
             return Err(obstacle);
         }
         if line != self.said {
-            self.context.take().inspect(|context| self.console.note(context));
+            if let Some(context) = self.context.take() {
+                self.console.note(&context);
+            }
             self.console.note(&line.replace(is_unprintable, " "));
             self.said = line;
         }
@@ -113,7 +116,8 @@ impl Wait {
     }
 }
 
-/// For the single requests of a wait: a short `--timeout` must not hide the reason.
+/// The same way to the cluster without `--timeout`, for the single requests of a wait. A short timeout would otherwise
+/// end a request, and hide the reason for the wait.
 pub(super) fn patient(reach: &Reach) -> Reach {
     Reach {
         timeout: None,

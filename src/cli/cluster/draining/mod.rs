@@ -1,4 +1,5 @@
-//! What follows a drain, for `cluster drain`, `services drain` and `replace`: one wait for the routers, and a second look.
+//! What follows a drain, for `cluster drain`, `services drain` and `replace`. The command waits until routers have
+//! stopped using the drained servers, and then checks once more that it is safe to stop them.
 //!
 //! This file fetches the facts and words the results. `domain::services::drain_wait` decides.
 
@@ -29,11 +30,13 @@ use pilothouse_proto::admin::{AddressStatus, DrainQuery, DrainRequest, RouterFil
 use pilothouse_rpc::convert::status::MemberState;
 use pilothouse_rpc::convert::verdicts;
 
+/// What was drained: single servers by their addresses, or a controller's whole host.
 pub(super) enum Drained {
     Servers(Vec<String>),
     Host(DrainRequest),
 }
 
+/// A drain that has begun, and that a command waits for.
 pub(super) struct Draining<'a> {
     pub(super) drained: Drained,
     pub(super) purpose: Purpose,
@@ -64,31 +67,34 @@ impl Drained {
         }
     }
 
+    /// The drained servers, as the status of the cluster shows them.
     fn servers<'a>(&self, cluster: &'a StatusResponse) -> Vec<&'a AddressStatus> {
-        let all = cluster.services.iter().flat_map(|service| &service.addresses);
+        let servers = cluster.services.iter().flat_map(|service| &service.addresses);
         match self {
-            Self::Servers(addresses) => all.filter(|server| addresses.contains(&server.address)).collect(),
-            Self::Host(request) => all
+            Self::Servers(addresses) => servers.filter(|server| addresses.contains(&server.address)).collect(),
+            Self::Host(request) => servers
                 .filter(|server| server.drained && server.controllers.contains(&request.controller))
                 .collect(),
         }
     }
 
+    /// Whether a service of a drained server is down.
     fn has_outage(&self, cluster: &StatusResponse) -> bool {
-        let own = self.servers(cluster);
+        let drained = self.servers(cluster);
         let down = cluster
             .services
             .iter()
             .filter(|service| state(service) == ServiceState::Down);
         down.flat_map(|service| &service.addresses)
-            .any(|server| own.contains(&server))
+            .any(|server| drained.contains(&server))
     }
 
-    /// For a dry run.
+    /// What is open at the drained servers now. A dry run shows this.
     pub(super) fn open(&self, cluster: &StatusResponse) -> Open {
         Open::estimated(cluster, &self.servers(cluster))
     }
 
+    /// Whether another command has ended the drain.
     fn is_undrained(&self, cluster: &StatusResponse) -> bool {
         match self {
             Self::Servers(_) => self
@@ -102,7 +108,7 @@ impl Drained {
         }
     }
 
-    fn undrained(&self) -> Failure {
+    fn undrained_failure(&self) -> Failure {
         Failure::new(format!(
             "another command has undrained {}, so it gets clients again",
             self.name()
@@ -112,7 +118,7 @@ impl Drained {
 }
 
 impl Draining<'_> {
-    /// Succeeds once it is safe to take the next step.
+    /// Waits for the routers, and repeats the safety check. Succeeds once it is safe to take the next step.
     pub(super) async fn finish(&self) -> Result<Open, Failure> {
         let open = self.wait().await?;
         open.warn_of_away(self.console);
@@ -159,6 +165,7 @@ impl Draining<'_> {
         }
     }
 
+    /// Asks the cluster how far the drain has come. `list_index` is that of the last look, or 0.
     async fn look(&self, list_index: u64) -> Result<Look, Failure> {
         let name = self.drained.name();
         let reach = patient(self.reach);
@@ -169,14 +176,11 @@ impl Draining<'_> {
             servers: addresses.into_iter().collect(),
             list_index,
         };
-        let summary = count(
-            &RouterFilter {
-                drain: Some(query),
-                ..RouterFilter::default()
-            },
-            &reach,
-        )
-        .await?;
+        let filter = RouterFilter {
+            drain: Some(query),
+            ..RouterFilter::default()
+        };
+        let summary = count(&filter, &reach).await?;
         if !View::of(&cluster).current || !View::of(&summary).current {
             return Err(
                 Failure::new(format!("no leader confirms that routers have stopped using {name}"))
@@ -210,7 +214,7 @@ impl Draining<'_> {
     fn explain(&self, obstacle: Obstacle, look: &Look) -> Failure {
         let name = self.drained.name();
         match obstacle {
-            Obstacle::Undrained => self.drained.undrained(),
+            Obstacle::Undrained => self.drained.undrained_failure(),
             Obstacle::Primary => Failure::new(format!(
                 "{} is marked as drained, but gets connections for as long as it is the primary",
                 look.primary

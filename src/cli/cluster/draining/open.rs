@@ -1,4 +1,4 @@
-//! What the routers still have to do with drained servers.
+//! What a drain has left open: connections to the drained servers, and routers that may still open new ones.
 
 use std::fmt;
 
@@ -15,16 +15,19 @@ use pilothouse_proto::admin::{AddressStatus, RouterGroup, RouterSummary, StatusR
 #[derive(Default)]
 pub(crate) struct Open {
     pub(crate) connections: u64,
+    /// The routers that cannot report their connections.
     pub(crate) unreporting: Option<RouterGroup>,
     /// The routers that may still send new connections there, in words.
     pub(super) awaited: Option<String>,
-    /// One of those routers that reports a failing output.
+    /// The id of an awaited router that reports a failing output.
     failing: Option<String>,
+    /// The routers that have been silent for so long that they are not awaited.
     away: Option<RouterGroup>,
 }
 
 impl Open {
-    /// By the controllers' sums, which leave out routers without a session, and may count one that moves twice.
+    /// Estimates the connections from the controllers' sums. These leave out routers without a session, and may count a
+    /// router twice while it moves.
     pub(super) fn estimated(cluster: &StatusResponse, servers: &[&AddressStatus]) -> Self {
         Self {
             connections: servers.iter().map(|server| server.connections).sum(),
@@ -33,7 +36,7 @@ impl Open {
         }
     }
 
-    /// Takes the exact numbers, as far as the controllers are new enough to have them.
+    /// Replaces the estimate with the exact numbers of `summary`, if the controllers are new enough to have them.
     pub(super) fn corrected(self, summary: RouterSummary) -> Self {
         let Some(exact) = summary.drain else {
             let lagging = summary.using_older.unwrap_or(summary.unapplied);
@@ -94,12 +97,13 @@ impl Open {
 impl fmt::Display for Open {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} still open", counted(self.connections, "connection"))?;
-        self.unreporting.iter().try_for_each(|group| {
+        if let Some(group) = &self.unreporting {
             let examples = group.examples.join(", ").replace(is_unprintable, " ");
             write!(
                 f,
                 ", and perhaps more at routers that cannot report theirs ({examples})"
-            )
-        })
+            )?;
+        }
+        Ok(())
     }
 }

@@ -10,13 +10,14 @@ use crate::shell::output::failure::Failure;
 use pilothouse_proto::admin::define_service_request::Change;
 use pilothouse_proto::admin::{DefineServiceRequest, DrainRequest, Recheck};
 
-/// One slow response, or an election, does not fail a drain.
+/// How long the test may keep failing. So one slow response, or an election, does not fail a drain.
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Draining<'_> {
+    /// Fails if it is no longer safe to stop what was drained, or if the drain has ended.
     pub(crate) async fn look_again(&self) -> Result<(), Failure> {
         let mut wait = Wait::new(DOUBT_TIMEOUT, self.console);
-        while let Err(failure) = self.try_again().await {
+        while let Err(failure) = self.repeat_as_dry_run().await {
             let message = format!(
                 "it is not safe to stop {}: {}",
                 self.drained.name(),
@@ -28,20 +29,18 @@ impl Draining<'_> {
             }
             let hint = format!(
                 "it stays drained: run {} to put it back, or fix the cause and repeat the command",
-                self.undrain()
+                self.undrain_commands()
             );
             wait.because(Failure::new(message).hint(hint)).await?;
         }
-        if self
-            .drained
-            .is_undrained(&status::of_leader(&patient(self.reach)).await?)
-        {
-            return Err(self.drained.undrained());
+        let cluster = status::of_leader(&patient(self.reach)).await?;
+        if self.drained.is_undrained(&cluster) {
+            return Err(self.drained.undrained_failure());
         }
         Ok(())
     }
 
-    async fn try_again(&self) -> Result<(), Failure> {
+    async fn repeat_as_dry_run(&self) -> Result<(), Failure> {
         let reach = patient(self.reach);
         let recheck = Some(Recheck {
             ignore_single_routers: self.had_cut_off_routers(),
@@ -73,8 +72,9 @@ impl Draining<'_> {
         Ok(())
     }
 
-    /// Routers forget a drained server, so one that could not reach it either would now seem to depend on it. They do
-    /// remember the servers of a drained host.
+    /// Whether a service of these servers already had routers that could reach none of its servers. Routers forget a
+    /// drained server, so a router that could not reach it either would now seem to depend on it. This does not apply
+    /// to a drained host, whose servers routers remember.
     fn had_cut_off_routers(&self) -> bool {
         let Drained::Servers(addresses) = &self.drained else {
             return false;
@@ -85,14 +85,15 @@ impl Draining<'_> {
             .any(|server| addresses.contains(&server.address) && server.drained_for_ms.is_none())
     }
 
-    pub(crate) fn undrain(&self) -> String {
+    /// The commands that end the drain, for a hint.
+    pub(crate) fn undrain_commands(&self) -> String {
         match &self.drained {
             Drained::Host(request) => format!("`pilothouse cluster undrain {}`", request.controller),
             Drained::Servers(addresses) => {
-                let each = addresses
+                let commands = addresses
                     .iter()
                     .map(|address| format!("`pilothouse cluster services undrain {address}`"));
-                Vec::from_iter(each).join(" and ")
+                Vec::from_iter(commands).join(" and ")
             }
         }
     }

@@ -16,7 +16,6 @@ use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::invitation::promoted;
 use pilothouse_domain::transfer::Transfer;
 use pilothouse_proto::admin::{self, MemberStatus, StatusResponse};
-use pilothouse_proto::router::Service;
 use pilothouse_rpc::convert::status::MemberState;
 use pilothouse_rpc::problems::label;
 use pilothouse_rpc::problems::majority;
@@ -81,8 +80,8 @@ fn member_list(answer: &StatusResponse) -> impl Serialize {
             #[serde(flatten)]
             drained: member.drained.then_some(object! { drained: true }),
             #[serde(flatten)]
-            services: known(&member.services).map(|all| {
-                object! { services: all.iter().map(|one| (&one.name, &one.addresses)).collect::<BTreeMap<_, _>>() }
+            services: known(&member.services).map(|services| {
+                object! { services: services.iter().map(|service| (&service.name, &service.addresses)).collect::<BTreeMap<_, _>>() }
             }),
         }
     });
@@ -137,14 +136,13 @@ pub fn status(answer: &StatusResponse, style: Style) -> String {
     status_without(answer, style, &["APPLIED", "LAST CONTACT", "VERSION", "LAG"])
 }
 
-/// A narrow terminal may lose the `optional` columns.
+/// The status as text. A narrow terminal may lose the `optional` columns.
 pub(super) fn status_without(answer: &StatusResponse, style: Style, optional: &[&str]) -> String {
-    let (voters, members) = (voters(answer), by_id(answer));
-    let name_of = |id: u64| {
-        members
-            .iter()
-            .find(|member| member.id == id)
-            .map_or_else(|| "?".to_owned(), |member| label(member))
+    let voters = voters(answer);
+    let members = by_id(answer);
+    let name_of = |id: u64| match members.iter().find(|member| member.id == id) {
+        Some(member) => label(member),
+        None => "?".to_owned(),
     };
     let leader = match answer.leader {
         0 => "none".to_owned(),
@@ -196,12 +194,14 @@ pub(super) fn status_without(answer: &StatusResponse, style: Style, optional: &[
         return text;
     }
     text.push('\n');
-    text + &status_table(&members, answer.leader)
-        .fitted(style, optional)
-        .render(style)
-        + &transfers(&members)
-        + &moves(&members, style)
-        + &unpromoted(answer).map_or_else(String::new, |why| format!("\n{}\n", fold(style, "", &why)))
+    let table = status_table(&members, answer.leader).fitted(style, optional);
+    text += &table.render(style);
+    text += &transfers(&members);
+    text += &moves(&members, style);
+    if let Some(why) = unpromoted(answer) {
+        text += &format!("\n{}\n", fold(style, "", &why));
+    }
+    text
 }
 
 /// Says why an invited controller is still a learner, if the reason is the number of voters.
@@ -241,7 +241,8 @@ fn status_table(members: &[&MemberStatus], leader: u64) -> Table {
         "LAST CONTACT",
     ]);
     for member in members {
-        let (leads, (applied, lag)) = (member.id == leader, progress(member));
+        let leads = member.id == leader;
+        let (applied, lag) = progress(member);
         let cells = vec![
             member.id.to_string(),
             member.name.clone(),
@@ -286,20 +287,16 @@ fn moves(members: &[&MemberStatus], style: Style) -> String {
 
 /// One line for each member that is receiving a snapshot.
 fn transfers(members: &[&MemberStatus]) -> String {
-    let line = |member: &&MemberStatus| {
-        let admin::Transfer {
-            received_bytes,
-            total_bytes,
-            bytes_per_second,
-        } = member.transfer?;
+    let mut lines = String::new();
+    for member in members {
+        let Some(sent) = member.transfer else { continue };
         let transfer = Transfer {
-            received_bytes,
-            total_bytes,
-            bytes_per_second,
+            received_bytes: sent.received_bytes,
+            total_bytes: sent.total_bytes,
+            bytes_per_second: sent.bytes_per_second,
         };
-        Some(format!("controller {} {transfer}\n", member.id))
-    };
-    let lines: String = members.iter().filter_map(line).collect();
+        lines += &format!("controller {} {transfer}\n", member.id);
+    }
     if lines.is_empty() { lines } else { format!("\n{lines}") }
 }
 
@@ -329,12 +326,19 @@ pub(super) fn members_without(answer: &StatusResponse, style: Style, optional: &
         );
     }
     if answer.members.iter().any(|member| !member.services.is_empty()) {
-        let service = |one: &Service| format!("{}={}", one.name, one.addresses.join(","));
-        let services = |member: &MemberStatus| listed(&member.services.iter().map(service).collect::<Vec<_>>());
-        table.column("SERVICES", by_id(answer).into_iter().map(services));
+        table.column("SERVICES", by_id(answer).into_iter().map(services_cell));
     }
     let next = known(&answer.next_id).map_or_else(String::new, |id| format!("\nnext free id: {id}\n"));
     table.fitted(style, optional).render(style) + &next
+}
+
+fn services_cell(member: &MemberStatus) -> String {
+    let services: Vec<_> = member
+        .services
+        .iter()
+        .map(|service| format!("{}={}", service.name, service.addresses.join(",")))
+        .collect();
+    listed(&services)
 }
 
 /// A completed membership change, as `cluster add -o json` and the other changes print it.

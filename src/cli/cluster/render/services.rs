@@ -32,9 +32,9 @@ pub(crate) fn summaries<'a>(services: impl IntoIterator<Item = &'a ServiceStatus
     text
 }
 
-/// By name.
+/// The summary of each service as JSON, by the service's name.
 pub(crate) fn summaries_json(cluster: &StatusResponse) -> BTreeMap<&str, Value> {
-    let each = cluster.services.iter().map(|service| {
+    let summaries = cluster.services.iter().map(|service| {
         let object = json!({
             "state": service.state,
             "summary": summary(service),
@@ -43,5 +43,5 @@ pub(crate) fn summaries_json(cluster: &StatusResponse) -> BTreeMap<&str, Value> 
         });
         (service.name.as_str(), object)
     });
-    each.collect()
+    summaries.collect()
 }

@@ -22,7 +22,8 @@ pub(super) fn require_none(moves: &Moves, all: &Definitions, cluster: &StatusRes
         let mut regular = moves.after(service);
         regular.retain(|address| !backups.contains(address));
         let line = set_line(name.as_str(), &regular) + &backup_flags(&backups);
-        // The guard lets no primary go. It stays as a backup, so that its drain sends the clients straight to the new server.
+        // The leader refuses to remove a primary from its service. So the primary stays as a backup, and its drain
+        // sends the clients straight to the new server.
         if let Some(primary) = primary_of(name, cluster).filter(|primary| moves.0.contains_key(primary)) {
             lines.push(line.clone() + &backup_flags(&[&primary]));
             // If the new server did not run yet, the drain would send the clients to the backup.

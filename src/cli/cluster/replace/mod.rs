@@ -1,5 +1,6 @@
-//! `cluster replace`. The new controller gets its vote before the old one loses it, so the failure tolerance never falls,
-//! and its servers work before the old ones are drained. What waiting cannot cure is refused before the first step.
+//! `cluster replace`. The new controller gets its vote before the old controller loses its vote, so the failure
+//! tolerance never falls. Its servers work before the old servers are drained. Any obstacle that waiting cannot cure is
+//! refused before the first step.
 
 mod backups;
 mod newcomer;
@@ -13,7 +14,7 @@ use self::plan::{Plan, Step, votes};
 use self::servers::START_IT;
 use super::arguments::{Change, ClusterReplace, RemovalFlags};
 use super::draining::Drained;
-use super::membership::{self, consent, lowers, removal};
+use super::membership::{self, consent, lowers_tolerance, removal};
 use super::render::MembershipChange;
 use super::services::hosts::{named, stored_on};
 use super::status;
@@ -41,7 +42,7 @@ const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Replacement {
     asked: ClusterReplace,
-    /// For single requests.
+    /// How single requests reach the cluster. `asked` has the time limit of whole steps.
     reach: Reach,
     console: Console,
 }
@@ -49,41 +50,44 @@ struct Replacement {
 pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<ExitStatus, Failure> {
     asked.change.wait = true;
     let cluster = status::of_leader(&asked.change.reach).await?;
-    let this = Replacement {
+    let replacement = Replacement {
         reach: patient(&asked.change.reach),
         asked,
         console,
     };
-    let added = this.added(&cluster);
-    let old = match (member(&cluster, this.asked.id.get()), &added) {
-        (Err(_), Some(new)) => return this.report_finished(&cluster, new),
-        (old, _) => old?,
-    };
-    let new = added.unwrap_or_else(|| this.expected(&old));
+    let added = replacement.added(&cluster);
+    let old = member(&cluster, replacement.asked.id.get());
+    if old.is_err()
+        && let Some(new) = &added
+    {
+        return replacement.report_finished(&cluster, new);
+    }
+    let old = old?;
+    let new = added.unwrap_or_else(|| replacement.expected(&old));
     let draft = Plan::new(&cluster, old, new)?;
-    let tolerance = this.tolerance_afterwards(&draft).await?;
-    this.try_additions(&draft, &cluster).await?;
+    let tolerance = replacement.tolerance_afterwards(&draft).await?;
+    replacement.try_additions(&draft, &cluster).await?;
     for note in draft.notes_on_primaries(&cluster) {
         console.note(&format!("note: {note}"));
     }
-    if this.asked.change.dry_run {
-        return this.show(&draft, &cluster, tolerance).await;
+    if replacement.asked.change.dry_run {
+        return replacement.show_dry_run(&draft, &cluster, tolerance).await;
     }
 
-    let mut plan = this.plan_with(this.add_newcomer().await?).await?;
+    let mut plan = replacement.plan_with(replacement.add_newcomer().await?).await?;
     // Another replacement may have removed a voter since the draft was checked.
     plan.voters_min = draft.voters_min;
     for (at, step) in plan.steps.iter().enumerate() {
         console.note(&plan.describe(step));
-        let wait = Wait::new(this.asked.change.reach.deadline_or(OPERATOR_TIMEOUT), console);
+        let wait = Wait::new(replacement.asked.change.reach.deadline_or(OPERATOR_TIMEOUT), console);
         let mut wait = wait.with_context(plan.progress(at));
-        if let Err(failure) = this.take(step, &plan, &mut wait).await {
+        if let Err(failure) = replacement.take_step(step, &plan, &mut wait).await {
             console.note("the replacement has stopped");
             if let Some(progress) = wait.into_context() {
                 console.note(&progress);
             }
             // If this fails too, `check` shows the drain.
-            let _ = this.undrain_if_needed(&plan).await;
+            let _ = replacement.undrain_if_needed(&plan).await;
             return Err(failure);
         }
     }
@@ -146,8 +150,8 @@ impl Replacement {
         Ok(ExitStatus::Done)
     }
 
-    /// The failure tolerance after the removal, if the new controller votes already. That looks like a mistyped `--peer`, so
-    /// it may not take the last tolerance unasked.
+    /// The failure tolerance after the removal, if the new controller votes already. A newcomer that already votes
+    /// looks like a mistyped `--peer`, so the tolerance may fall to 0 only with `--peer-is-voter`.
     async fn tolerance_afterwards(&self, plan: &Plan) -> Result<Option<u32>, Failure> {
         if !votes(&plan.new) {
             return Ok(None);
@@ -160,7 +164,7 @@ impl Replacement {
             client.plan_change(unguarded.clone()).await
         });
         let removal = planned.await?.or_fail()?;
-        if !lowers(&removal) || removal.failure_tolerance_after > 0 || self.asked.peer_is_voter {
+        if !lowers_tolerance(&removal) || removal.failure_tolerance_after > 0 || self.asked.peer_is_voter {
             return Ok(Some(removal.failure_tolerance_after));
         }
         let message = format!(
@@ -171,27 +175,35 @@ impl Replacement {
             .hint("if it is the successor, as in a cluster of two, add --peer-is-voter; otherwise correct --peer"))
     }
 
-    async fn show(&self, plan: &Plan, cluster: &StatusResponse, tolerance: Option<u32>) -> Result<ExitStatus, Failure> {
+    async fn show_dry_run(
+        &self,
+        plan: &Plan,
+        cluster: &StatusResponse,
+        tolerance: Option<u32>,
+    ) -> Result<ExitStatus, Failure> {
         let mut shown = ChangePlan {
             failure_tolerance_before: cluster.failure_tolerance,
             failure_tolerance_after: tolerance.unwrap_or(cluster.failure_tolerance),
             ..ChangePlan::default()
         };
         match self.find_newcomer().await? {
-            Newcomer::Member(id) => drop(self.plan_with(id).await?),
+            Newcomer::Member(id) => {
+                // This only prints the warnings, and fails where the real run would.
+                self.plan_with(id).await?;
+            }
             Newcomer::Blank(addition) => shown.steps = addition.steps,
             Newcomer::Invited(_) => shown
                 .steps
                 .push(format!("waiting for the invited controller at {}", self.asked.peer)),
         }
-        let all = plan::definitions(cluster).services;
+        let services = plan::definitions(cluster).services;
         for step in &plan.steps {
             shown.steps.push(plan.describe(step));
             let Step::Move(batch) = step else { continue };
             for name in batch {
                 shown.steps.extend(
                     plan.moves
-                        .of(&all[name])
+                        .of(&services[name])
                         .map(|(old, new)| format!("  {name}: + server {new}, - server {old}")),
                 );
             }
@@ -221,7 +233,7 @@ impl Replacement {
         }
     }
 
-    async fn take(&self, step: &Step, plan: &Plan, wait: &mut Wait) -> Result<(), Failure> {
+    async fn take_step(&self, step: &Step, plan: &Plan, wait: &mut Wait) -> Result<(), Failure> {
         match step {
             Step::Move(batch) => self.move_services(batch, plan, wait).await,
             Step::Promote => {
@@ -256,7 +268,8 @@ impl Replacement {
         }
     }
 
-    /// If another replacement has won the new voter, the old one has to count for the failure tolerance again.
+    /// Ends the drain of the old controller if another replacement has taken the new voter. The old controller must
+    /// then count for the failure tolerance again.
     async fn undrain_if_needed(&self, plan: &Plan) -> Result<(), Failure> {
         let cluster = status::ask(&self.reach).await?;
         if plan.require_voters(&cluster).is_ok() || plan.old.drained || !member(&cluster, plan.old.id)?.drained {
@@ -293,7 +306,8 @@ impl Replacement {
         in_turn(&self.reach, async |mut client| client.drain(drain).await).await
     }
 
-    /// Waits for the services of the files. Other refusals are left to the steps that they concern.
+    /// Waits until the services in the controllers' files have a working server without the old host. Other refusals
+    /// are left to the steps that they concern.
     async fn until_servers_are_spared(&self, plan: &Plan, wait: &mut Wait) -> Result<(), Failure> {
         while !plan.old.services.is_empty()
             && let Reply::Refused(reason, obstacle) = self.drain(plan, true).await?
@@ -304,7 +318,8 @@ impl Replacement {
         Ok(())
     }
 
-    /// A router that dialed the newcomer before it served pauses before its next attempt.
+    /// Waits until the routers reach the new controller. A router that dialed it before it served pauses before its
+    /// next attempt.
     async fn until_reached(&self, plan: &Plan) -> Result<(), Failure> {
         let mut wait = Wait::new(2 * Backoff::DIAL.cap, self.console);
         while let Reply::Refused(reason, obstacle) = self.drain(plan, true).await?
@@ -316,8 +331,9 @@ impl Replacement {
         Ok(())
     }
 
-    /// Without the leader's reports, which would warn of an even number of voters. The leader may also promote an invited
-    /// controller meanwhile.
+    /// Promotes the new controller without printing the leader's steps, which would warn of an even number of voters.
+    /// An error is ignored if the controller votes nevertheless, because the leader may promote an invited controller
+    /// by itself.
     async fn promote(&self, id: u64) -> Result<(), Failure> {
         let promotion = ChangeRequest {
             wait: true,

@@ -18,9 +18,11 @@ const OTHER_NAME: &str =
     "nothing was replaced: give --peer of a newer controller, exactly as `pilothouse members` shows it";
 
 pub(super) enum Newcomer {
+    /// It is a member already, with this id.
     Member(u64),
+    /// It waits to be added, and this is the plan of that addition.
     Blank(ChangePlan),
-    /// It cannot be added yet, for this reason.
+    /// It has an invitation, but cannot be added yet, for this reason.
     Invited(Failure),
 }
 
@@ -45,7 +47,7 @@ impl Replacement {
     }
 
     pub(super) async fn find_newcomer(&self) -> Result<Newcomer, Failure> {
-        // In this order, because an addition by the leader ends the invitation.
+        // The invitation is checked before the members, because an addition by the leader ends the invitation.
         let planned = in_turn(&self.reach, async |mut client| {
             client.plan_change(self.addition()).await
         })
@@ -60,7 +62,8 @@ impl Replacement {
         }
     }
 
-    /// Returns its id. An invited controller may not listen yet, and the leader may add it meanwhile.
+    /// Adds the new controller if it is no member yet, and returns its id. An invited controller may not listen yet,
+    /// and the leader may add it meanwhile.
     pub(super) async fn add_newcomer(&self) -> Result<u64, Failure> {
         let mut wait = Wait::new(self.asked.change.reach.deadline_or(OPERATOR_TIMEOUT), self.console);
         loop {
@@ -102,7 +105,7 @@ impl Replacement {
 
 fn invites(token: &TokenStatus, peer: &str) -> bool {
     if token.peer.is_empty() {
-        // Controllers before 0.9 name it only here.
+        // Controllers before 0.9 name the invited address only in this description.
         return token.routers.ends_with(&format!(" at {peer}"));
     }
     token.peer == peer

@@ -1,4 +1,5 @@
-//! The steps that a replacement has left, from the status of the cluster. Pure, so a repeated command continues.
+//! The steps that a replacement has left. They follow from the status of the cluster alone, so a repeated command
+//! continues where the last one stopped.
 
 use super::backups;
 use crate::cluster::services::define::is_passing_primary;
@@ -10,6 +11,7 @@ use crate::shell::output::text::{known, listed};
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::definitions::moving::{Batch, Moves, NoRoom};
 use pilothouse_domain::services::definitions::{Definition, Definitions};
+use pilothouse_proto::admin::ServiceStatus;
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 use pilothouse_rpc::convert::services::from_wire;
 
@@ -31,7 +33,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Fails if the stored services have no room to move, or if the operator must move one.
+    /// Fails if the limits of stored services leave no room for the new servers, or if the operator must move a service
+    /// by hand.
     pub(super) fn new(cluster: &StatusResponse, old: MemberStatus, new: MemberStatus) -> Result<Self, Failure> {
         let moved = stored_on(cluster, old.id).into_iter();
         let moves = Moves(
@@ -50,8 +53,12 @@ impl Plan {
             .batches(&all, &records)
             .map_err(|no_room| refusal(&no_room, &moves, &all))?;
         let mut steps: Vec<_> = batches.into_iter().map(Step::Move).collect();
-        steps.extend((votes(&old) && !votes(&new)).then_some(Step::Promote));
-        steps.extend((!old.services.is_empty()).then_some(Step::Drain));
+        if votes(&old) && !votes(&new) {
+            steps.push(Step::Promote);
+        }
+        if !old.services.is_empty() {
+            steps.push(Step::Drain);
+        }
         steps.push(Step::Remove);
         let tolerance = voters_afterwards(cluster, old.id, new.id).saturating_sub(1) / 2;
         Ok(Self {
@@ -93,7 +100,7 @@ impl Plan {
         )
     }
 
-    /// What would be lost with the old controller's file. Waiting does not cure that.
+    /// The failure if a service or a health check exists only in the old controller's file, and would be lost with it.
     pub(super) fn obstacle(&self, cluster: &StatusResponse) -> Option<Failure> {
         let old = self.old.id;
         for service in &cluster.services {
@@ -121,31 +128,32 @@ impl Plan {
     /// What the drain of the old host would do to its primaries now.
     fn primary_moves<'a>(&self, cluster: &'a StatusResponse) -> Vec<Move<'a>> {
         let mut moves = primaries::moves(cluster, &primaries::with_host_drained(cluster, self.old.id, true));
-        moves.retain(|one| one.from.controllers == [self.old.id]);
+        moves.retain(|primary| primary.from.controllers == [self.old.id]);
         moves
     }
 
     pub(super) fn notes_on_primaries(&self, cluster: &StatusResponse) -> Vec<String> {
         let mut notes = Vec::new();
-        for one in self.primary_moves(cluster) {
-            if is_passing_primary(one.from) && (one.to.is_none() || self.is_to_successor(&one)) {
+        for primary in self.primary_moves(cluster) {
+            if is_passing_primary(primary.from) && (primary.to.is_none() || self.is_to_successor(&primary)) {
                 notes.push(format!(
                     "{} is the primary of {}, so the replacement will wait for your switchover",
-                    one.from.address, one.service
+                    primary.from.address, primary.service
                 ));
             } else {
-                notes.push(one.to_string());
+                notes.push(primary.to_string());
             }
         }
         notes
     }
 
-    /// The guard refuses to add a second primary, but it cannot foresee a server that starts only afterwards.
+    /// The failure if both an old primary and its successor pass the check. The leader refuses to add a second primary,
+    /// but it cannot foresee a server that starts only afterwards.
     pub(super) fn second_primary(&self, cluster: &StatusResponse) -> Option<Failure> {
         let moves = self.primary_moves(cluster);
         let unasked = moves
             .iter()
-            .find(|one| is_passing_primary(one.from) && self.is_to_successor(one))?;
+            .find(|primary| is_passing_primary(primary.from) && self.is_to_successor(primary))?;
         let old = &unasked.from.address;
         let failure = Failure::new(format!(
             "both {old} and its successor pass the check of {}, which cannot show whether the new server has the data",
@@ -162,9 +170,10 @@ impl Plan {
         self.moves.0.values().any(|new| primary.to == Some(new.to_string()))
     }
 
-    /// What does not move by itself.
+    /// Warnings about settings of the old controller that the replacement does not move.
     pub(super) fn warnings(&self, cluster: &StatusResponse) -> Vec<String> {
-        let [old, new] = [&self.old, &self.new].map(named);
+        let old = named(&self.old);
+        let new = named(&self.new);
         let mut warnings = Vec::new();
         if self.old.zone != self.new.zone {
             let [before, after] = [&self.old, &self.new]
@@ -175,13 +184,14 @@ impl Plan {
         for service in &cluster.services {
             let name = &service.name;
             let stored = cluster.definitions.iter().find(|stored| stored.name == *name);
-            let [old_lists, new_lists] = [self.old.id, self.new.id]
-                .map(|id| service.addresses.iter().any(|server| server.controllers.contains(&id)));
-            if stored.is_some_and(|stored| {
+            let old_lists = lists_service(self.old.id, service);
+            let new_lists = lists_service(self.new.id, service);
+            let moves_nothing = stored.is_some_and(|stored| {
                 on_either
                     .iter()
                     .all(|address| !stored.addresses.contains(&address.to_string()))
-            }) {
+            });
+            if moves_nothing {
                 warnings.push(format!(
                     "no address of the service {name} matches a host of {old} alone, so none moves"
                 ));
@@ -197,7 +207,14 @@ impl Plan {
     }
 }
 
-/// A successor that does not vote yet takes over the old controller's vote.
+fn lists_service(controller: u64, service: &ServiceStatus) -> bool {
+    service
+        .addresses
+        .iter()
+        .any(|server| server.controllers.contains(&controller))
+}
+
+/// The number of voters after the replacement. A successor that does not vote yet takes over the old controller's vote.
 fn voters_afterwards(cluster: &StatusResponse, old: u64, new: u64) -> u32 {
     let voters: Vec<_> = cluster
         .members
@@ -222,12 +239,15 @@ pub(super) fn definitions(cluster: &StatusResponse) -> Definitions {
             primary: stored.primary,
             backups: stored.backups.iter().flat_map(|address| address.parse()).collect(),
         };
-        all.services.extend(stored.name.parse().map(|name| (name, definition)));
+        if let Ok(name) = stored.name.parse() {
+            all.services.insert(name, definition);
+        }
     }
     all
 }
 
-/// A host may have one network for routers and another for peers.
+/// The address on the new host that takes the place of `address` on the old host. A host may have one network for
+/// routers and another for peers, so the new host's name is taken from the same kind of port.
 fn successor(address: &Address, old: &MemberStatus, new: &MemberStatus) -> Option<Address> {
     let at = address.endpoint();
     let mut kinds = hosts(old).into_iter().zip(hosts(new));

@@ -1,4 +1,4 @@
-//! Moves the servers of a host: no old one is drained before its successor is ready.
+//! Moves the servers of a host. No old server is drained before its successor is ready.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -26,7 +26,10 @@ pub(super) const START_IT: &str = "start or repair that server; to continue anyw
 impl Replacement {
     /// Fails if a new server would be a second primary, or if the controllers are too old to try a server.
     pub(super) async fn try_additions(&self, plan: &Plan, cluster: &StatusResponse) -> Result<(), Failure> {
-        if let Some(old) = plan.moves.0.keys().next().filter(|_| !self.accepts_risk()) {
+        if !self.accepts_risk()
+            && let Some(old) = plan.moves.0.keys().next()
+        {
+            // Only an error matters here, which means that the controllers are too old to answer.
             unready(old, ReadinessPolicy::Replaced, &self.reach).await?;
         }
         for (name, service) in definitions(cluster)
@@ -78,7 +81,7 @@ impl Replacement {
             // A new server is likeliest to die under its first traffic.
             let hint = format!(
                 "repair it, and repeat this command; {} puts the old server back",
-                draining.undrain()
+                draining.undrain_commands()
             );
             self.until_new_host_works(plan, moves.values().copied(), &hint, wait)
                 .await?;
@@ -146,7 +149,8 @@ impl Replacement {
         Ok((MemberState::of(&new) != MemberState::Up).then(|| format!("{} does not respond", named(&new))))
     }
 
-    /// Waits while the guard refuses, as before a switchover. It asks with dry runs, which leave no audit entries.
+    /// Changes a definition. It waits while the leader refuses because a service would be at risk, as before a
+    /// switchover. During that wait it asks with dry runs, which leave no audit entries.
     async fn change(&self, subject: &impl Display, change: Change, wait: &mut Wait) -> Result<(), Failure> {
         let mut dry_run = matches!(change, Change::Drain(_));
         loop {
@@ -177,7 +181,8 @@ impl Replacement {
     }
 }
 
-/// The leader keeps what others have changed since `read`.
+/// The change that gives a service these addresses. The leader keeps what other operators have changed since `read` was
+/// read.
 fn set(name: &ServiceName, read: &Definition, addresses: &[Address]) -> Change {
     Change::Set(SetService {
         name: name.to_string(),

@@ -1,4 +1,4 @@
-//! The value of `--check` for a stored service, in both directions.
+//! Parses the value of `--check` for a stored service, and prints a stored check as such a value.
 
 use std::path::Path;
 
@@ -40,7 +40,7 @@ pub(super) fn parse(text: &str) -> Result<CheckFile, Failure> {
         .map_err(|why| Failure::usage(format!("--check is malformed: {why}")).hint(EXAMPLE))
 }
 
-/// Reads the CA, whose content the cluster stores.
+/// Converts a check to the form that the cluster stores. That includes the content of its CA file.
 pub(super) fn stored(check: CheckFile) -> Result<StoredCheck, Failure> {
     let certificates = check.ca.as_deref().map(read_ca).transpose()?;
     let stored = check.into_stored(certificates.unwrap_or_default()).map_err(refusal)?;
@@ -86,7 +86,7 @@ fn inline_ca(certificates: &[Vec<u8>]) -> String {
     format!("{INLINE}{}", encoded.join(","))
 }
 
-/// Quoted for a shell, and without defaults.
+/// The value of `--check` that gives this check. It is quoted for a shell, and leaves out defaults.
 pub(super) fn text(check: &StoredCheck) -> String {
     let written = CheckFile::from_stored(decode_check(check.clone()), inline_ca(&check.ca).into());
     let defaults = json!(CheckFile::default());

@@ -21,7 +21,7 @@ use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::define_service_request::Change;
-use pilothouse_proto::admin::{self, AddressStatus, AddressTrial, DefineServiceRequest, DefineServiceResponse};
+use pilothouse_proto::admin::{self, AddressStatus, DefineServiceRequest, DefineServiceResponse};
 use pilothouse_rpc::convert::verdicts;
 
 const INTERRUPTED: &str = "error: interrupted: the change may have been stored\n\
@@ -55,19 +55,9 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
         .iter()
         .flat_map(|all| &all.services)
         .find(|stored| stored.name == name);
-    let mut warnings: Vec<_> = addresses.filter_map(lost_dot).collect();
+    let mut warnings: Vec<_> = addresses.filter_map(final_dot_warning).collect();
     let needs_primary = definition.is_some_and(|definition| definition.primary) && !asked.flags.dry_run;
-    if needs_primary
-        && timeout(
-            PRIMARY_TIMEOUT,
-            announced(
-                "waiting for the controllers to find the primary",
-                until_primary(&name, &asked.flags.reach),
-            ),
-        )
-        .await
-        .is_err()
-    {
+    if needs_primary && !finds_primary(&name, &asked.flags.reach).await {
         warnings.push(format!(
             "the service {name} has no primary after {} s, so clients may reach a replica; `pilothouse cluster services` shows why",
             PRIMARY_TIMEOUT.as_secs()
@@ -85,7 +75,8 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
     )
 }
 
-/// An older leader would take a backup for a regular server, and call a TCP check malformed.
+/// Refuses backups and TCP checks below feature level 9. An older leader would take a backup for a regular server, and
+/// call a TCP check malformed.
 async fn require_level(given: &admin::SetService, reach: &Reach) -> Result<(), Failure> {
     let is_new = !given.backups.is_empty() || given.check.as_ref().is_some_and(|check| is_tcp(&check.url));
     if is_new && status::of_leader(reach).await?.feature_level < FeatureLevel::NINE.get() {
@@ -95,12 +86,22 @@ async fn require_level(given: &admin::SetService, reach: &Reach) -> Result<(), F
     Ok(())
 }
 
-/// Lists have one spelling for each name, on which their digests and signatures rest.
-fn lost_dot(address: &Address) -> Option<String> {
+/// The warning for a host name with a final dot. Lists drop that dot, because their digests and signatures need one
+/// spelling for each name.
+fn final_dot_warning(address: &Address) -> Option<String> {
     let name = address.endpoint().name_to_resolve();
     name.ends_with('.').then(|| {
         format!("the list cannot carry the final dot of {name}, so search domains apply; if one could match, use an IP address")
     })
+}
+
+/// Returns whether the controllers find the primary of a service within [`PRIMARY_TIMEOUT`].
+async fn finds_primary(name: &str, reach: &Reach) -> bool {
+    let waiting = announced(
+        "waiting for the controllers to find the primary",
+        until_primary(name, reach),
+    );
+    timeout(PRIMARY_TIMEOUT, waiting).await.is_ok()
 }
 
 /// Waits until the service has a primary that passes. A retired service gets none.
@@ -201,21 +202,15 @@ pub(super) fn print(
     object["warnings"] = json!(response.warnings);
     object["differences"] = json!(response.differences);
     let mut lines = response.differences.clone();
-    let has_several = response
+    let has_several_services = response
         .trials
         .windows(2)
         .any(|pair| pair[0].service != pair[1].service);
-    for AddressTrial {
-        address,
-        finding,
-        service,
-        ..
-    } in &response.trials
-    {
-        lines.push(if has_several {
-            format!("{address} in {service}  {finding}")
+    for trial in &response.trials {
+        lines.push(if has_several_services {
+            format!("{} in {}  {}", trial.address, trial.service, trial.finding)
         } else {
-            format!("{address}  {finding}")
+            format!("{}  {}", trial.address, trial.finding)
         });
     }
     lines.push(line.to_owned());

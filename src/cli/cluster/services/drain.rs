@@ -71,7 +71,7 @@ pub(super) async fn begin(address: &Address, asked: &DrainFlags, console: Consol
     )
 }
 
-/// With `--wait`, the server stays drained until it is ready, so that no client meets it while it starts.
+/// Ends a drain. With `--wait`, the server stays drained until it is ready, so that no client meets it while it starts.
 pub(super) async fn end(address: &Address, asked: &DrainFlags, console: Console) -> Result<(), Failure> {
     explain_interruption(UNDRAIN_INTERRUPTED, console)?;
     let flags = &asked.change;
@@ -85,10 +85,12 @@ pub(super) async fn end(address: &Address, asked: &DrainFlags, console: Console)
     }
     let mut response = send(Change::Undrain(address.to_string()), flags, console).await?;
     response.trials.retain(|trial| trial.address == address.to_string());
-    if let Some(failed) = response
-        .trials
-        .iter()
-        .find(|trial| asked.wait && !flags.dry_run && result_of(trial) == MajorityResult::NoResponse)
+    if asked.wait
+        && !flags.dry_run
+        && let Some(failed) = response
+            .trials
+            .iter()
+            .find(|trial| result_of(trial) == MajorityResult::NoResponse)
     {
         return Err(Failure::new(format!(
             "{address} is undrained, but has failed again: it {}",
@@ -121,7 +123,8 @@ pub(crate) async fn unready(
     Ok(answer.obstacle)
 }
 
-/// The status does not say what kind of check a controller has in its file, so only a stored TCP check is recognized.
+/// Judges the readiness here, because the leader is too old to do so. The status does not say what kind of check a
+/// controller has in its file, so only a stored TCP check is recognized.
 fn answer_for_older_leader(
     address: &Address,
     policy: ReadinessPolicy,

@@ -6,8 +6,9 @@ use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 
 /// The hosts that a member advertises: to routers, to peers and to operators.
 pub(crate) fn hosts(member: &MemberStatus) -> [Vec<String>; 3] {
-    [&member.router, &member.peer, &member.admin].map(|all| {
-        all.iter()
+    [&member.router, &member.peer, &member.admin].map(|endpoints| {
+        endpoints
+            .iter()
             .flat_map(|at| at.parse::<Endpoint>())
             .map(|at| at.host().to_owned())
             .collect()
@@ -17,22 +18,21 @@ pub(crate) fn hosts(member: &MemberStatus) -> [Vec<String>; 3] {
 /// The stored addresses on a host that only this member advertises.
 pub(crate) fn stored_on(cluster: &StatusResponse, id: u64) -> Vec<Address> {
     let all = cluster.definitions.iter().flat_map(|definition| &definition.addresses);
-    let mut own: Vec<Address> = all.flat_map(|address| address.parse()).collect();
-    own.retain(|address| {
-        let host = address.endpoint().host().to_owned();
-        cluster
+    let mut addresses: Vec<Address> = all.flat_map(|address| address.parse()).collect();
+    addresses.retain(|address| {
+        let endpoint = address.endpoint();
+        let on_host = cluster
             .members
             .iter()
-            .filter(|member| hosts(member).concat().contains(&host))
-            .map(|member| member.id)
-            .eq([id])
+            .filter(|member| hosts(member).concat().iter().any(|host| host == endpoint.host()));
+        on_host.map(|member| member.id).eq([id])
     });
-    own.sort();
-    own.dedup();
-    own
+    addresses.sort();
+    addresses.dedup();
+    addresses
 }
 
-/// A member by its id and its host, since commands take the one and operators know the other.
+/// Names a member by its id and its host, because commands take the id, and operators know the host.
 pub(crate) fn named(member: &MemberStatus) -> String {
     let [_, peer, _] = hosts(member);
     let host = peer.first().unwrap_or(&member.name);
@@ -42,7 +42,8 @@ pub(crate) fn named(member: &MemberStatus) -> String {
     }
 }
 
-/// What the drain of a member leaves as it is, or with `lifts` the end of that drain.
+/// Notes about the stored servers that the drain of a member does not affect. With `lifts`, they are about the servers
+/// that stay drained when that drain ends.
 pub(crate) fn unaffected(cluster: &StatusResponse, id: u64, lifts: bool) -> Vec<String> {
     let own: Vec<_> = stored_on(cluster, id).iter().map(Address::to_string).collect();
     if lifts {

@@ -19,12 +19,12 @@ use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{AddressStatus, MemberStatus, ServiceStatus, StatusResponse};
 
 /// What the cluster knows about an address; `None` if its controllers are too old.
-fn found<'a>(cluster: &'a StatusResponse, service: &str, address: &str) -> Option<&'a AddressStatus> {
-    let service = cluster.services.iter().find(|one| one.name == service)?;
-    service.addresses.iter().find(|one| one.address == address)
+fn server_status<'a>(cluster: &'a StatusResponse, service: &str, address: &str) -> Option<&'a AddressStatus> {
+    let service = cluster.services.iter().find(|listed| listed.name == service)?;
+    service.addresses.iter().find(|listed| listed.address == address)
 }
 
-/// An address with the members that list it. A drained one may have none.
+/// An address with the members that list it. A drained address may have no such member.
 type Row<'a> = (&'a str, Vec<&'a MemberStatus>);
 
 fn by_service(cluster: &StatusResponse) -> BTreeMap<&str, Vec<Row<'_>>> {
@@ -74,7 +74,7 @@ fn table(cluster: &StatusResponse, style: Style, is_wide: bool) -> String {
             .cloned()
             .unwrap_or_default();
         for (address, members) in rows {
-            let mut server = found(cluster, name, address).cloned().unwrap_or_default();
+            let mut server = server_status(cluster, name, address).cloned().unwrap_or_default();
             server.drained |= members.iter().all(|member| member.drained);
             let state: ServerState = server.state.parse().unwrap_or_default();
             let tone = match state {
@@ -184,15 +184,14 @@ pub(super) async fn show(reach: &Reach, console: Console) -> Result<(), Failure>
     let mut objects = BTreeMap::<_, Vec<_>>::new();
     for (service, rows) in &services {
         for (address, members) in rows {
-            let each = members
-                .iter()
-                .copied()
-                .map(Some)
-                .chain(members.is_empty().then_some(None));
-            objects
-                .entry(service)
-                .or_default()
-                .extend(each.map(|member| object(member, address, found(&cluster, service, address))));
+            let of_service = objects.entry(service).or_default();
+            let server = server_status(&cluster, service, address);
+            if members.is_empty() {
+                of_service.push(object(None, address, server));
+            }
+            for member in members {
+                of_service.push(object(Some(member), address, server));
+            }
         }
     }
     let table = table(&cluster, console.style(), reach.output.wide);

@@ -1,4 +1,4 @@
-//! `cluster services …`.
+//! `cluster services …`: defines services in the cluster, drains their servers, and shows their health.
 
 mod check_flag;
 pub(super) mod define;

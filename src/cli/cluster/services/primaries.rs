@@ -41,10 +41,14 @@ impl fmt::Display for Move<'_> {
     }
 }
 
-/// Leaves out the moves that would also happen without the change.
+/// Prints a note for each primary that a change moves. It leaves out the moves that would also happen without the
+/// change.
 pub(crate) fn announce(before: &StatusResponse, after: &StatusResponse, console: Console) {
     let anyway = moves(before, before);
-    for caused in moves(before, after).iter().filter(|one| !anyway.contains(one)) {
+    for caused in moves(before, after)
+        .iter()
+        .filter(|primary_move| !anyway.contains(primary_move))
+    {
         console.note(&format!("note: {caused}"));
     }
 }
@@ -96,7 +100,7 @@ pub(crate) fn with_host_drained(before: &StatusResponse, id: u64, is_drained: bo
     after
 }
 
-/// The servers in a member's file leave with it. Stored ones stay.
+/// The status after the removal of a member. The servers in its file leave with it, but stored servers stay.
 pub(crate) fn without_member(before: &StatusResponse, id: u64) -> StatusResponse {
     let mut after = before.clone();
     for service in &mut after.services {
@@ -107,9 +111,10 @@ pub(crate) fn without_member(before: &StatusResponse, id: u64) -> StatusResponse
     after
 }
 
-/// `planned` is the response to a dry run. It has a trial for each server of a service that gets other servers.
+/// The status after a change of the definitions. `planned` is the response to a dry run of that change. It has a trial
+/// for each server of a service that gets other servers.
 pub(super) fn with_definitions(before: &StatusResponse, planned: &DefineServiceResponse) -> StatusResponse {
-    let all = planned.definitions.clone().unwrap_or_default();
+    let definitions = planned.definitions.clone().unwrap_or_default();
     let mut after = before.clone();
     for service in &mut after.services {
         let mut tried = Vec::new();
@@ -124,11 +129,11 @@ pub(super) fn with_definitions(before: &StatusResponse, planned: &DefineServiceR
         if !tried.is_empty() {
             service.addresses = tried;
         }
-        let stored = all.services.iter().find(|stored| stored.name == service.name);
+        let stored = definitions.services.iter().find(|stored| stored.name == service.name);
         service.primary = stored.map_or(service.primary, |stored| stored.primary);
         for server in &mut service.addresses {
             server.backup = stored.is_some_and(|stored| stored.backups.contains(&server.address));
-            server.drained_for_ms = all.drained.contains_key(&server.address).then_some(0);
+            server.drained_for_ms = definitions.drained.contains_key(&server.address).then_some(0);
         }
     }
     after

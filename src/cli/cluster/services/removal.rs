@@ -18,7 +18,8 @@ use pilothouse_proto::admin::{DefineServiceRequest, RetireServiceRequest, Status
 const INTERRUPTED: &str = "error: interrupted: routers may have dropped the service already\n\
     hint: repeat the command to finish the removal";
 
-/// The retired name stays, because it tells even a router that returns much later to drop the service.
+/// Retires a service, and deletes its definition. The cluster keeps the retired name, because that tells even a router
+/// that returns much later to drop the service.
 pub(super) async fn remove(name: &ServiceName, yes: bool, reach: &Reach, console: Console) -> Result<(), Failure> {
     let cluster = status::of_leader(reach).await?;
     if !is_known(name, &cluster) {
@@ -38,7 +39,7 @@ pub(super) async fn remove(name: &ServiceName, yes: bool, reach: &Reach, console
             confirm(console)?;
         }
         explain_interruption(INTERRUPTED, console)?;
-        send(name, false, reach).await?;
+        send_retirement(name, false, reach).await?;
     }
     if is_stored {
         let unset = DefineServiceRequest {
@@ -81,7 +82,7 @@ pub(super) async fn unretire(name: &ServiceName, reach: &Reach, console: Console
 }
 
 async fn change_retirement(name: &ServiceName, lift: bool, reach: &Reach, console: Console) -> Result<(), Failure> {
-    let changed = send(name, lift, reach).await?;
+    let changed = send_retirement(name, lift, reach).await?;
     let state = match (lift, changed) {
         (false, true) => "is retired; `pilothouse cluster services unretire` takes that back",
         (false, false) => "was already retired",
@@ -96,7 +97,7 @@ async fn change_retirement(name: &ServiceName, lift: bool, reach: &Reach, consol
 }
 
 /// Returns whether the request has changed anything.
-async fn send(name: &ServiceName, lift: bool, reach: &Reach) -> Result<bool, Failure> {
+async fn send_retirement(name: &ServiceName, lift: bool, reach: &Reach) -> Result<bool, Failure> {
     let asked = RetireServiceRequest {
         name: name.to_string(),
         lift,

@@ -1,4 +1,5 @@
-//! `cluster services show`: the definitions, as commands that restore them whatever was stored since.
+//! `cluster services show`: prints the definitions as commands. These commands restore the definitions, whatever was
+//! stored since.
 
 use serde_json::json;
 
@@ -18,26 +19,26 @@ const COMMAND: &str = "pilothouse cluster services";
 
 pub(super) async fn run(reach: &Reach, console: Console) -> Result<(), Failure> {
     let response = call(&DefineServiceRequest::default(), reach).await?.or_fail()?;
-    let all = response.definitions.unwrap_or_default();
+    let definitions = response.definitions.unwrap_or_default();
     let cluster = status::ask(reach).await?;
     staleness::warn(&View::of(&cluster), console);
     let retired = cluster.retired_services;
     let mut lines = Vec::new();
-    let mut undefined = retired.clone();
-    for definition in &all.services {
+    let mut unprinted_retired = retired.clone();
+    for definition in &definitions.services {
         lines.push(command_for(definition, cluster.feature_level));
-        // A new definition lifts a retirement, so that has to follow it.
+        // A new definition lifts a retirement, so the line that retires the service must follow it.
         lines.extend(
-            undefined
+            unprinted_retired
                 .extract_if(.., |name| *name == definition.name)
                 .map(|name| retire_line(&name)),
         );
     }
-    lines.extend(undefined.iter().map(|name| retire_line(name)));
-    lines.extend(all.drained.keys().map(|address| drain_line(address)));
+    lines.extend(unprinted_retired.iter().map(|name| retire_line(name)));
+    lines.extend(definitions.drained.keys().map(|address| drain_line(address)));
     console.data(&match reach.output.output {
         Output::Json => {
-            json(&json!({ "definitions": all.services, "drained_since_ms": all.drained, "retired": retired }))
+            json(&json!({ "definitions": definitions.services, "drained_since_ms": definitions.drained, "retired": retired }))
         }
         Output::Table => lines.into_iter().map(|line| line + "\n").collect(),
     })?;
@@ -51,7 +52,7 @@ fn command_for(definition: &Definition, level: u32) -> String {
     };
     let backups = backup_flags(&definition.backups);
     let primary = match definition.primary {
-        // The line must still work after a rollback.
+        // Older versions lack `--no-backup`, and the line must still work after a rollback.
         true if level < FeatureLevel::NINE.get() => "--primary".to_owned(),
         true if backups.is_empty() => "--primary --no-backup".to_owned(),
         true => format!("--primary{backups}"),
@@ -68,7 +69,7 @@ pub(crate) fn set_line(name: &str, addresses: &[impl ToString]) -> String {
     format!("{COMMAND} set {name} {}", addresses.join(" "))
 }
 
-/// Each flag begins with a space.
+/// The flag `--backup` for each address. Each flag begins with a space.
 pub(crate) fn backup_flags(backups: &[impl ToString]) -> String {
     backups
         .iter()
@@ -89,7 +90,7 @@ fn retire_line(name: &str) -> String {
     format!("{COMMAND} retire {name} --yes")
 }
 
-/// A shell would take the brackets of IPv6 for a pattern.
+/// Quotes an IPv6 address, whose brackets a shell would take for a pattern.
 fn quoted(address: &str) -> String {
     if address.starts_with('[') {
         format!("'{address}'")

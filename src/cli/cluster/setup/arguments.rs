@@ -116,35 +116,38 @@ pub struct RouterPurpose {
 
 impl RouterPurpose {
     pub(crate) fn values(&self) -> Vec<FlagValue> {
-        let one = |(service, listen): &(String, String)| json!({ "service": service, "listen": listen });
-        let forward: Vec<_> = self.forward.iter().map(one).collect();
-        let labels: Map<_, _> = self
-            .labels
-            .iter()
-            .map(|(key, value)| (key.clone(), json!(value)))
-            .collect();
-        let all = [
-            (!forward.is_empty()).then(|| FlagValue::new("output.forward", "--forward", forward)),
-            (!labels.is_empty()).then(|| FlagValue::new("labels", "--label", labels)),
-            self.zone.as_deref().map(|zone| FlagValue::new("zone", "--zone", zone)),
-        ];
-        all.into_iter().flatten().collect()
+        let mut values = Vec::new();
+        if !self.forward.is_empty() {
+            let forward: Vec<_> = self
+                .forward
+                .iter()
+                .map(|(service, listen)| json!({ "service": service, "listen": listen }))
+                .collect();
+            values.push(FlagValue::new("output.forward", "--forward", forward));
+        }
+        if !self.labels.is_empty() {
+            let labels: Map<_, _> = self
+                .labels
+                .iter()
+                .map(|(key, value)| (key.clone(), json!(value)))
+                .collect();
+            values.push(FlagValue::new("labels", "--label", labels));
+        }
+        if let Some(zone) = self.zone.as_deref() {
+            values.push(FlagValue::new("zone", "--zone", zone));
+        }
+        values
     }
 }
 
-/// The table `services` for these flags.
+/// The configuration table `services` for the values of `--service`; `None` if there are none.
 pub(crate) fn services(flags: &[(String, String)]) -> Option<FlagValue> {
-    let of = |name| {
-        flags
-            .iter()
-            .filter(move |(other, _)| other == name)
-            .map(|(_, address)| json!(address))
-    };
-    let all: Map<_, _> = flags
-        .iter()
-        .map(|(name, _)| (name.clone(), of(name).collect::<Value>()))
-        .collect();
-    (!all.is_empty()).then(|| FlagValue::new("services", "--service", all))
+    let mut table = Map::new();
+    for (name, _) in flags {
+        let of_service = flags.iter().filter(|(other, _)| other == name);
+        table.insert(name.clone(), of_service.map(|(_, address)| json!(address)).collect());
+    }
+    (!table.is_empty()).then(|| FlagValue::new("services", "--service", table))
 }
 
 pub(crate) fn pair(text: &str) -> Result<(String, String), &'static str> {
@@ -157,7 +160,8 @@ pub(crate) fn key_value(pair: &str) -> Result<(String, Value), String> {
         .split_once('=')
         .ok_or("write it as KEY=VALUE, as in raft.heartbeat_ms=150")?;
     let value = match parse_value(value) {
-        // `10_20` and `0x1f` may be names. Only the key can tell.
+        // `10_20` and `0x1f` are numbers in TOML, but they may be meant as names. So they stay text until the key's
+        // type decides.
         Value::Number(number) if number.to_string() != value.trim() => value.trim().into(),
         parsed => parsed,
     };
@@ -175,11 +179,13 @@ fn host(text: &str) -> Result<Endpoint, String> {
     let peer: Endpoint = format!("https://{authority}")
         .parse()
         .map_err(|why| format!("it {why}"))?;
-    match peer.port().checked_add(3) {
-        Some(_) if peer.address().is_some_and(|at| at.is_unspecified()) => Err("others cannot dial that".to_owned()),
-        Some(_) => Ok(peer),
-        None => Err("a controller also needs the next three ports".to_owned()),
+    if peer.port().checked_add(3).is_none() {
+        return Err("a controller also needs the next three ports".to_owned());
     }
+    if peer.address().is_some_and(|address| address.is_unspecified()) {
+        return Err("others cannot dial that".to_owned());
+    }
+    Ok(peer)
 }
 
 #[cfg(test)]

@@ -31,7 +31,8 @@ pub(crate) fn url(peer: &Endpoint, port: Port) -> String {
     format!("https://{host}:{}", peer.port().saturating_add(port as u16))
 }
 
-/// All interfaces, because a host behind NAT does not have its address. Loopback stays private.
+/// The address on which a port listens. That is all interfaces, because a host behind NAT does not own its public
+/// address. A loopback address stays private.
 pub(crate) fn listen(peer: &Endpoint, port: Port) -> SocketAddr {
     let address = match peer.address() {
         Some(address) if address.is_loopback() => address,

@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::path::Path;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -48,34 +49,31 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     if names.len() < asked.hosts.len() || names.len() > CONTROLLERS_MAX {
         return Err(Failure::usage(format!("name each host once, and at most {CONTROLLERS_MAX}")).hint(ON_ONE_MACHINE));
     }
-    let collides = |one: &Endpoint| asked.hosts.iter().filter(|other| shares_ports(one, other)).count() > 1;
-    if let Some(one) = asked.hosts.iter().find(|one| collides(one)) {
-        return Err(Failure::usage(format!("{one} shares ports with another controller"))
-            .hint(format!("each needs four in a row; {ON_ONE_MACHINE}")));
+    let hosts_sharing = |host: &Endpoint| asked.hosts.iter().filter(|other| shares_ports(host, other)).count();
+    if let Some(colliding) = asked.hosts.iter().find(|host| hosts_sharing(host) > 1) {
+        return Err(
+            Failure::usage(format!("{colliding} shares ports with another controller"))
+                .hint(format!("each needs four in a row; {ON_ONE_MACHINE}")),
+        );
     }
     let home = absolute(&asked.home)?;
     let own = ["ca", "tls", homes::CLIENT].map(|name| home.join(name));
-    let of_host = |peer| asked.out.join(host::name(peer) + ".invitation");
-    let files: Vec<_> = asked.hosts.iter().map(of_host).collect();
-    let remedy = match own[2].exists() {
-        true => &format!(
-            "it belongs to a cluster: for another one, choose another directory with --home; to start over after a \
-             mistake, move {} away, delete the invitations, and run `pilothouse controller reset` on each host that has \
-             started (`pilothouse help recovery`)",
-            home.display()
-        ),
-        false => &format!("if it is of a cluster that runs, {REBUILD}; else move ca and tls away, or use --home"),
-    };
-    refuse_existing(&own, remedy)?;
+    let [ca, _, client] = &own;
+    let files: Vec<_> = asked
+        .hosts
+        .iter()
+        .map(|peer| asked.out.join(host::name(peer) + ".invitation"))
+        .collect();
+    refuse_existing(&own, &remedy_for_existing(&home, client))?;
     refuse_existing(&files, "move it away, or choose another directory with --out")?;
     make_private(&home).map_err(|failure| failure.hint("choose a writable directory with --home"))?;
     make_private(&asked.out).map_err(|failure| failure.hint("choose a writable directory with --out"))?;
     let lock = File::open(&home)?;
     lock.try_lock()
         .map_err(|_| Failure::new("another `cluster init` is running"))?;
-    let mut made = Vec::new();
-    let end = found(asked, &own, &files, &mut made).inspect_err(|_| {
-        for path in &made {
+    let mut created = Vec::new();
+    let end = write_cluster_files(asked, &own, &files, &mut created).inspect_err(|_| {
+        for path in &created {
             _ = fs::remove_file(path).or_else(|_| fs::remove_dir_all(path));
         }
     })?;
@@ -85,11 +83,12 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     console.note(&how_to_start(&asked.hosts, &files));
     console.note(&format!(
         "the CA is in {}: back it up, and keep it off the controllers",
-        own[0].display()
+        ca.display()
     ));
-    let renewal = match asked.days < ISSUER_DAYS {
-        true => "run `pilothouse pki rotate` daily from cron",
-        false => "in their last year, replace the issuers: `pilothouse help certificates`",
+    let renewal = if asked.days < ISSUER_DAYS {
+        "run `pilothouse pki rotate` daily from cron"
+    } else {
+        "in their last year, replace the issuers: `pilothouse help certificates`"
     };
     console.note(&format!("the certificates end at {}; {renewal}", instant(end)));
     if names.len().is_multiple_of(2) {
@@ -98,13 +97,27 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     if home != homes::operator() {
         console.note(&format!(
             "for your commands, run: export PILOTHOUSE_CONFIG={}",
-            own[2].display()
+            client.display()
         ));
     }
     Ok(ExitStatus::Done)
 }
 
-/// Controllers on one machine need a directory each.
+/// The hint if the operator's home already has a CA, a certificate or settings.
+fn remedy_for_existing(home: &Path, client: &Path) -> String {
+    if client.exists() {
+        format!(
+            "it belongs to a cluster: for another one, choose another directory with --home; to start over after a \
+             mistake, move {} away, delete the invitations, and run `pilothouse controller reset` on each host that has \
+             started (`pilothouse help recovery`)",
+            home.display()
+        )
+    } else {
+        format!("if it is of a cluster that runs, {REBUILD}; else move ca and tls away, or use --home")
+    }
+}
+
+/// Tells the operator how to start the controllers. Controllers on one machine need a directory each.
 fn how_to_start(hosts: &[Endpoint], files: &[PathBuf]) -> String {
     if !hosts
         .iter()
@@ -126,25 +139,24 @@ fn how_to_start(hosts: &[Endpoint], files: &[PathBuf]) -> String {
     text
 }
 
-/// Writes everything, and notes in `made` what it has created. Returns when the certificates end.
-fn found(
+/// Writes the CA, the operator's certificate and settings, and the invitations. Notes in `created` what it has created.
+/// Returns when the certificates end.
+fn write_cluster_files(
     asked: &ClusterInit,
     own: &[PathBuf; 3],
     files: &[PathBuf],
-    made: &mut Vec<PathBuf>,
+    created: &mut Vec<PathBuf>,
 ) -> Result<OffsetDateTime, Failure> {
     let [ca, tls, client] = own;
     for directory in [ca, tls] {
         fs::DirBuilder::new().create(directory)?;
-        made.push(directory.clone());
+        created.push(directory.clone());
         fs::set_permissions(directory, Permissions::from_mode(0o700))?;
     }
-    let random = || TrustDomain::new(format!("{:08x}.pilothouse.internal", rand::random::<u32>()));
-    let domain = asked
-        .trust_domain
-        .clone()
-        .map_or_else(random, Ok)
-        .map_err(Failure::of)?;
+    let domain = match &asked.trust_domain {
+        Some(domain) => domain.clone(),
+        None => TrustDomain::new(format!("{:08x}.pilothouse.internal", rand::random::<u32>())).map_err(Failure::of)?,
+    };
     let authority = AuthorityDir(ca);
     let issuers_last = issuer_lifetime(Some(asked.days.max(ISSUER_DAYS)));
     authority.found(&domain, ValidityPeriod::starting(SystemTime::now(), issuers_last))?;
@@ -156,16 +168,19 @@ fn found(
     for ((id, peer), path) in (1_u64..).zip(&asked.hosts).zip(files) {
         let mut file = invitation(&authority, &id.to_string(), peer, asked.ttl)?;
         file.founders = asked.hosts.iter().map(Endpoint::to_string).collect();
-        let mut written = || {
-            let mut new = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-            made.push(path.clone());
-            writeln!(new, "{file}").and_then(|()| new.sync_all())
-        };
-        written().map_err(|why| Failure::from(why).doing(format!("cannot write {}", path.display())))?;
+        write_invitation(&file, path, created)
+            .map_err(|why| Failure::from(why).doing(format!("cannot write {}", path.display())))?;
     }
     let endpoints = asked.hosts.iter().map(|peer| host::url(peer, Port::Admin));
     operator_home::write_settings(client, endpoints, tls)?;
     Ok(end)
+}
+
+fn write_invitation(invitation: &InvitationFile, path: &Path, created: &mut Vec<PathBuf>) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    created.push(path.to_owned());
+    writeln!(file, "{invitation}")?;
+    file.sync_all()
 }
 
 pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<ExitStatus, Failure> {
@@ -224,7 +239,8 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
     Ok(ExitStatus::Done)
 }
 
-/// Runs before the cluster gives an id away, so that no file of another CA, or of an outdated one, gets a token.
+/// Checks that the CA is the cluster's, and is not outdated. It runs before the cluster gives an id away, so that a
+/// useless invitation gets no token.
 async fn check_authority(asked: &ClusterInvite) -> Result<(), Failure> {
     let authority = AuthorityDir(&asked.dir);
     let issuer = authority.issuer(RoleKind::Controller)?;
@@ -250,7 +266,8 @@ async fn check_authority(asked: &ClusterInvite) -> Result<(), Failure> {
     authority.check_not_outdated(controller.anchors, &controller.trusted)
 }
 
-/// A controller that has moved keeps the name of its first address, and two members cannot share a name.
+/// Another name for the new controller, if a member already has the usual one. A controller that has moved keeps the
+/// name of its first address, and two members cannot share a name.
 fn other_name(peer: &Endpoint, id: u64, members: &[MemberStatus], console: Console) -> Option<String> {
     let usual = host::name(peer);
     let holder = members.iter().find(|member| member.name == usual)?;
@@ -263,7 +280,8 @@ fn other_name(peer: &Endpoint, id: u64, members: &[MemberStatus], console: Conso
     Some(name)
 }
 
-/// Another host cannot reach a member on loopback. This is no refusal, because the host may be this machine.
+/// Warns and asks if a member has only loopback addresses, which another host cannot reach. This is no refusal, because
+/// the invited host may be this machine.
 fn confirm_if_out_of_reach(
     asked: &ClusterInvite,
     mut members: Vec<MemberStatus>,
@@ -323,7 +341,8 @@ fn deliver(
     })
 }
 
-/// The invitation is already written, so a failure only costs the note.
+/// Says so if the new controller will stay a learner. The invitation is already written, so a failure only costs this
+/// note.
 async fn note_its_role(id: u64, asked: &ClusterInvite, console: Console) {
     let Ok(cluster) = status::ask(&asked.reach).await else {
         return;
@@ -334,16 +353,20 @@ async fn note_its_role(id: u64, asked: &ClusterInvite, console: Console) {
     }
 }
 
+/// Adds the new controller to the endpoints in the operator's settings, if `cluster init` has written those.
 fn remember_endpoint(asked: &ClusterInvite, console: Console) {
-    let own = asked.reach.config.clone().or_else(homes::client);
-    if let Some(own) = own.filter(|own| asked.reach.endpoints.is_empty() && own.with_file_name("ca").is_dir()) {
-        let endpoint = host::url(&asked.host, Port::Admin);
-        if let Err(why) = operator_home::add_endpoint(&own, &endpoint) {
-            console.note(&format!(
-                "warning: add {endpoint} to the endpoints in {} ({why})",
-                own.display()
-            ));
-        }
+    let Some(settings) = asked.reach.config.clone().or_else(homes::client) else {
+        return;
+    };
+    if !asked.reach.endpoints.is_empty() || !settings.with_file_name("ca").is_dir() {
+        return;
+    }
+    let endpoint = host::url(&asked.host, Port::Admin);
+    if let Err(why) = operator_home::add_endpoint(&settings, &endpoint) {
+        console.note(&format!(
+            "warning: add {endpoint} to the endpoints in {} ({why})",
+            settings.display()
+        ));
     }
 }
 
@@ -362,7 +385,7 @@ fn issue(authority: &AuthorityDir<'_>, role: Role, at: &Endpoint) -> Result<Issu
     IssuedCertificate::with_new_key(&issuer, &leaf)
 }
 
-/// An invitation with open keys.
+/// Creates an invitation whose keys are not sealed yet.
 pub(super) fn invitation(
     authority: &AuthorityDir<'_>,
     id: &str,
@@ -370,17 +393,19 @@ pub(super) fn invitation(
     ttl: Duration,
 ) -> Result<InvitationFile, Failure> {
     let role = Role::new(RoleKind::Controller, id).map_err(Failure::new)?;
-    let (own, routers) = (issue(authority, role, peer)?, authority.issuer(RoleKind::Router)?);
-    let (mut file, mut keys) = (InvitationFile::default(), Keys::default());
+    let own = issue(authority, role, peer)?;
+    let router_issuer = authority.issuer(RoleKind::Router)?;
+    let mut keys = Keys::default();
     keys.own = own.key.iter().map(|key| key.pem()).collect();
-    keys.router_issuer = routers.key_pem().pem().to_owned();
+    keys.router_issuer = router_issuer.key_pem().pem().to_owned();
+    let mut file = InvitationFile::default();
     file.put_keys(&keys);
-    (file.peer, file.expires_s) = (
-        peer.to_string(),
-        unix_now().cast_unsigned().saturating_add(ttl.as_secs()),
-    );
-    (file.certificate, file.router_issuer) = (own.chain, routers.certificate_pem());
+    file.peer = peer.to_string();
+    file.expires_s = unix_now().cast_unsigned().saturating_add(ttl.as_secs());
+    file.certificate = own.chain;
+    file.router_issuer = router_issuer.certificate_pem();
     file.ca_controllers = authority.trust(RoleKind::Controller)?;
-    (file.ca_routers, file.ca_admins) = (authority.trust(RoleKind::Router)?, authority.trust(RoleKind::Admin)?);
+    file.ca_routers = authority.trust(RoleKind::Router)?;
+    file.ca_admins = authority.trust(RoleKind::Admin)?;
     Ok(file)
 }

@@ -72,18 +72,7 @@ async fn finalize(
         wait,
     };
     let progress = Progress::begin(console, "finalize …");
-    let done = within(deadline, async {
-        let mut steps = connect(&reach).await?.finalize_upgrade(request).await?;
-        while let Some(step) = steps.next().await? {
-            if step.done {
-                return Ok(step.feature_level);
-            }
-            progress.step(&step.message);
-        }
-        Err(Failure::new("the connection ended before the upgrade was finalized")
-            .hint("check `pilothouse cluster upgrade status`; repeating the command is safe"))
-    });
-    let outcome = done.await;
+    let outcome = within(deadline, finalize_and_report(request, &reach, &progress)).await;
     drop(progress);
     let level = outcome?;
     console.data(&match reach.output.output {
@@ -93,4 +82,21 @@ async fn finalize(
         }
     })?;
     Ok(ExitStatus::Done)
+}
+
+/// Prints the steps of the finalization, and returns the new feature level.
+async fn finalize_and_report(
+    request: FinalizeUpgradeRequest,
+    reach: &Reach,
+    progress: &Progress,
+) -> Result<u32, Failure> {
+    let mut steps = connect(reach).await?.finalize_upgrade(request).await?;
+    while let Some(step) = steps.next().await? {
+        if step.done {
+            return Ok(step.feature_level);
+        }
+        progress.step(&step.message);
+    }
+    Err(Failure::new("the connection ended before the upgrade was finalized")
+        .hint("check `pilothouse cluster upgrade status`; repeating the command is safe"))
 }

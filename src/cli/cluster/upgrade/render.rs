@@ -90,7 +90,7 @@ pub fn is_harmless(answer: &UpgradeResponse) -> bool {
     answer.blockers.is_empty() && answer.plan.as_ref().is_none_or(succeeds)
 }
 
-fn soaking(answer: &UpgradeResponse) -> String {
+fn when_finalized(answer: &UpgradeResponse) -> String {
     let seconds = |ms: u64| format!("{} s", ms / 1_000);
     match (answer.soak_ms, answer.soaked_ms) {
         _ if is_finalized(answer) => "already".into(),
@@ -102,9 +102,10 @@ fn soaking(answer: &UpgradeResponse) -> String {
 
 #[must_use]
 pub fn upgrade(answer: &UpgradeResponse, style: Style) -> String {
-    let target = match is_finalized(answer) {
-        true => format!("{} (finalized)", answer.target),
-        false => format!("{} (not finalized: a downgrade is still possible)", answer.target),
+    let target = if is_finalized(answer) {
+        format!("{} (finalized)", answer.target)
+    } else {
+        format!("{} (not finalized: a downgrade is still possible)", answer.target)
     };
     let routers = answer.router_builds.iter().map(|kind| {
         let speaks = range(kind.protocol_min, kind.protocol_max);
@@ -115,7 +116,7 @@ pub fn upgrade(answer: &UpgradeResponse, style: Style) -> String {
         &[
             ("feature level", answer.feature_level.to_string()),
             ("newest level", target),
-            ("finalized", soaking(answer)),
+            ("finalized", when_finalized(answer)),
             ("routers", listed(&routers.collect::<Vec<_>>())),
         ],
     );
@@ -174,9 +175,10 @@ fn planned(plan: &UpgradePlan, level: u32, style: Style) -> String {
     let mut text = format!("\nraising the feature level to {level}\n");
     let now = range(plan.protocol_min, plan.protocol_max);
     let then = range(plan.protocol_min_then, plan.protocol_max_then);
-    let protocols = match now == then {
-        true => format!("{now} (unchanged)"),
-        false => format!("{then} instead of {now}"),
+    let protocols = if now == then {
+        format!("{now} (unchanged)")
+    } else {
+        format!("{then} instead of {now}")
     };
     text += &facts(
         style,

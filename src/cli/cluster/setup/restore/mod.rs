@@ -97,7 +97,8 @@ pub(crate) fn cluster_of(state: &ClusterState) -> Result<ClusterId, Failure> {
     Ok(identity.cluster)
 }
 
-/// The host's former invitation often still has this name. Any other file must not be touched.
+/// Where the invitation is written. The host's former invitation often still has this name, and may be replaced. Any
+/// other file must not be touched.
 fn invitation_path(asked: &ClusterRestore) -> Result<PathBuf, Failure> {
     let usual = PathBuf::from(host::name(&asked.host) + ".invitation");
     let path = asked.out.clone().unwrap_or(usual);
@@ -121,7 +122,7 @@ fn keep_former(invitation: &Path, console: Console) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Asks the admin ports, because an operator's machine may reach no others.
+/// Asks each controller that may still run. It uses the admin ports, because an operator's machine may reach no others.
 async fn ask_all(state: &ClusterState, settings: &Settings, new_peer: &Endpoint) -> Vec<Answer> {
     let members = state.membership.iter().flat_map(|applied| applied.membership.members());
     let mut endpoints = BTreeSet::from_iter(members.flat_map(|member| member.admin.clone()));

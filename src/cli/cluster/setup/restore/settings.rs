@@ -34,7 +34,7 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// An operator who has only a backup of the CA gets a certificate beside it.
+    /// Reads the settings. An operator who has only a backup of the CA gets a new certificate beside it.
     pub(super) fn open(asked: &ClusterRestore) -> Result<Self, Failure> {
         let authority = AuthorityDir(&asked.dir);
         let path = match &asked.config {
@@ -92,8 +92,8 @@ impl Settings {
         operator_home::saved_cluster(&self.path).filter(|other| *other != cluster)
     }
 
-    /// The snapshot may be the wrong one. But the settings may also lead to a cluster that was founded by mistake, so
-    /// this is no refusal.
+    /// Warns and asks if the settings belong to another cluster than the snapshot, which may be the wrong one. The
+    /// settings may also lead to a cluster that was founded by mistake, so this is no refusal.
     pub(super) fn confirm_another_cluster(
         &self,
         cluster: ClusterId,
