@@ -36,9 +36,9 @@ pub enum ControllerCommand {
     Recover(Box<ControllerRecover>),
     /// Restore the cluster from a snapshot after a manual setup; otherwise use `pilothouse cluster restore`
     ///
-    /// The controller must have no data. It needs an id that was never used, and a certificate for it. The members in the snapshot are
-    /// removed forever. Routers need a seed or a former address that leads to it. If the cluster has ever had two
-    /// voters, they follow only once you promote a second one.
+    /// The controller must have no data. It needs an id that was never used, and a certificate for it. The members in
+    /// the snapshot are removed forever. Routers need a seed or a former address that leads to it. If the cluster has
+    /// ever had two voters, they follow only once you promote a second one.
     Restore(Box<ControllerRestore>),
     /// Print a commented configuration to start from
     ExampleConfig,
@@ -184,7 +184,8 @@ pub struct ControllerFlags {
     /// Configuration file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// File of `cluster init`, `cluster invite` or `cluster restore`; the first `run` turns it into certificates and a configuration
+    /// File of `cluster init`, `cluster invite` or `cluster restore`; the first `run` turns it into certificates and a
+    /// configuration
     #[arg(long, value_name = "FILE", conflicts_with_all = ["config", "data_dir", "name", "id", "join"])]
     pub invitation: Option<PathBuf>,
     /// Directory of those, and of the data [default: /var/lib/pilothouse/controller; for users in ~/.local/state]
@@ -280,14 +281,17 @@ impl CommonFlags {
     }
 }
 
-/// The named file, or the one in the daemon's directory unless flags describe another daemon.
-fn config(named: Option<&PathBuf>, home: Option<PathBuf>, role: &str, flags: &CommonFlags) -> Option<PathBuf> {
-    let is_described = flags.values().iter().any(|value| value.key == "data_dir");
-    let usual = || homes::config(role).filter(|_| !is_described);
-    named
-        .cloned()
-        .or(home.map(|home| homes::config_in(&home, role)))
-        .or_else(usual)
+/// The configuration file of a daemon: the one that `--config` names, else the one in `home`, else the usual one. A
+/// daemon with a data directory in its flags does not use the usual file.
+fn config_file(named: Option<&PathBuf>, home: Option<PathBuf>, role: &str, flags: &CommonFlags) -> Option<PathBuf> {
+    if let Some(named) = named {
+        return Some(named.clone());
+    }
+    if let Some(home) = home {
+        return Some(homes::config_in(&home, role));
+    }
+    let has_data_dir = flags.values().iter().any(|value| value.key == "data_dir");
+    homes::config(role).filter(|_| !has_data_dir)
 }
 
 impl ControllerFlags {
@@ -296,8 +300,9 @@ impl ControllerFlags {
     }
 
     pub(crate) fn file(&self) -> Option<PathBuf> {
-        let home = self.home.as_ref().or(self.invitation.as_ref()).map(|_| self.home());
-        config(self.config.as_ref(), home, homes::CONTROLLER, &self.common)
+        let has_home = self.home.is_some() || self.invitation.is_some();
+        let home = has_home.then(|| self.home());
+        config_file(self.config.as_ref(), home, homes::CONTROLLER, &self.common)
     }
 
     /// The values for the topmost configuration layer.
@@ -334,8 +339,9 @@ impl RouterFlags {
     }
 
     pub(crate) fn file(&self) -> Option<PathBuf> {
-        let home = self.home.as_ref().or(self.token_file.as_ref()).map(|_| self.home());
-        config(self.config.as_ref(), home, homes::ROUTER, &self.common)
+        let has_home = self.home.is_some() || self.token_file.is_some();
+        let home = has_home.then(|| self.home());
+        config_file(self.config.as_ref(), home, homes::ROUTER, &self.common)
     }
 
     /// The values for the topmost configuration layer.

@@ -41,14 +41,15 @@ pub(crate) async fn patiently<T>(
 ) -> Result<T, Failure> {
     let manager = ServiceManager::from_env();
     let attempts = async {
-        let (mut failures, mut note_at) = (0_u32, Instant::now());
+        let mut failures = 0_u32;
+        let mut note_at = Instant::now();
         loop {
             let failure = match attempt().await {
                 Err(failure) if failure.is_passing() => failure,
                 outcome => return outcome,
             };
             if failures == 0 {
-                // The first process of a container has no default handlers.
+                // The first process of a container has no default signal handlers, so the signal must be handled here.
                 let stop = signals::stop_requested()?;
                 tokio::spawn(async move {
                     stop.cancelled().await;

@@ -19,7 +19,8 @@ use pilothouse_ops::config::Log;
 use pilothouse_ops::service_manager::ServiceManager;
 use pilothouse_ops::{ReadySignal, descriptors, log_queue};
 
-/// Names the short way to a daemon that has no configuration file.
+/// Adds a hint to the failure of a daemon that was started without a configuration file. `flag` is the short way to
+/// start it.
 pub(crate) fn without_settings<T: Daemon>(failure: Failure, sources: &Sources, flag: &str) -> Failure {
     if sources.file.is_some() {
         return failure;

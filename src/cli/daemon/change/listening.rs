@@ -1,4 +1,5 @@
-//! The daemon's side: takes SIGHUP and requests one at a time, reads the configuration, and passes the change on.
+//! The daemon's side of `reload` and `upgrade`. It takes SIGHUP and the requests of commands one at a time, reads the
+//! configuration, and passes the change on to the daemon.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -10,6 +11,8 @@ use nix::unistd::Pid;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::net::UnixListener;
+use tokio::net::UnixStream;
+use tokio::signal::unix::Signal as SignalStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::block_in_place;
@@ -39,7 +42,7 @@ pub(crate) trait Reloadable: Daemon<Config: Send + 'static> + Serialize + Send +
     /// Fails if a file or a port that the configuration names is unusable.
     async fn try_out(config: &Self::Config) -> Result<(), Failure>;
 
-    /// `key` is as in `raft.heartbeat_ms`.
+    /// Whether a change of this key, such as `raft.heartbeat_ms`, takes effect only at a restart.
     fn needs_restart(key: &str) -> bool;
 }
 
@@ -90,28 +93,14 @@ pub(crate) fn start<T: Reloadable>(
     let listener =
         listener.inspect_err(|error| tracing::warn!(%error, "cannot listen for commands; SIGHUP still reloads"));
     let (daemon, changes) = mpsc::channel(1);
-    let mut this = Listening::<T> {
+    let mut listening = Listening::<T> {
         sources,
         latest: first.clone(),
         first,
         daemon,
     };
     tokio::spawn(async move {
-        let (reply, mut command_stream) = loop {
-            let (request, mut command_stream) = tokio::select! {
-                _ = hangup.recv() => (RELOAD.to_owned(), None),
-                (request, stream) = next(listener.as_ref().ok()) => (request, Some(stream)),
-            };
-            let caller = command_stream
-                .as_ref()
-                .and_then(|stream| stream.peer_cred().ok()?.pid());
-            let reply = this.carry_out(&request, caller).await;
-            if reply.pid != std::process::id() {
-                break (reply, command_stream);
-            } else if let Some(stream) = &mut command_stream {
-                socket::reply(stream, &reply).await;
-            }
-        };
+        let (reply, mut command_stream) = listening.serve_until_upgrade(&mut hangup, listener.as_ref().ok()).await;
         drop(listener);
         ServiceManager::from_env().hand_over(reply.pid).await;
         if stop.is_cancelled() {
@@ -127,7 +116,7 @@ pub(crate) fn start<T: Reloadable>(
     Ok(changes)
 }
 
-async fn next(listener: Option<&UnixListener>) -> (String, tokio::net::UnixStream) {
+async fn next_request(listener: Option<&UnixListener>) -> (String, UnixStream) {
     let Some(listener) = listener else {
         return std::future::pending().await;
     };
@@ -140,7 +129,32 @@ async fn next(listener: Option<&UnixListener>) -> (String, tokio::net::UnixStrea
 }
 
 impl<T: Reloadable> Listening<T> {
-    /// `caller` is the process id of the command.
+    /// Carries out requests until another process has taken over. Returns the reply to that last request, which is not
+    /// sent yet, and the connection of its command.
+    async fn serve_until_upgrade(
+        &mut self,
+        hangup: &mut SignalStream,
+        listener: Option<&UnixListener>,
+    ) -> (Reply, Option<UnixStream>) {
+        loop {
+            let (request, mut command_stream) = tokio::select! {
+                _ = hangup.recv() => (RELOAD.to_owned(), None),
+                (request, stream) = next_request(listener) => (request, Some(stream)),
+            };
+            let caller = command_stream
+                .as_ref()
+                .and_then(|stream| stream.peer_cred().ok()?.pid());
+            let reply = self.carry_out(&request, caller).await;
+            if reply.pid != std::process::id() {
+                return (reply, command_stream);
+            }
+            if let Some(stream) = &mut command_stream {
+                socket::reply(stream, &reply).await;
+            }
+        }
+    }
+
+    /// Carries out one request. `caller` is the process id of the command.
     async fn carry_out(&mut self, request: &str, caller: Option<i32>) -> Reply {
         let outcome = match request {
             RELOAD => self.reload().await,
@@ -158,24 +172,26 @@ impl<T: Reloadable> Listening<T> {
     }
 
     async fn upgrade(&self, caller: Option<i32>) -> Result<Reply, Failure> {
-        // The service of a successor has already outlived its first process.
+        // The service of a successor has already outlived its first process, so it will outlive this process too.
         let is_successor = std::env::args_os().any(|argument| argument == TAKE_OVER);
-        let warning = match is_successor {
-            true => None,
-            false => supervisor::consent(self.sources.exits_with_parent, caller)
+        let warning = if is_successor {
+            None
+        } else {
+            supervisor::consent(self.sources.exits_with_parent, caller)
                 .await
-                .map_err(Failure::new)?,
+                .map_err(Failure::new)?
         };
         let config = match block_in_place(|| layered::<T>(self.sources.file.clone(), self.sources.flags.clone())) {
             Ok(loaded) => {
                 shared_file::keeps_ports(&loaded, &self.latest)?;
                 validated(loaded).ok()
             }
-            Err(failure) if failure.is_syntax_error() => return Err(self.report(failure).await),
+            Err(failure) if failure.is_syntax_error() => return Err(self.report_refusal(failure).await),
+            // The successor may be a later release, which knows more keys.
             Err(_) => None,
         };
         let successor = successor();
-        let mut changed = self.pass(Change::Upgrade { successor, config }).await?;
+        let mut changed = self.pass_to_daemon(Change::Upgrade { successor, config }).await?;
         changed.warnings.extend(warning);
         Ok(reply_for(changed))
     }
@@ -209,11 +225,11 @@ impl<T: Reloadable> Listening<T> {
                     reason,
                     "cannot reload; the configuration is unchanged, and the current filter stays"
                 );
-                return Err(self.report(failure).await);
+                return Err(self.report_refusal(failure).await);
             }
         };
         let level = T::log_level(&config).to_owned();
-        let mut changed = self.pass(Change::Reload(config)).await?;
+        let mut changed = self.pass_to_daemon(Change::Reload(config)).await?;
         changed.warnings.extend(hidden);
         changed.warnings.extend(logging::unknown_subjects(&level));
         changed.warnings.extend(unread_files::<T>(&files));
@@ -237,13 +253,13 @@ impl<T: Reloadable> Listening<T> {
         })
     }
 
-    /// Has the daemon raise its condition.
-    async fn report(&self, failure: Failure) -> Failure {
-        let _ = self.pass(Change::Refused(failure.summary())).await;
+    /// Has the daemon raise the condition `change_failed`, and returns the failure.
+    async fn report_refusal(&self, failure: Failure) -> Failure {
+        let _ = self.pass_to_daemon(Change::Refused(failure.summary())).await;
         failure
     }
 
-    async fn pass(&self, change: Change<T::Config>) -> Result<Changed, Failure> {
+    async fn pass_to_daemon(&self, change: Change<T::Config>) -> Result<Changed, Failure> {
         let (reply, outcome) = oneshot::channel();
         let _ = self.daemon.send((change, reply)).await;
         outcome
@@ -255,7 +271,10 @@ impl<T: Reloadable> Listening<T> {
 
 /// A warning if a router ignores the package's shared file.
 fn unread_files<T: Reloadable>(files: &[PathBuf]) -> Option<String> {
-    (T::ROLE == homes::ROUTER).then(|| fleet_file::warn_if_unread(files))?
+    if T::ROLE != homes::ROUTER {
+        return None;
+    }
+    fleet_file::warn_if_unread(files)
 }
 
 fn reply_for(changed: Changed) -> Reply {
@@ -280,13 +299,17 @@ fn successor() -> Command {
 
 /// The keys whose values differ, below `prefix`.
 fn differences(prefix: &str, one: &Value, other: &Value) -> Vec<String> {
+    let mut differing = Vec::new();
     if !one.is_object() && !other.is_object() {
-        return Vec::from_iter((one != other).then(|| prefix.trim_start_matches('.').to_owned()));
+        if one != other {
+            differing.push(prefix.trim_start_matches('.').to_owned());
+        }
+        return differing;
     }
-    let keys = [one, other]
-        .into_iter()
-        .filter_map(Value::as_object)
-        .flat_map(|table| table.keys());
-    let below = |key: &String| differences(&format!("{prefix}.{key}"), &one[key], &other[key]);
-    BTreeSet::from_iter(keys).into_iter().flat_map(below).collect()
+    let tables = [one, other].into_iter().filter_map(Value::as_object);
+    let keys: BTreeSet<_> = tables.flat_map(|table| table.keys()).collect();
+    for key in keys {
+        differing.extend(differences(&format!("{prefix}.{key}"), &one[key], &other[key]));
+    }
+    differing
 }

@@ -38,6 +38,7 @@ pub struct RunningDaemon {
     pub output: OutputFlag,
 }
 
+/// Sends a request to the running daemon of this host that has `role`, and prints its reply.
 pub(super) fn ask(role: &str, request: &str, asked: RunningDaemon, console: Console) -> Result<ExitStatus, Failure> {
     let file = asked.config.or(asked.home.map(|home| homes::config_in(&home, role)));
     wait_for(async {

@@ -1,4 +1,5 @@
-//! A mistake around an included file must not close the ports of a fleet.
+//! Refuses a reload that would close forwarded ports because of a mistake around an included file. A whole fleet may
+//! share that file.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -7,7 +8,8 @@ use crate::shell::config_layers::{Layers, MergedConfig, RawConfig, load};
 use crate::shell::input::decoded;
 use crate::shell::output::failure::Failure;
 
-/// Refuses a blank included file, as after a failed copy, and a list of forwarders that hides a running one of that file.
+/// Refuses a blank included file, as after a failed copy. Also refuses a list of forwarders in the router's own file
+/// that hides a running forwarder of the included file.
 pub(super) fn keeps_ports<T: RawConfig + Serialize>(loaded: &MergedConfig<T>, running: &Value) -> Result<(), Failure> {
     let [included, own] = loaded.origins.files() else {
         return Ok(());
@@ -18,7 +20,7 @@ pub(super) fn keeps_ports<T: RawConfig + Serialize>(loaded: &MergedConfig<T>, ru
 
     let bytes = std::fs::read(included)?;
     let is_blank = decoded(&bytes).is_some_and(|text| text.trim().is_empty());
-    if bytes.is_empty() || is_blank && !closing.is_empty() {
+    if bytes.is_empty() || (is_blank && !closing.is_empty()) {
         return Err(Failure::new(format!("{} is empty", included.display()))
             .hint("if that is intended, write a comment into it"));
     }
@@ -41,7 +43,7 @@ pub(super) fn keeps_ports<T: RawConfig + Serialize>(loaded: &MergedConfig<T>, ru
         .hint("list all forwarders in one file; to close that port on purpose, delete it from the included file"))
 }
 
-/// Without their addresses, which have several spellings.
+/// The ports of the forwarders in a configuration. Their addresses are left out, because those have several spellings.
 fn ports(written: &Value) -> Vec<u16> {
     let forwarders = written["output"]["forward"].as_array().into_iter().flatten();
     forwarders.filter_map(|forwarder| port(&forwarder["listen"])).collect()

@@ -1,13 +1,14 @@
 //! How a command reaches a daemon of this host: a socket in the abstract namespace, one line in and one line out.
 //!
-//! Its name has the role, the process id and a hash of the configuration's path, so a command finds it without reading
-//! a file that may be broken. A random part keeps other users from taking the name first. The last part is a hash of the
-//! identity in a router's certificate.
+//! The socket is named `pilothouse/ROLE/PID/FILE/RANDOM/IDENTITY`. `FILE` is a hash of the configuration's path, so a
+//! command finds the daemon without reading a file that may be broken. `RANDOM` keeps other users from taking the name
+//! first. `IDENTITY` is a hash of the identity in a router's certificate.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::unistd::geteuid;
@@ -43,13 +44,19 @@ pub(super) struct Reply {
     pub(super) changed: Option<Vec<String>>,
 }
 
-fn hash(file: Option<&Path>) -> String {
-    // Not the file itself, which may be a link that the operator moves.
-    let whole = |file: &Path| {
-        let file = std::path::absolute(file).ok()?;
-        Some(file.parent()?.canonicalize().ok()?.join(file.file_name()?))
-    };
-    digest(file.and_then(whole).unwrap_or_default().as_os_str().as_bytes())
+fn hash_of_path(file: Option<&Path>) -> String {
+    digest(
+        file.and_then(resolve_directory)
+            .unwrap_or_default()
+            .as_os_str()
+            .as_bytes(),
+    )
+}
+
+/// Resolves the links in the path of a file's directory. The file itself may be a link that the operator moves.
+fn resolve_directory(file: &Path) -> Option<PathBuf> {
+    let file = std::path::absolute(file).ok()?;
+    Some(file.parent()?.canonicalize().ok()?.join(file.file_name()?))
 }
 
 fn digest(bytes: &[u8]) -> String {
@@ -62,11 +69,11 @@ pub(super) fn listen(role: &str, file: Option<&Path>, identity: &str) -> io::Res
     let identity = digest(identity.as_bytes());
     UnixListener::bind(format!(
         "\0pilothouse/{role}/{pid}/{}/{random:x}/{identity}",
-        hash(file)
+        hash_of_path(file)
     ))
 }
 
-/// The names at which the daemons of a role listen, from their process id on.
+/// The socket names of the daemons that have this role, each from its `PID` on.
 fn names(role: &str) -> Result<BTreeSet<String>, Failure> {
     let table = std::fs::read(SOCKETS).map_err(|why| Failure::new(format!("cannot read {SOCKETS}: {why}")))?;
     let prefix = format!(" @pilothouse/{role}/");
@@ -89,7 +96,7 @@ pub(crate) fn processes_of(role: &str, identity: &str) -> Vec<u32> {
 
 /// The process id of this host's daemon that was started with this configuration.
 pub(crate) fn process_with(role: &str, file: &Path) -> Option<u32> {
-    let wanted = hash(Some(file));
+    let wanted = hash_of_path(Some(file));
     let names = names(role).ok()?;
     process_in(names.iter().find(|name| name.split('/').nth(1) == Some(&wanted))?)
 }
@@ -98,7 +105,7 @@ fn process_in(name: &str) -> Option<u32> {
     name.split('/').next()?.parse().ok()
 }
 
-async fn line(stream: &mut UnixStream, within: Duration) -> io::Result<String> {
+async fn read_line_within(stream: &mut UnixStream, within: Duration) -> io::Result<String> {
     let mut line = String::new();
     timeout(within, BufReader::new(stream.take(LINE_BYTES_MAX)).read_line(&mut line)).await??;
     Ok(line.trim().to_owned())
@@ -118,7 +125,7 @@ pub(super) async fn accept(listener: &UnixListener) -> io::Result<(String, UnixS
                 ..Reply::default()
             };
             reply(&mut stream, &refusal).await;
-        } else if let Ok(request) = line(&mut stream, REQUEST_TIMEOUT).await {
+        } else if let Ok(request) = read_line_within(&mut stream, REQUEST_TIMEOUT).await {
             return Ok((request, stream));
         }
     }
@@ -134,7 +141,7 @@ pub(super) async fn reply(stream: &mut UnixStream, reply: &Reply) {
 pub(super) async fn ask(role: &str, pid: Option<u32>, file: Option<&Path>, request: &str) -> Result<Reply, Failure> {
     let is_wanted = |name: &&str| {
         let own_hash = name.split('/').nth(1);
-        (pid.is_none() || process_in(name) == pid) && (file.is_none() || own_hash == Some(&hash(file)))
+        (pid.is_none() || process_in(name) == pid) && (file.is_none() || own_hash == Some(&hash_of_path(file)))
     };
     let names = names(role)?;
     let name = match Vec::from_iter(names.iter().map(String::as_str).filter(is_wanted))[..] {
@@ -152,13 +159,14 @@ pub(super) async fn ask(role: &str, pid: Option<u32>, file: Option<&Path>, reque
     };
     let exchange = async {
         let mut stream = UnixStream::connect(format!("\0pilothouse/{role}/{name}")).await?;
-        // A refusal may come first.
+        // An error is ignored, because the daemon may have sent a refusal and closed the socket first.
         let _ = stream.write_all(format!("{request}\n").as_bytes()).await;
-        io::Result::Ok(serde_json::from_str(&line(&mut stream, REPLY_TIMEOUT).await?)?)
+        io::Result::Ok(serde_json::from_str(
+            &read_line_within(&mut stream, REPLY_TIMEOUT).await?,
+        )?)
     };
-    let silent = |error| {
+    exchange.await.map_err(|error| {
         Failure::new(format!("the {role} has not responded: {error}"))
             .hint("another command may have upgraded it meanwhile: try again")
-    };
-    exchange.await.map_err(silent)
+    })
 }

@@ -1,4 +1,5 @@
-//! Whether this process may leave its work to another. Most supervisors would take that for the end of the service.
+//! Decides whether this process may hand its work to a successor. Most supervisors would take its exit for the end of
+//! the service.
 //!
 //! Container runtimes and systemd give a service a session of its own. So the ancestors in this process's session are
 //! the entry scripts that end with it.
@@ -8,10 +9,11 @@ use std::time::Duration;
 
 use tokio::process::Command;
 
-/// Names of their processes, as the kernel shortens them.
+/// The process names of supervisors, as the kernel shortens them.
 const SUPERVISORS: &str =
     "catatonit docker-init dumb-init runsv s6-supervise supervise supervise-daemo supervisord tini";
 const ANCESTORS_MAX: usize = 32;
+/// Like the other results of [`Surroundings::supervisor`], this begins the sentence of [`objection`].
 const PLAIN_UNIT: &str = "its unit lacks Type=notify, so systemd";
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -42,6 +44,7 @@ impl Process {
         })
     }
 
+    /// A process, followed by its ancestors.
     fn lineage(id: impl std::fmt::Display) -> Vec<Self> {
         let all = std::iter::successors(Self::read(id), |child| Self::read(child.parent));
         all.take(ANCESTORS_MAX).collect()
@@ -74,7 +77,7 @@ impl Surroundings {
         }
     }
 
-    /// Who would end the service.
+    /// Names who would end the service when this process exits; `None` if the service would go on.
     fn supervisor(&self) -> Option<&str> {
         self.supervisor_of(&self.lineage)
     }
@@ -85,15 +88,15 @@ impl Surroundings {
             .iter()
             .take_while(|process| process.session == own.session)
             .count();
-        let first = &lineage[in_session - 1];
+        let session_root = &lineage[in_session - 1];
         let starter = lineage.get(in_session);
         if let Some(parent) = lineage.get(1).filter(|parent| parent.is_supervisor()) {
             return Some(&parent.name);
         }
         // The shell that has started the router outlives it if it has job control, or if it runs the upgrade too.
-        let is_job = own.has_terminal && own.group != first.group && !first.is_supervisor();
+        let is_job = own.has_terminal && own.group != session_root.group && !session_root.is_supervisor();
         let mut callers = self.callers.iter().take_while(|caller| caller.session == own.session);
-        if is_job || callers.any(|caller| caller.id == first.id) {
+        if is_job || callers.any(|caller| caller.id == session_root.id) {
             return None;
         }
         // In a forking unit, a wrapper such as `runuser` or a script becomes the main process.
@@ -107,16 +110,17 @@ impl Surroundings {
         if starter.is_some_and(|starter| ["su", "runuser"].contains(&starter.name.as_str())) {
             return self.supervisor_of(&lineage[in_session..]);
         }
-        let is_started_by_systemd = first.parent == 1 || starter.is_some_and(|starter| starter.name == "systemd");
+        let is_started_by_systemd =
+            session_root.parent == 1 || starter.is_some_and(|starter| starter.name == "systemd");
         if let Some(known) = lineage
             .iter()
             .take(in_session + 1)
             .find(|process| process.is_supervisor())
         {
             Some(&known.name)
-        } else if first.id == 1 {
+        } else if session_root.id == 1 {
             Some("process 1 has started it, so its container")
-        } else if self.is_in_plain_unit && first.id == own.session && is_started_by_systemd {
+        } else if self.is_in_plain_unit && session_root.id == own.session && is_started_by_systemd {
             Some(PLAIN_UNIT)
         } else {
             None
@@ -166,7 +170,8 @@ impl PlainUnit {
     }
 }
 
-/// Fails if an upgrade would end the service, and returns a warning if that is unknown. `caller` is the process id of the command.
+/// Fails if an upgrade would end the service, and returns a warning if that is unknown. `caller` is the process id of
+/// the command.
 pub(super) async fn consent(exits_with_parent: bool, caller: Option<i32>) -> Result<Option<String>, String> {
     if std::process::id() == 1 {
         return Err(objection("it is process 1, so its container"));

@@ -28,7 +28,7 @@ pub(crate) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
     }
     let role = match show.role {
         Some(role) => role,
-        // Loading a missing file as either role names it.
+        // Any role will do, because loading fails and names the missing file.
         None if show.config.as_ref().is_some_and(|file| !file.exists()) => Role::Router,
         None if show.config.is_none() => detect_role(None).map_err(|failure| {
             failure.or_advice(host_daemons::without_settings(&[homes::CONTROLLER, homes::ROUTER]))
@@ -70,11 +70,13 @@ pub(crate) fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
     let text = file.and_then(|path| crate::shell::input::decoded(&std::fs::read(path).ok()?));
     let text = crate::shell::config_layers::without_enrolled_http(&text.unwrap_or_default());
     let Ok(written) = toml_edit::de::from_str::<Map<String, Value>>(&text) else {
-        // Loading it as either role names the line.
+        // Any role will do, because loading fails and names the wrong line.
         return Ok(Role::Controller);
     };
-    let known = |defaults: Value| written.keys().filter(|key| defaults.get(key).is_some()).count();
-    match known(serde_json::json!(ControllerFile::defaults())).cmp(&known(serde_json::json!(RouterFile::defaults()))) {
+    let known_keys = |defaults: Value| written.keys().filter(|key| defaults.get(key).is_some()).count();
+    let as_controller = known_keys(serde_json::json!(ControllerFile::defaults()));
+    let as_router = known_keys(serde_json::json!(RouterFile::defaults()));
+    match as_controller.cmp(&as_router) {
         std::cmp::Ordering::Greater => Ok(Role::Controller),
         std::cmp::Ordering::Less => Ok(Role::Router),
         std::cmp::Ordering::Equal => {

@@ -20,11 +20,14 @@ pub struct EffectiveConfig {
 /// Formats the values as TOML, with comments for unset keys.
 #[must_use]
 pub fn plain(settings: &EffectiveConfig) -> String {
-    let line = |Setting { key, value, .. }: &Setting| match value {
-        Value::Null => format!("# {key} is not set\n"),
-        value => format!("{key} = {}\n", toml_text(value)),
-    };
-    settings.settings.iter().map(line).collect()
+    let mut text = String::new();
+    for Setting { key, value, .. } in &settings.settings {
+        text += &match value {
+            Value::Null => format!("# {key} is not set\n"),
+            value => format!("{key} = {}\n", toml_text(value)),
+        };
+    }
+    text
 }
 
 #[must_use]

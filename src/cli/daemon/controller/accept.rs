@@ -27,16 +27,17 @@ use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{BootstrapClient, ListenerKind, Security};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
-/// A controller first dials this host, and then waits for a leader.
+/// Longest wait for an answer. A controller first dials this host, and then waits for a leader.
 const ANSWER_WITHIN: Duration = Duration::from_secs(18);
-/// Members dial a controller that they miss more often than this.
+/// Members dial a missing controller more often than this.
 pub(super) const CALLED_WITHIN: Duration = Duration::from_secs(4);
 /// A controller that has just started gets about 6 s to catch up.
 const NOT_READY_RETRIES_MAX: u32 = 6;
 const MESSAGE_CHARS_MAX: usize = 300;
 pub(crate) const INVITE_AGAIN: &str = "create another one with `pilothouse cluster invite`";
 
-/// Returns what opens the keys. Meanwhile `peer_port` shows the controllers that they reach this host.
+/// Asks the controllers for the opener, the secret that decrypts the invitation's keys. Meanwhile `peer_port` answers
+/// their calls, which shows them that they reach this host.
 pub(crate) async fn opener(
     file: &InvitationFile,
     host: &[u8],
@@ -71,7 +72,9 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
         anchors: Some(Statement::in_file(file.ca_controllers.as_bytes()).map_or(0, |stated| stated.number())),
     };
     let mut attempts = String::new();
-    let (mut is_unknown, mut is_known) = (false, false);
+    // Whether a controller does not know the token, and whether another knows it but does not reach this host.
+    let mut is_unknown = false;
+    let mut is_known = false;
     for at in &token.controllers {
         let refusal = match ask_when_ready(&Security::Bootstrap(client.clone()), at, &request).await {
             Ok(opener) => return Ok(opener),
@@ -92,12 +95,13 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
                 );
             }
             Some(TokenRefusal::Expired) => return Err(ended(file)),
-            // This controller may lag behind.
-            unknown => is_unknown |= unknown.is_some(),
+            // The next controller is asked, because this one may lag behind.
+            Some(_) => is_unknown = true,
+            None => {}
         }
         attempts += &format!("\n  {at}: {}", excerpt(refusal.message(), MESSAGE_CHARS_MAX));
     }
-    if is_unknown && !is_known || file.expires_s <= unix_now().cast_unsigned() {
+    if (is_unknown && !is_known) || file.expires_s <= unix_now().cast_unsigned() {
         return Err(ended(file));
     }
     let hint = format!(
@@ -138,19 +142,15 @@ async fn ask_when_ready(security: &Security, at: &Endpoint, request: &AcceptRequ
 
 async fn ask(security: Security, at: &Endpoint, request: AcceptRequest) -> Result<Vec<u8>, tonic::Status> {
     let connected = TcpConnector(security).connect(at.clone(), CONNECT_WITHIN).await;
-    let mut client = EnrolmentClient::new(
-        connected
-            .map_err(|why| tonic::Status::unavailable(why.to_string()))?
-            .channel,
-    );
+    let connected = connected.map_err(|why| tonic::Status::unavailable(why.to_string()))?;
+    let mut client = EnrolmentClient::new(connected.channel);
     let answer = timeout(ANSWER_WITHIN, client.accept(request)).await;
-    Ok(answer
-        .map_err(|_| tonic::Status::deadline_exceeded("no response"))??
-        .into_inner()
-        .opener)
+    let response = answer.map_err(|_| tonic::Status::deadline_exceeded("no response"))??;
+    Ok(response.into_inner().opener)
 }
 
-/// A controller of the same authority that dials this host within [`CALLED_WITHIN`]. Its cluster lives.
+/// Waits up to [`CALLED_WITHIN`] for a controller of the same CA to dial this host, which shows that its cluster still
+/// runs.
 pub(super) async fn calling_member(security: &Security, peer_port: TcpListener) -> Option<Caller> {
     let deadline = Instant::now() + CALLED_WITHIN;
     let called = async {

@@ -23,23 +23,20 @@ pub(super) fn install(file: &InvitationFile, keys: Option<Keys>, tls: &Path) -> 
     ] {
         write_certificates(&tls.join(name), anchors).map_err(Failure::of)?;
     }
-    for (key_name, key, name, certificate) in [
-        (
-            names::ROUTER_ISSUER_KEY,
-            keys.router_issuer,
-            names::ROUTER_ISSUER,
-            &file.router_issuer,
-        ),
-        (names::KEY, keys.own, names::CERTIFICATE, &file.certificate),
-    ] {
-        write_pair(
-            &tls.join(key_name),
-            &PrivateKey::from_pem(key),
-            &tls.join(name),
-            certificate,
-        )
-        .map_err(Failure::of)?;
-    }
+    write_pair(
+        &tls.join(names::ROUTER_ISSUER_KEY),
+        &PrivateKey::from_pem(keys.router_issuer),
+        &tls.join(names::ROUTER_ISSUER),
+        &file.router_issuer,
+    )
+    .map_err(Failure::of)?;
+    write_pair(
+        &tls.join(names::KEY),
+        &PrivateKey::from_pem(keys.own),
+        &tls.join(names::CERTIFICATE),
+        &file.certificate,
+    )
+    .map_err(Failure::of)?;
     Ok(())
 }
 

@@ -21,10 +21,10 @@ const REQUEST: &str = "request.pem";
 
 pub(crate) fn join(asked: &ControllerJoin, console: Console) -> Result<ExitStatus, Failure> {
     let tls_dir = absolute(&asked.tls_dir)?;
-    let config_out = asked
-        .config_out
-        .as_ref()
-        .map_or_else(|| beside(&tls_dir, "controller.toml"), |f| absolute(f))?;
+    let config_out = match &asked.config_out {
+        Some(file) => absolute(file)?,
+        None => beside(&tls_dir, "controller.toml")?,
+    };
     let file = controller_file(asked, &tls_dir)?;
     let config = file.clone().validate().map_err(|why| {
         Failure::of(why)
@@ -91,15 +91,12 @@ fn text(file: &ControllerFile) -> String {
         admin,
         http,
     } = &file.listen;
-    let listen = [("peer", peer), ("router", router), ("admin", admin), ("http", http)];
-    let listen: String = listen
-        .into_iter()
-        .filter_map(|(kind, address)| {
-            address
-                .as_ref()
-                .map(|address| format!("listen.{kind} = {}\n", quoted(address)))
-        })
-        .collect();
+    let mut listen = String::new();
+    for (kind, address) in [("peer", peer), ("router", router), ("admin", admin), ("http", http)] {
+        if let Some(address) = address {
+            listen += &format!("listen.{kind} = {}\n", quoted(address));
+        }
+    }
     format!(
         "# Written by `pilothouse controller join`. `pilothouse controller example-config` explains every key.\n\n\
          name = {}\ndata_dir = {}\n# Wait until `pilothouse cluster add`.\njoin = true\n\n{listen}\n\
@@ -112,7 +109,8 @@ fn text(file: &ControllerFile) -> String {
 }
 
 fn steps(asked: &ControllerJoin, config: &ControllerConfig, request: &Path, config_out: &Path) -> String {
-    let (id, dir) = (asked.id, request.parent().unwrap_or(request));
+    let id = asked.id;
+    let dir = request.parent().unwrap_or(request);
     let peer = config
         .advertise
         .peer

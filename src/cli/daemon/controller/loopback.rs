@@ -7,7 +7,7 @@ use crate::shell::output::checks::{Findings, Grade};
 use pilothouse_controller::config::{Bootstrap, ControllerConfig};
 use pilothouse_domain::endpoint::Endpoint;
 
-/// Adds a line for each such address.
+/// Adds a finding for each loopback address that other hosts would have to reach.
 pub(super) fn check(config: &ControllerConfig, findings: &mut Findings) {
     let peer = advertised(&config.advertise.peer, config.listen.peer);
     let router = advertised(&config.advertise.router, config.listen.router);
@@ -45,7 +45,8 @@ pub(super) fn check(config: &ControllerConfig, findings: &mut Findings) {
     }
 }
 
-/// Only warns, because a cluster that has formed with such an address must still start.
+/// Logs those findings at a start. They are only warnings there, because a cluster that has formed with such an address
+/// must still start.
 pub(super) fn log(config: &ControllerConfig) {
     let mut findings = Findings::default();
     check(config, &mut findings);

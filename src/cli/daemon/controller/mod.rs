@@ -31,6 +31,7 @@ use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::report::report;
+use crate::shell::process::runtime::wait_for;
 use crate::shell::process::{logging, panics};
 use pilothouse_controller::config::{
     Bootstrap, ControllerConfig, ControllerFile, DEFAULT_LISTEN, Listen, ListenFile, RaftFile, RaftTimes,
@@ -53,24 +54,20 @@ pub(crate) const EXAMPLE: &str = include_str!("example-controller.toml");
 
 pub(crate) fn dispatch(command: ControllerCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
-        ControllerCommand::Run(flags) => return run(&flags, console),
+        ControllerCommand::Run(flags) => run(&flags, console),
         ControllerCommand::Check(flags) => {
-            return crate::shell::process::runtime::wait_for(async {
-                report(&check(flags.file(), flags.values()).await?, None, console)
-            });
+            wait_for(async { report(&check(flags.file(), flags.values()).await?, None, console) })
         }
-        ControllerCommand::Reload(asked) => return change::ask(homes::CONTROLLER, change::RELOAD, asked, console),
-        ControllerCommand::Reset(asked) => return reset::controller(&asked, console),
-        ControllerCommand::Join(asked) => return join(&asked, console),
-        ControllerCommand::Recover(asked) => {
-            return crate::shell::process::runtime::wait_for(recovering::recover(*asked, console));
+        ControllerCommand::Reload(asked) => change::ask(homes::CONTROLLER, change::RELOAD, asked, console),
+        ControllerCommand::Reset(asked) => reset::controller(&asked, console),
+        ControllerCommand::Join(asked) => join(&asked, console),
+        ControllerCommand::Recover(asked) => wait_for(recovering::recover(*asked, console)),
+        ControllerCommand::Restore(asked) => wait_for(recovering::restore(*asked, console)),
+        ControllerCommand::ExampleConfig => {
+            console.data(EXAMPLE)?;
+            Ok(ExitStatus::Done)
         }
-        ControllerCommand::Restore(asked) => {
-            return crate::shell::process::runtime::wait_for(recovering::restore(*asked, console));
-        }
-        ControllerCommand::ExampleConfig => console.data(EXAMPLE)?,
     }
-    Ok(ExitStatus::Done)
 }
 
 /// Makes new files readable only by the user of the controller. This also covers files that the log engine creates.
@@ -83,9 +80,7 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
     restrict_file_modes();
     let is_first_start = !flags.file().is_some_and(|file| file.exists());
     if let Some(path) = &flags.invitation {
-        crate::shell::process::runtime::wait_for(async {
-            unpack::unpack(path, flags, console).await.map(|()| ExitStatus::Done)
-        })?;
+        wait_for(async { unpack::unpack(path, flags, console).await.map(|()| ExitStatus::Done) })?;
     }
     let sources = Sources {
         file: flags.file(),
@@ -176,10 +171,10 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
     .flatten();
     let named: Vec<_> = advertised.chain(founders.iter().map(|member| &member.peer)).collect();
     findings.host(&config.tls, &config.data_dir, &named).await;
-    let mut runs = None;
+    let mut running_pid = None;
     if config.data_dir.exists() {
-        let (finding, holder) = directory(&config);
-        runs = holder;
+        let (finding, holder) = describe_directory(&config);
+        running_pid = holder;
         findings.add(
             "data directory",
             finding.map(|text| text + confinement(&config.data_dir)),
@@ -205,7 +200,7 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
         ("admin port", admin),
         ("http port", http),
     ] {
-        findings.port(what, address, runs);
+        findings.port(what, address, running_pid);
     }
     try_checks(&config, &mut findings).await;
     if let Bootstrap::Found { id, members } = &config.bootstrap {
@@ -216,7 +211,7 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
     Ok(findings)
 }
 
-/// Unusable certificates have a finding of their own.
+/// Checks the record of the home. An unusable certificate is ignored here, because it has a finding of its own.
 async fn check_history(file: Option<&Path>, config: &ControllerConfig, findings: &mut Findings) {
     if let Ok(Some(home)) = Home::around(file, false, config).await
         && let Err(refusal) = home.check_record()
@@ -258,7 +253,8 @@ async fn try_checks(config: &ControllerConfig, findings: &mut Findings) {
 /// Tries to write a file where backups go.
 fn backup_directory(dir: &Path, data_dir: &Path) -> Result<String, String> {
     let tried = pilothouse_ops::files::NewFile::begin(&dir.join("pilothouse-check"), 0o600);
-    let (inside, path) = (dir.starts_with(data_dir), dir.display());
+    let inside = dir.starts_with(data_dir);
+    let path = dir.display();
     match tried.and_then(|new| new.file().sync_all()) {
         Ok(()) if inside => Ok(format!("{path} can be written to, but is lost together with data_dir")),
         Ok(()) => Ok(format!("{path} can be written to{}", confinement(dir))),
@@ -280,8 +276,8 @@ fn confinement(data_dir: &Path) -> &'static str {
 }
 
 /// Describes the data directory, and returns the process id of the controller that uses it.
-fn directory(config: &ControllerConfig) -> (Result<String, String>, Option<u32>) {
-    match inspected(config) {
+fn describe_directory(config: &ControllerConfig) -> (Result<String, String>, Option<u32>) {
+    match inspect_directory(config) {
         Err(OpenError::Locked {
             holder: Some(holder), ..
         }) => {
@@ -298,7 +294,7 @@ fn directory(config: &ControllerConfig) -> (Result<String, String>, Option<u32>)
     }
 }
 
-fn inspected(config: &ControllerConfig) -> Result<String, OpenError> {
+fn inspect_directory(config: &ControllerConfig) -> Result<String, OpenError> {
     let path = config.data_dir.display();
     let directory = Stopped::at(&config.data_dir)?;
     directory.check_writable()?;
@@ -309,17 +305,22 @@ fn inspected(config: &ControllerConfig) -> Result<String, OpenError> {
         Bootstrap::Found { id, .. } => Some(*id),
         Bootstrap::Join => None,
     };
-    Ok(match directory.read(|copy| copy.marker().assignment)? {
-        Some(held) if id.is_some_and(|id| id != held.id) => {
-            let (path, held, expected) = (config.data_dir.clone(), held.id, id.unwrap_or(held.id));
-            return Err(OpenError::OtherController { path, held, expected });
-        }
-        Some(assignment) => format!(
-            "{path} belongs to controller {} of cluster {}",
-            assignment.id, assignment.cluster
-        ),
-        None => format!("{path} belongs to no cluster yet"),
-    })
+    let Some(assignment) = directory.read(|copy| copy.marker().assignment)? else {
+        return Ok(format!("{path} belongs to no cluster yet"));
+    };
+    if let Some(expected) = id
+        && expected != assignment.id
+    {
+        return Err(OpenError::OtherController {
+            path: config.data_dir.clone(),
+            held: assignment.id,
+            expected,
+        });
+    }
+    Ok(format!(
+        "{path} belongs to controller {} of cluster {}",
+        assignment.id, assignment.cluster
+    ))
 }
 
 impl RawConfig for ControllerFile {

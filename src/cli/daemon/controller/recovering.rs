@@ -45,7 +45,8 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
     carry_out(plan, &config.tls, asked.yes, console).await
 }
 
-/// The directory of an invited controller has its data in `data`. A data directory may have such a folder too.
+/// The data directory for a path that an operator names. A home has it in `data`, but a data directory may have such a
+/// folder too.
 fn data_in(dir: &Path) -> PathBuf {
     let data = dir.join("data");
     let is_home = data.is_dir() && !dir.join("log").exists();
@@ -61,9 +62,10 @@ fn refused(why: RecoveryError) -> Failure {
     }
 }
 
-/// What the old state in `source` cannot know.
+/// Tells the operator which changes the old state in `source` cannot know, and must be repeated.
 fn to_repeat(plan: &Plan, source: &str) -> String {
-    let (id, next) = (plan.member.id, next_id(&plan.recovered.used_ids));
+    let id = plan.member.id;
+    let next = next_id(&plan.recovered.used_ids);
     let mut text = format!(
         "the last change in {source} is from {}; all later changes are lost, so afterwards:\n  \
          repeat the bans and the `routers forget` commands that you have run since then\n  \
@@ -86,25 +88,23 @@ pub(crate) async fn restore(asked: ControllerRestore, console: Console) -> Resul
     let plan = plan_restore(&config, crate::snapshot::source(&asked.from), asked.despite_answers).await;
     let plan = plan.map_err(refused)?;
     console.note(&to_repeat(&plan, "the snapshot"));
-    let missing = missing(&plan, &config.tls);
+    let lacks_issuer = lacks_router_issuer(&plan, &config.tls);
     let restored = carry_out(plan, &config.tls, asked.yes, console).await?;
-    missing
-        .iter()
-        .for_each(|what| console.note(&format!("missing on this controller: {what}")));
+    if lacks_issuer {
+        let what = "the issuer of routers: until a controller has router-issuer.pem and router-issuer-key.pem in its tls.dir, \
+         routers cannot enroll or renew their certificates";
+        console.note(&format!("missing on this controller: {what}"));
+    }
     Ok(restored)
 }
 
-/// What the lost cluster had besides its state, and what this controller lacks. Snapshots do not contain it.
-fn missing(plan: &Plan, tls: &TlsConfig) -> Vec<&'static str> {
+/// Whether the lost cluster enrolled routers, and this controller cannot. Snapshots do not contain the issuer.
+fn lacks_router_issuer(plan: &Plan, tls: &TlsConfig) -> bool {
     let TlsConfig::Files(files) = tls else {
-        return Vec::new();
+        return false;
     };
     let enrols = !plan.from.routers.is_empty() || !plan.from.tokens.is_empty();
-    let issuer = (enrols && files.router_issuer.is_none()).then_some(
-        "the issuer of routers: until a controller has router-issuer.pem and router-issuer-key.pem in its tls.dir, \
-         routers cannot enroll or renew their certificates",
-    );
-    issuer.into_iter().collect()
+    enrols && files.router_issuer.is_none()
 }
 
 /// Prints what a plan does to the members, the services and the routers.
@@ -167,7 +167,8 @@ fn describe(plan: &Plan) -> String {
         .map(|member| member.id.to_string())
         .collect();
     let last = plan.from.applied.map_or(0, |applied| applied.index);
-    let (member, routers) = (&plan.member, counted(plan.from.routers.len(), "router"));
+    let member = &plan.member;
+    let routers = counted(plan.from.routers.len(), "router");
     let mut text = format!(
         "controller {} ({}) will continue alone with the state up to log index {last} and {routers}",
         member.id, member.name
@@ -182,7 +183,8 @@ fn describe(plan: &Plan) -> String {
     text
 }
 
-/// An operator who works on a copy of the home must hear that the command would change the original.
+/// Reads the configuration. It warns an operator who works on a copy of the home that the command would change the
+/// original.
 fn read_config(flags: &ControllerFlags, console: Console) -> Result<ControllerConfig, Failure> {
     if flags.file().is_none()
         && layered::<ControllerFile>(None, flags.values())?

@@ -38,8 +38,8 @@ pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Consol
     let config = homes::config_in(&home, homes::CONTROLLER);
     let is_first_start = !config.exists();
     let unpacked = match (read_invitation(path), is_first_start) {
-        (Ok(file), false) => check_same(&file, &home),
-        // An operator should delete it.
+        (Ok(file), false) => check_same_controller(&file, &home),
+        // Later starts do not need the invitation, which the operator should have deleted.
         (Err(_), false) => Ok(()),
         (Ok(file), true) => unpack_into(&file, &home, flags, console).await.inspect(|()| {
             console.note(&format!(
@@ -62,12 +62,14 @@ fn owner(certificate: &str) -> Result<Principal, Failure> {
         .ok_or_else(|| Failure::new("its certificate names no controller"))
 }
 
-fn check_same(file: &InvitationFile, home: &Path) -> Result<(), Failure> {
+/// Fails if the home belongs to another controller than the invitation.
+fn check_same_controller(file: &InvitationFile, home: &Path) -> Result<(), Failure> {
     // An operator may have moved the certificates since.
     let Ok(held) = read_certificates(&home.join("tls").join(names::CERTIFICATE)) else {
         return Ok(());
     };
-    let (held, invited) = (owner(&held)?, owner(&file.certificate)?);
+    let held = owner(&held)?;
+    let invited = owner(&file.certificate)?;
     if held == invited {
         return Ok(());
     }
@@ -106,7 +108,7 @@ async fn unpack_into(
     refuse_existing(&homes::config_in(home, homes::CONTROLLER))
         .map_err(|failure| failure.hint(first_start::OWN_HOME))?;
     first_start::patiently(console, async || check_clock(file)).await?;
-    let (tls, host) = (home.join("tls"), home.join("host"));
+    let host = home.join("host");
     if let Some(restore) = &file.restore {
         let Role::Controller(id) = owner(&file.certificate)?.role else {
             return Err(Failure::new("its certificate names no controller"));
@@ -125,9 +127,9 @@ async fn unpack_into(
     } else if file.founders.is_empty() {
         let peer_port = bind_all(&config).await?;
         let opener = accept::opener(file, &host_number(&host)?, peer_port, console).await?;
-        install(file, file.keys(Some(&opener)), &tls)?;
+        install(file, file.keys(Some(&opener)), &home.join("tls"))?;
     } else {
-        found(file, &config, home, console).await?;
+        prepare_founder(file, &config, home, console).await?;
     }
     let header = format!("{FROM_AN_INVITATION} `pilothouse controller example-config` explains every key.\n");
     write_new(
@@ -138,7 +140,12 @@ async fn unpack_into(
     Ok(())
 }
 
-async fn found(file: &InvitationFile, config: &ControllerConfig, home: &Path, console: Console) -> Result<(), Failure> {
+async fn prepare_founder(
+    file: &InvitationFile,
+    config: &ControllerConfig,
+    home: &Path,
+    console: Console,
+) -> Result<(), Failure> {
     if file.expires_s <= unix_now().cast_unsigned() {
         let other_user = homes::of_another_user(homes::CONTROLLER);
         return Err(Failure::new("it has expired")
@@ -153,7 +160,8 @@ async fn found(file: &InvitationFile, config: &ControllerConfig, home: &Path, co
     Ok(())
 }
 
-/// The other members would reject a certificate from the future. A host that has just booted may not know the time yet.
+/// Fails if the certificate begins in the future, because the other members would reject it. The caller retries,
+/// because a host that has just booted may not know the time yet.
 fn check_clock(file: &InvitationFile) -> Result<(), Failure> {
     match describe(&file.certificate).map_err(Failure::of)?.first() {
         Some(leaf) if leaf.not_before.unix_timestamp() > unix_now() => {
@@ -180,13 +188,11 @@ fn host_number(path: &Path) -> io::Result<Vec<u8>> {
     fs::read(path)
 }
 
+/// The configuration that follows from an invitation.
 fn settings(file: &InvitationFile, home: &Path) -> Result<Vec<FlagValue>, Failure> {
-    let endpoint = |text: &String| {
-        text.parse::<Endpoint>()
-            .map_err(|why| Failure::new(format!("an address {why}")))
-    };
-    let (peer, mut all) = (endpoint(&file.peer)?, Vec::new());
-    let mut set = |key: &str, value: Value| all.push(FlagValue::new(key, "--invitation", value));
+    let peer = parse_endpoint(&file.peer)?;
+    let mut settings = Vec::new();
+    let mut set = |key: &str, value: Value| settings.push(FlagValue::new(key, "--invitation", value));
     let name = if file.name.is_empty() {
         host::name(&peer)
     } else {
@@ -197,10 +203,8 @@ fn settings(file: &InvitationFile, home: &Path) -> Result<Vec<FlagValue>, Failur
     set("tls.dir", json!(home.join("tls")));
     match file.founders.iter().position(|founder| *founder == file.peer) {
         Some(at) => {
-            let member = |(id, text)| Ok(json!({ "id": id, "name": host::name(&endpoint(text)?), "peer": text }));
-            let members: Result<Value, Failure> = (1_u64..).zip(&file.founders).map(member).collect();
             set("id", json!(at + 1));
-            set("initial_members", members?);
+            set("initial_members", initial_members(&file.founders)?);
         }
         None => set("join", json!(true)),
     }
@@ -210,5 +214,17 @@ fn settings(file: &InvitationFile, home: &Path) -> Result<Vec<FlagValue>, Failur
     for port in [Port::Peer, Port::Router, Port::Admin] {
         set(&format!("advertise.{port}"), json!([host::url(&peer, port)]));
     }
-    Ok(all)
+    Ok(settings)
+}
+
+fn initial_members(founders: &[String]) -> Result<Value, Failure> {
+    let mut members = Vec::new();
+    for (id, peer) in (1_u64..).zip(founders) {
+        members.push(json!({ "id": id, "name": host::name(&parse_endpoint(peer)?), "peer": peer }));
+    }
+    Ok(members.into())
+}
+
+fn parse_endpoint(text: &str) -> Result<Endpoint, Failure> {
+    text.parse().map_err(|why| Failure::new(format!("an address {why}")))
 }

@@ -97,20 +97,20 @@ pub(crate) async fn of_host(mut asked: Health, console: Console) -> Result<ExitS
 }
 
 async fn ask(asked: &Health, console: Console) -> Result<ExitStatus, Failure> {
-    let place = place(asked)?;
+    let listener = listener_of(asked)?;
     let path = if asked.alive { LIVENESS } else { READINESS };
     let deadline = Duration::from_secs(u64::from(asked.timeout.get()));
-    let (status, body) = tokio::time::timeout(deadline, probe(&place, path))
+    let (status, body) = tokio::time::timeout(deadline, probe(&listener, path))
         .await
         .unwrap_or_else(|_| {
             Err(Failure::new(format!(
                 "{} did not respond within {} s",
-                place.name(),
+                listener.name(),
                 deadline.as_secs()
             ))
             .hint("check the daemon's log; --timeout extends the time"))
         })?;
-    judge(&place.name(), path, status, &body)?;
+    judge(&listener.name(), path, status, &body)?;
     console.data(&body)?;
     Ok(ExitStatus::Done)
 }
@@ -122,7 +122,7 @@ pub(crate) fn has_router_variables() -> bool {
 
 /// A response of the HTTP API of the router with this configuration.
 pub(crate) async fn router_api(config: Option<&Path>, path: &str) -> Result<serde_json::Value, Failure> {
-    let (status, body) = probe(&configured(config)?, path).await?;
+    let (status, body) = probe(&configured_listener(config)?, path).await?;
     let unknown = |_| {
         Failure::new(format!("the router responded to {path} with status {status}"))
             .hint("restart it with this version")
@@ -133,13 +133,13 @@ pub(crate) async fn router_api(config: Option<&Path>, path: &str) -> Result<serd
 /// The latest error of each address that a running router could not use; `None` if the router does not respond,
 /// or has a session: then the errors may be old.
 pub(crate) async fn router_failures(http: &HttpListen) -> Option<BTreeMap<String, String>> {
-    let place = match http {
+    let listener = match http {
         HttpListen::Tcp(address) => HttpListener::Router {
             at: format!("http://{address}").parse().ok()?,
         },
         HttpListen::Unix(path) => HttpListener::Socket(path.clone()),
     };
-    let (_, body) = tokio::time::timeout(FAILURES_WITHIN, probe(&place, "/api/v1/status"))
+    let (_, body) = tokio::time::timeout(FAILURES_WITHIN, probe(&listener, "/api/v1/status"))
         .await
         .ok()?
         .ok()?;
@@ -155,12 +155,12 @@ pub(crate) async fn router_failures(http: &HttpListen) -> Option<BTreeMap<String
     serde_json::from_value(status.get_mut("failures")?.take()).ok()
 }
 
-async fn probe(place: &HttpListener, path: &str) -> Result<(u16, String), Failure> {
-    let stream = place.connect(path).await?;
-    let answer = client::get(stream, &place.host(), path).await;
+async fn probe(listener: &HttpListener, path: &str) -> Result<(u16, String), Failure> {
+    let stream = listener.connect(path).await?;
+    let answer = client::get(stream, &listener.host(), path).await;
     answer.map_err(|why| {
         Failure::from(why)
-            .doing(format!("{} sent no valid response", place.name()))
+            .doing(format!("{} sent no valid response", listener.name()))
             .hint("check the daemon's log")
     })
 }
@@ -177,9 +177,9 @@ fn judge(name: &str, path: &str, status: u16, body: &str) -> Result<(), Failure>
     }
 }
 
-fn place(asked: &Health) -> Result<HttpListener, Failure> {
+fn listener_of(asked: &Health) -> Result<HttpListener, Failure> {
     let Some(at) = asked.url.clone() else {
-        return configured(asked.config.as_deref());
+        return configured_listener(asked.config.as_deref());
     };
     match (at.scheme(), &asked.ca) {
         (Scheme::Tls, None) => Err(Failure::usage(format!("no CA certificate is given to verify {at}"))
@@ -195,7 +195,7 @@ fn place(asked: &Health) -> Result<HttpListener, Failure> {
 }
 
 /// Finds the HTTP listener in a configuration, which is read as a controller's or else as a router's.
-fn configured(file: Option<&Path>) -> Result<HttpListener, Failure> {
+fn configured_listener(file: Option<&Path>) -> Result<HttpListener, Failure> {
     let environment = variables()?;
     if file.is_none() && environment.is_empty() {
         return Err(Failure::usage("no daemon is given").hint(
@@ -212,7 +212,7 @@ fn configured(file: Option<&Path>) -> Result<HttpListener, Failure> {
         Ok(loaded) => {
             let config = validated(loaded)?;
             return Ok(HttpListener::Controller {
-                at: reached(config.tls.scheme(), config.listen.http)?,
+                at: local_endpoint(config.tls.scheme(), config.listen.http)?,
                 tls: config.tls,
             });
         }
@@ -221,7 +221,7 @@ fn configured(file: Option<&Path>) -> Result<HttpListener, Failure> {
     match layered::<RouterFile>(layers.file, Vec::new()) {
         Ok(loaded) => match validated(loaded)?.http {
             Some(HttpListen::Tcp(address)) => Ok(HttpListener::Router {
-                at: reached(Scheme::Plain, address)?,
+                at: local_endpoint(Scheme::Plain, address)?,
             }),
             Some(HttpListen::Unix(path)) => Ok(HttpListener::Socket(path)),
             None => Err(Failure::new("this router has no HTTP listener")
@@ -239,7 +239,7 @@ fn configured(file: Option<&Path>) -> Result<HttpListener, Failure> {
 }
 
 /// The address for connecting to a listener from this host.
-fn reached(scheme: Scheme, listen: SocketAddr) -> Result<Endpoint, Failure> {
+fn local_endpoint(scheme: Scheme, listen: SocketAddr) -> Result<Endpoint, Failure> {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
@@ -265,7 +265,7 @@ mod tests {
         let find = |text: &str| {
             let path = folder.path().join("daemon.toml");
             std::fs::write(&path, text).unwrap();
-            shown(configured(Some(&path)))
+            shown(configured_listener(Some(&path)))
         };
         let controller = "name = \"c\"\ndata_dir = \"/d\"\njoin = true\n";
         let tls = "[tls]\ndir = \"/t\"\n";
@@ -294,7 +294,7 @@ mod tests {
     fn https_url_requires_a_ca_and_http_url_rejects_one() {
         let find = |url: &str, ca: Option<&str>| {
             let timeout = std::num::NonZeroU32::MIN;
-            shown(place(&Health {
+            shown(listener_of(&Health {
                 config: None,
                 url: Some(url.parse().unwrap()),
                 ca: ca.map(Into::into),

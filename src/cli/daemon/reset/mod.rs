@@ -84,7 +84,7 @@ fn config_of(asked: &ResetFlags, role: &str) -> Result<PathBuf, Failure> {
     absolute(&config)
 }
 
-/// The files of a manual setup may be shared, or belong to a configuration tool.
+/// Prints the paths of a manual setup, and moves nothing. Those files may be shared, or belong to a configuration tool.
 fn print_paths(occupant: &Occupant, console: Console) -> Result<ExitStatus, Failure> {
     for path in occupant.configured_paths() {
         console.data(&format!("{}\n", path.display()))?;

@@ -84,7 +84,7 @@ pub(super) struct Locks {
 }
 
 impl Occupant {
-    /// `config` is absolute, and may be missing.
+    /// Examines the home around a configuration file. `config` is absolute, and may be missing.
     pub(super) fn find(kind: Kind, config: PathBuf) -> Result<Self, Failure> {
         let home = config.parent().unwrap_or(&config).to_owned();
         let is_manual = is_written_by_hand(kind, &config, &home).map_err(|why| {
@@ -176,7 +176,8 @@ impl Occupant {
         paths
     }
 
-    /// Fails if the daemon runs. One whose data was deleted holds no lock any more, but still has its socket.
+    /// Keeps the daemon from starting, and fails if it runs. A daemon whose data was deleted holds no lock any more,
+    /// but still has its socket.
     pub(super) fn lock(&self) -> Result<Locks, Failure> {
         if let Some(process) = socket::process_with(self.kind.role(), &self.config) {
             return Err(self.still_runs(Some(format!("process {process}"))));

@@ -44,7 +44,8 @@ pub fn list(inspection: &Inspection, style: Style) -> String {
             controllers.row(Tone::Plain, cells);
         }
         text = text + "\n" + &controllers.render(style);
-        let (catalog, mut services) = (Catalog::of(&held.list), Table::new(&["SERVICE", "ADDRESSES"]));
+        let catalog = Catalog::of(&held.list);
+        let mut services = Table::new(&["SERVICE", "ADDRESSES"]);
         for (name, backends) in catalog.iter() {
             let kept = if held.list.kept_services().get(name).is_some() {
                 " (kept)"

@@ -1,4 +1,4 @@
-//! `router render`.
+//! `router render`: prints what a template makes of the saved list.
 
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
@@ -12,8 +12,15 @@ pub(crate) async fn render(
     config: &RouterConfig,
     console: Console,
 ) -> Result<(), Failure> {
-    let configured = config.output.template.iter().map(|template| template.source.clone());
-    let sources: Vec<_> = source.map_or_else(|| configured.collect(), |source| vec![source]);
+    let sources: Vec<_> = match source {
+        Some(source) => vec![source],
+        None => config
+            .output
+            .template
+            .iter()
+            .map(|template| template.source.clone())
+            .collect(),
+    };
     if sources.is_empty() {
         return Err(Failure::usage("no template is configured").hint("name one, as in `router render builtin:nginx`"));
     }

@@ -98,19 +98,19 @@ impl Home {
         if !self.would_found() {
             return Ok(());
         }
-        let stage = self
-            .read()
-            .map_err(|error| {
-                let file = self.path.join(HISTORY);
-                self.refusal(&format!("{} cannot be read ({error})", file.display()), MOVED_DATA)
-            })?
-            .map(|history| history.stage);
-        match stage.and_then(Stage::bar) {
-            None => Ok(()),
-            Some(bar) if stage == Some(Stage::Preceded) => Err(self.refusal(bar, &homes::of_another_user(CONTROLLER))),
-            Some(bar) if stage == Some(Stage::Reset) => Err(self.refusal(bar, AFTER_A_RESET)),
-            Some(bar) => Err(self.refusal(bar, MOVED_DATA)),
-        }
+        let history = self.read().map_err(|error| {
+            let file = self.path.join(HISTORY);
+            self.refusal(&format!("{} cannot be read ({error})", file.display()), MOVED_DATA)
+        })?;
+        let Some(stage) = history.map(|history| history.stage) else {
+            return Ok(());
+        };
+        let Some(bar) = stage.bar() else { return Ok(()) };
+        Err(match stage {
+            Stage::Preceded => self.refusal(bar, &homes::of_another_user(CONTROLLER)),
+            Stage::Reset => self.refusal(bar, AFTER_A_RESET),
+            _ => self.refusal(bar, MOVED_DATA),
+        })
     }
 
     /// Fails if the cluster of a founder's invitation already exists. This controller's own address is asked too, because
@@ -126,7 +126,8 @@ impl Home {
             Some(running) => Some(running.to_string()),
             None => self.call_to_a_sole_founder().await,
         };
-        // A service manager repeats a refused start, also after the last real member has stopped.
+        // The evidence is saved, because a service manager repeats a refused start, also after the last real member has
+        // stopped.
         let stage = if evidence.is_some() {
             Stage::Preceded
         } else {
@@ -135,10 +136,14 @@ impl Home {
         if let Err(warning) = self.save(stage).await {
             console.note(&format!("warning: {warning}"));
         }
-        evidence.map_or(Ok(()), |evidence| Err(self.already_exists(&evidence)))
+        match evidence {
+            Some(evidence) => Err(self.already_exists(&evidence)),
+            None => Ok(()),
+        }
     }
 
-    /// The record of an earlier `cluster init` bars nothing, even if the operator has given both the same trust domain.
+    /// Starts the record anew if it is from an earlier `cluster init`. Such a record bars nothing, even if the operator
+    /// has given both clusters the same trust domain.
     fn forget_another_founding(&self) -> std::io::Result<()> {
         let Ok(Some(saved)) = self.read() else { return Ok(()) };
         if saved.authority.is_empty() || saved.authority == self.authority {
@@ -163,7 +168,7 @@ impl Home {
         Ok(history.is_some_and(|history| history.restores.contains(&self.id.get())))
     }
 
-    /// The error says what could not be written.
+    /// Records that this invitation has restored its snapshot. The error says what could not be written.
     pub(super) async fn record_restore(&self) -> Result<(), String> {
         let mut history = self.history(Stage::Grown);
         history.restores.push(self.id.get());
@@ -201,12 +206,8 @@ impl Home {
     /// Keeps the record up to date. Returns only if a new home finds that its cluster already runs without it.
     pub(super) async fn keep_record(&self, node: Node, is_removed: impl Fn() -> bool) -> Failure {
         if let Some(running) = until_member_or_preceded(&node).await {
-            if self
-                .read()
-                .ok()
-                .flatten()
-                .is_some_and(|history| history.stage == Stage::Unpacked)
-            {
+            let history = self.read().ok().flatten();
+            if history.is_some_and(|history| history.stage == Stage::Unpacked) {
                 self.save_or_warn(Stage::Preceded).await;
                 return self.already_exists(&running.to_string());
             }
@@ -237,7 +238,8 @@ impl Home {
         let mut used_ids = node.read(|state| state.used_ids.clone());
         if is_removed {
             return Some(Stage::Removed);
-        } else if used_ids.is_empty() {
+        }
+        if used_ids.is_empty() {
             return None;
         }
         for founder in self.founders() {
@@ -261,8 +263,8 @@ impl Home {
         !self.founders().is_empty() && starts_blank(&self.config.data_dir)
     }
 
-    /// A sole founder has no other founder to ask, so it listens for later members. If its port is taken, the start fails
-    /// anyway.
+    /// Listens for a call from a later member, and describes it. A sole founder has no other founder that it could ask.
+    /// A port that is taken is ignored, because the start then fails anyway.
     async fn call_to_a_sole_founder(&self) -> Option<String> {
         if self.founders().len() != 1 {
             return None;
@@ -298,7 +300,7 @@ impl Home {
         tracing::warn!(hint, "this controller was a member, and cannot return without its data");
     }
 
-    /// The record of another `cluster init` does not count.
+    /// Reads the record. The record of another `cluster init` does not count.
     fn read(&self) -> std::io::Result<Option<History>> {
         Ok(History::read(&self.path)?.filter(|history| history.trust_domain == self.trust_domain))
     }
@@ -313,7 +315,7 @@ impl Home {
         }
     }
 
-    /// The error is the text of a warning.
+    /// Saves a stage. The error is the text of a warning.
     async fn save(&self, stage: Stage) -> Result<(), String> {
         self.save_history(self.history(stage), "a start without data could found a second cluster")
             .await

@@ -49,7 +49,7 @@ impl Stage {
 /// Later builds may add keys.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(super) struct History {
-    /// That of the controller's certificate. The invitations of another `cluster init` have another.
+    /// The trust domain of the controller's certificate. Each `cluster init` chooses another by default.
     pub(super) trust_domain: String,
     pub(super) controller: u64,
     pub(super) stage: Stage,
@@ -72,7 +72,7 @@ impl History {
         Ok(Some(history))
     }
 
-    /// Adds this to the file, unless the file already says as much.
+    /// Merges this record into the file, unless the file already says as much.
     pub(super) fn save(&self, home: &Path) -> io::Result<()> {
         let Ok(Some(saved)) = Self::read(home) else {
             return self.write(home);

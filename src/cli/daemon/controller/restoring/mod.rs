@@ -120,7 +120,8 @@ impl Restoring<'_> {
         Vec::from_iter(names)
     }
 
-    /// Only the first start saves a check, so a mistyped name could not be corrected by a second start.
+    /// Refuses a check for an unknown service while another service has none. Only the first start saves a check, so a
+    /// second start could not correct a mistyped name.
     fn refuse_a_mistyped_check(&self, state: &ClusterState) -> Result<(), Failure> {
         let unchecked = self.unchecked(state);
         let mut known = BTreeSet::from_iter(state.services().providers().into_keys());
@@ -138,7 +139,8 @@ impl Restoring<'_> {
         }
     }
 
-    /// This is no refusal, because a host behind NAT does not have its address either.
+    /// Warns if this host lacks the invited address. This is no refusal, because a host behind NAT does not own its
+    /// address either.
     fn warn_of_another_host(&self) {
         let peer = self.invitation.peer.parse::<Endpoint>();
         let Some(address) = peer.ok().and_then(|peer| peer.address()) else {
@@ -168,7 +170,8 @@ impl Restoring<'_> {
             .note("checking for a few seconds that the snapshot's cluster no longer runs");
         let survivors = survivors::find(home.security(), peers, peer_port).await;
         if let Some(sign) = survivors.earlier_use {
-            // A service manager repeats a refused start, also while the other members are down.
+            // The use is recorded, because a service manager repeats a refused start, also while the other members are
+            // down.
             if let Err(warning) = home.record_restore().await {
                 self.console.note(&format!("warning: {warning}"));
             }

@@ -1,4 +1,4 @@
-//! Enrolls a router that has a certificate, in place.
+//! Enrolls a router again that already has a certificate, and replaces its files in place.
 
 use std::path::Path;
 use std::time::Duration;
@@ -57,18 +57,17 @@ pub(super) async fn replace(
     Ok(enrolled)
 }
 
-/// The same for `--if-needed`. A stdin that never ends must not hold up the router's start either.
+/// As [`replace`], but gives up after [`BRIEFLY`]. It is for `--if-needed`, where not even a stdin that never ends may
+/// hold up the router's start.
 pub(super) async fn try_briefly(
     asked: &RouterEnroll,
     owner: &Principal,
     tls_dir: &Path,
     console: Console,
 ) -> Result<(), Failure> {
-    let (text, file, (sender, read)) = (
-        asked.token.clone(),
-        asked.token_file.clone(),
-        tokio::sync::oneshot::channel(),
-    );
+    let text = asked.token.clone();
+    let file = asked.token_file.clone();
+    let (sender, read) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || drop(sender.send(token(text, file))));
     let trying = async {
         let mut token = read.await.map_err(Failure::of)??;
@@ -80,6 +79,8 @@ pub(super) async fn try_briefly(
         }
         replace(&token, tls_dir, false, BRIEFLY, console).await.map(drop)
     };
-    let late = |_| Err(Failure::new(format!("no result within {} s", BRIEFLY.as_secs())));
-    tokio::time::timeout(BRIEFLY, trying).await.unwrap_or_else(late)
+    match tokio::time::timeout(BRIEFLY, trying).await {
+        Ok(result) => result,
+        Err(_) => Err(Failure::new(format!("no result within {} s", BRIEFLY.as_secs()))),
+    }
 }

@@ -36,7 +36,8 @@ impl FirstCluster {
         })
     }
 
-    /// A failure only warns, because a router must also start without a writable data directory.
+    /// Saves the cluster that has accepted the token. A failure only warns, because a router must also start without a
+    /// writable data directory.
     pub(super) fn save(&self, cluster: Option<ClusterId>, console: Console) {
         let Some(data_dir) = &self.data_dir else { return };
         let Some(cluster) = cluster else { return };

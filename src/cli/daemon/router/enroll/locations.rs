@@ -28,17 +28,17 @@ pub(super) struct RouterPaths {
 
 pub(super) fn places(asked: &RouterEnroll) -> Result<RouterPaths, Failure> {
     let data_dir = absolute(&asked.data_dir)?;
-    let tls_dir = asked
-        .tls_dir
-        .as_ref()
-        .map_or_else(|| beside(&data_dir, "tls"), |dir| absolute(dir))?;
+    let tls_dir = match &asked.tls_dir {
+        Some(dir) => absolute(dir)?,
+        None => beside(&data_dir, "tls")?,
+    };
     if tls_dir == data_dir {
         return Err(Failure::usage("--tls-dir and --data-dir are the same").hint("choose another --tls-dir"));
     }
-    let config = asked
-        .config_out
-        .as_ref()
-        .map_or_else(|| beside(&tls_dir, "router.toml"), |file| absolute(file))?;
+    let config = match &asked.config_out {
+        Some(file) => absolute(file)?,
+        None => beside(&tls_dir, "router.toml")?,
+    };
     Ok(RouterPaths {
         data_dir,
         tls_dir,
@@ -84,7 +84,8 @@ fn tls_dir(config: &RouterConfig) -> Option<&Path> {
 
 /// The identity in the certificate of a router.
 pub(crate) fn identity(config: &RouterConfig) -> Option<String> {
-    Some(certificate_owner(tls_dir(config)?).ok()???.to_string())
+    let owner = certificate_owner(tls_dir(config)?).ok()?.flatten()?;
+    Some(owner.to_string())
 }
 
 /// The process that last locked a router's data directory.

@@ -51,13 +51,8 @@ pub(crate) async fn enroll(mut asked: RouterEnroll, console: Console) -> Result<
         return Ok(ExitStatus::Done);
     }
     let (token, places, config) = write_files(asked, Start::Command, console).await?;
-    let held = listed(
-        config,
-        &places,
-        Duration::from_secs(asked.timeout.get().into()),
-        console,
-    )
-    .await?;
+    let within = Duration::from_secs(asked.timeout.get().into());
+    let held = fetch_first_list(config, &places, within, console).await?;
     let next_step = format!("next: pilothouse router run --config {}", places.config.display());
     report(
         &token,
@@ -80,7 +75,8 @@ enum Start<'a> {
     Daemon(&'a RouterFlags),
 }
 
-/// Gets the certificate and writes the configuration. Returns the least settings that fetch a list.
+/// Gets the certificate and writes the configuration. Returns the token that was used, the paths, and a minimal
+/// configuration with which the first list can be fetched.
 async fn write_files(
     asked: &RouterEnroll,
     start: Start<'_>,
@@ -119,11 +115,9 @@ async fn write_files(
             let attempt = async || {
                 // The operator may replace a token that does not work. A pipe can be read only once.
                 let is_file = asked.token_file.as_deref().is_some_and(Path::is_file);
-                let latest = is_file
-                    .then(|| token_for(asked, None).ok())
-                    .flatten()
-                    .unwrap_or_else(|| token.clone());
-                let seeds = certified(asked, &latest, &places, &made.key, &first_cluster, console).await?;
+                let reread = if is_file { token_for(asked, None).ok() } else { None };
+                let latest = reread.unwrap_or_else(|| token.clone());
+                let seeds = get_certificate(asked, &latest, &places, &made.key, &first_cluster, console).await?;
                 Ok((latest, seeds))
             };
             let (used, seeds) = match start {
@@ -252,7 +246,7 @@ async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool,
 }
 
 /// Gets a certificate and writes it next to its key. Returns the router addresses of the cluster.
-async fn certified(
+async fn get_certificate(
     asked: &RouterEnroll,
     token: &JoinToken,
     places: &RouterPaths,
@@ -276,13 +270,14 @@ async fn certified(
     Ok(token.controllers.iter().cloned().chain(granted.controllers).collect())
 }
 
-async fn listed(
+async fn fetch_first_list(
     config: RouterConfig,
     places: &RouterPaths,
     within: Duration,
     console: Console,
 ) -> Result<HeldStatus, Failure> {
-    let (router, seeds) = (config.id.clone(), crate::shell::output::text::listed(&config.seeds));
+    let router = config.id.clone();
+    let seeds = crate::shell::output::text::listed(&config.seeds);
     let fetched = first_list(config, within).await;
     if let Err(FirstListError::Start(AgentError::Open(OpenError::Locked { .. }))) = &fetched
         && let Some(held) = saved_list(&places.data_dir)
@@ -303,6 +298,7 @@ async fn listed(
     })
 }
 
+/// Reads the token from the flag, from a file, or from standard input.
 fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, Failure> {
     let text = match (&text, &file) {
         (Some(token), _) if token.0 != "-" => crate::shell::input::word(token.0.as_bytes()),

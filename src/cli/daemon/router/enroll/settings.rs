@@ -26,7 +26,8 @@ const OWN_KEYS: [&str; 6] = ["id", "data_dir", "seeds", "renew_certificate", "tl
 
 /// Enrolls the router unless it has its files. It fetches no list, because the router does that.
 pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
-    let (home, id) = (flags.home(), flags.id.as_deref().map(RouterId::new).transpose());
+    let home = flags.home();
+    let id = flags.id.as_deref().map(RouterId::new).transpose();
     let config = homes::config_in(&home, homes::ROUTER);
     let asked = RouterEnroll {
         token: None,
@@ -62,14 +63,15 @@ pub(crate) fn foreign_token(flags: &RouterFlags) -> Option<Event> {
     // A pipe may never end.
     let file = flags.token_file.clone().filter(|file| file.is_file())?;
     let given = token(None, Some(file)).ok()?.trust_domain;
-    let own = certificate_owner(&flags.home().join("tls")).ok()???.domain;
+    let own = certificate_owner(&flags.home().join("tls")).ok()?.flatten()?.domain;
     (given != own).then(|| Event::TokenOfOtherCluster {
         token: given.to_string(),
         own: own.to_string(),
     })
 }
 
-/// The name of this host, behind the prefix of a shared token unless it begins with that.
+/// The router's id for a token that several routers share: the token's prefix, followed by the host name. A host name
+/// that begins with the prefix does not get it twice.
 pub(super) fn id_of_host(prefix: &RouterId) -> Result<RouterId, Failure> {
     let host = nix::unistd::gethostname()
         .unwrap_or_default()
@@ -87,9 +89,9 @@ pub(super) fn id_of_host(prefix: &RouterId) -> Result<RouterId, Failure> {
     })
 }
 
-/// The further settings of the configuration.
+/// The settings that the flags add to the configuration.
 pub(super) fn values(asked: &RouterEnroll, data_dir: &Path) -> Result<Vec<FlagValue>, Failure> {
-    // A port would be taken if a host has several routers.
+    // The API listens on a socket by default, because a port would be taken if a host has several routers.
     let socket = data_dir.join("http.sock").display().to_string();
     let socket = (socket.len() <= SOCKET_PATH_BYTES_MAX).then(|| format!("unix:{socket}"));
     let http = asked
@@ -97,21 +99,21 @@ pub(super) fn values(asked: &RouterEnroll, data_dir: &Path) -> Result<Vec<FlagVa
         .clone()
         .or(socket)
         .map(|at| FlagValue::new("http", "--http", at));
-    let mut all = Vec::from_iter(http.into_iter().chain(asked.purpose.values()));
+    let mut settings = Vec::from_iter(http.into_iter().chain(asked.purpose.values()));
     for (key, value) in &asked.set {
         if OWN_KEYS.iter().any(|own| key.split('.').next() == Some(own)) {
             return Err(Failure::usage(format!("--set cannot change {key}")).hint("use its flag, or edit the file"));
         }
-        all.retain(|other| other.key != *key);
-        all.push(FlagValue::new(key, "--set", value.clone()));
+        settings.retain(|other| other.key != *key);
+        settings.push(FlagValue::new(key, "--set", value.clone()));
     }
-    // Text that stands for another type is written as that type.
-    let merged = check(all.clone())?;
-    let typed = |one: FlagValue| FlagValue {
-        value: one.key.split('.').fold(&merged, |table, key| &table[key]).clone(),
-        ..one
-    };
-    Ok(all.into_iter().map(typed).collect())
+    // The values are taken from the parsed configuration, so that text which stands for a number is written as a
+    // number.
+    let merged = check(settings.clone())?;
+    for setting in &mut settings {
+        setting.value = setting.key.split('.').fold(&merged, |table, key| &table[key]).clone();
+    }
+    Ok(settings)
 }
 
 /// Finds mistakes before the token is used up. Returns all settings.

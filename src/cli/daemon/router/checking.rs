@@ -1,0 +1,172 @@
+//! `router check`: tests everything that a start of the router needs. A start and a reload use some of these checks
+//! too.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use super::enroll::locations::last_lock_holder;
+use crate::daemon::health::router_failures;
+use crate::routers::render::endorsement;
+use crate::shell::config_layers::FlagValue;
+use crate::shell::configured::{configured, moved_home};
+use crate::shell::output::checks::{Findings, Grade};
+use crate::shell::output::failure::Failure;
+use crate::shell::process::logging;
+use pilothouse_domain::text::counted;
+use pilothouse_router::config::{HttpListen, RouterConfig, RouterFile};
+use pilothouse_router::list_store::{FileState, Inspection, inspect};
+use pilothouse_router::outputs::{check_destination, render};
+
+/// Variables with which other programs find a proxy. The router connects directly.
+const PROXIES: [&str; 4] = ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_proxy"];
+
+/// systemd creates these at the first start.
+const UNIT_DIRECTORIES: [&str; 2] = ["/run/pilothouse-router", "/var/lib/pilothouse/outputs"];
+
+/// Free space that a router should have: many times its largest lists.
+const SPACE_WANTED_BYTES: u64 = 16 * 1024 * 1024;
+
+pub(super) async fn check_host(config: &RouterConfig) -> Findings {
+    let mut findings = Findings::default();
+    findings.add(
+        "configuration",
+        Ok::<_, String>(format!("{} is configured consistently", config.id)),
+    );
+    findings
+        .host(&config.tls, &config.data_dir, &config.seeds.iter().collect::<Vec<_>>())
+        .await;
+    findings.space(&config.data_dir, 0, SPACE_WANTED_BYTES);
+    findings
+}
+
+/// Checks everything that a start needs. It locks and changes nothing.
+pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findings, Failure> {
+    let config = configured::<RouterFile>(file.clone(), flags.clone())?;
+    logging::parse(&config.log.level)?;
+    let mut findings = check_host(&config).await;
+    if let Some(moved) = moved_home::<RouterFile>(file, flags) {
+        moved.add_to(&mut findings);
+    }
+    if config.data_dir.exists() {
+        match inspect(&config.data_dir) {
+            Ok(inspection) => check_saved_files(&inspection, &config, &mut findings),
+            Err(why) => findings.add(
+                "data directory",
+                Err::<String, _>(format!("{:#}", anyhow::Error::from(why))),
+            ),
+        }
+    } else {
+        findings.creatable("data directory", &config.data_dir);
+    }
+    let process = last_lock_holder(&config.data_dir);
+    if let Some(HttpListen::Tcp(address)) = config.http {
+        findings.port("http port", address, process);
+    }
+    for forward in &config.output.forward {
+        findings.port("forwarder", forward.listen(), process);
+    }
+    check_destinations(&config, &UNIT_DIRECTORIES, &mut findings);
+    if let Some(http) = config.http.as_ref().filter(|_| process.is_some()) {
+        for (at, why) in router_failures(http).await.unwrap_or_default() {
+            findings.push(Grade::Warn, "sessions", &format!("{at}, last attempt: {why}"), "");
+        }
+    }
+    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    if let Some(variable) = PROXIES.into_iter().find(is_set) {
+        let text = format!("{variable} is ignored: this host must reach the controllers directly");
+        findings.add("proxy", Ok::<_, String>(text));
+    }
+    Ok(findings)
+}
+
+/// Checks that the file of each output can be replaced. The directories in `created_at_start` may still be missing.
+pub(super) fn check_destinations(config: &RouterConfig, created_at_start: &[&str], findings: &mut Findings) {
+    let destinations = config.output.template.iter().map(|template| &template.destination);
+    let mut files = BTreeSet::new();
+    for path in destinations.chain(&config.output.json_file) {
+        if path.canonicalize().is_ok_and(|file| !files.insert(file)) {
+            findings.add(
+                "destination",
+                Err::<String, _>(format!("{} is the file of another output too", path.display())),
+            );
+        }
+        destination(path, created_at_start, findings);
+    }
+}
+
+fn destination(path: &Path, created_at_start: &[&str], findings: &mut Findings) {
+    let is_of_unit = created_at_start
+        .iter()
+        .any(|directory| path.parent() == Some(Path::new(directory)));
+    let (grade, finding) = match check_destination(path) {
+        Ok(()) => (Grade::Ok, "can be replaced".to_owned()),
+        Err(why) if why.kind() == ErrorKind::NotFound && is_of_unit => (
+            Grade::Warn,
+            "needs a directory that only the packaged unit creates".to_owned(),
+        ),
+        Err(why) => (Grade::Fail, format!("cannot be replaced: {why}")),
+    };
+    findings.push(grade, "destination", &format!("{} {finding}", path.display()), "");
+}
+
+/// Reports which saved files are usable, and which list the next start uses.
+fn check_saved_files(inspection: &Inspection, config: &RouterConfig, findings: &mut Findings) {
+    for list in &inspection.lists {
+        check_file(list.name, &list.state, findings);
+    }
+    check_file(inspection.floor_file.name, &inspection.floor_file.state, findings);
+    check_file(inspection.reserve.name, &inspection.reserve.state, findings);
+    let start = match inspection.in_use() {
+        Some(held) => {
+            let list = &held.list;
+            let endorsed = endorsement(held.rank.as_str(), &held.signers);
+            let controllers = counted(list.controllers().len(), "controller");
+            format!(
+                "the next start uses list {} with {controllers} ({endorsed})",
+                list.version()
+            )
+        }
+        None => format!(
+            "no list is saved: the next start uses {}",
+            counted(config.seeds.len(), "configured seed")
+        ),
+    };
+    findings.add("list", Ok::<_, String>(start));
+    // A template that fails is only a warning, because the router's next list may have what it lacks.
+    try_templates(inspection, config, Grade::Warn, findings);
+    if let (Some(cluster), Some(configured)) = (inspection.cluster, config.cluster)
+        && cluster != configured
+    {
+        let why = format!(
+            "the router belongs to cluster {cluster}, not to the configured one: to move it, stop it and run \
+             `pilothouse router trust --cluster {configured}`"
+        );
+        findings.add("cluster", Err::<String, _>(why));
+    }
+}
+
+pub(super) fn try_templates(inspection: &Inspection, config: &RouterConfig, on_error: Grade, findings: &mut Findings) {
+    let Some(held) = inspection.in_use() else { return };
+    for template in &config.output.template {
+        match render(&template.source, &held.for_data_plane(config.zone.as_ref())) {
+            Ok(_) => findings.push(Grade::Ok, "template", &format!("{} renders", template.source), ""),
+            Err(why) => findings.push(
+                on_error,
+                "template",
+                &why.to_string(),
+                "try it with `pilothouse router render`",
+            ),
+        }
+    }
+}
+
+fn check_file<T>(name: &str, state: &FileState<T>, findings: &mut Findings) {
+    let finding = match state {
+        FileState::Absent | FileState::Valid(_) => Ok("absent or valid"),
+        FileState::Unusable(why) => Err(format!(
+            "{why}; the next start sets it aside and uses the next best source"
+        )),
+    };
+    findings.add(name, finding);
+}
