@@ -35,7 +35,7 @@ pub(super) struct Clients {
 pub(super) type FirstSeen = Mutex<HashMap<Option<Digest>, Instant>>;
 
 impl Clients {
-    /// Registers routers in turn, at every tick of `turns` if it is given.
+    /// Registers one router after the other. With `turns`, each write waits for the next tick.
     pub(super) async fn write(self: Arc<Self>, mut turns: Option<Interval>) {
         while !self.load.stop.is_cancelled() {
             if let Err(reason) = self.write_as_next(&mut turns).await {
@@ -51,7 +51,7 @@ impl Clients {
         written
     }
 
-    /// Registers a router as often as one controller permits at once. Each time is a write.
+    /// Registers a router as often in a row as one controller permits. Each registration is a write.
     async fn write_as(&self, router: &mut Router, turns: &mut Option<Interval>) -> Result<(), String> {
         let channel = self.routers.connect(router).await?;
         for _ in 0..REGISTRATIONS_PER_ROUTER.burst {
@@ -61,7 +61,8 @@ impl Clients {
             if self.load.stop.is_cancelled() {
                 break;
             }
-            let (began, sequence) = (Instant::now(), self.routers.next_sequence(router));
+            let began = Instant::now();
+            let sequence = self.routers.next_sequence(router);
             let registering = register(channel.clone(), router.id.as_str(), &router.boot_id, sequence);
             answer(async { registering.await.map_err(|status| reason(&status)) }).await?;
             self.load.succeeded(began.elapsed());
@@ -85,7 +86,8 @@ impl Clients {
         read
     }
 
-    /// A read outlasts the end of the measurement, so that a controller that hangs counts as a failure.
+    /// Fetches the list until the measurement ends. A read that has begun is finished, so that a controller that hangs
+    /// counts as a failure.
     async fn read_as(&self, router: &Router) -> Result<(), String> {
         let mut client = RouterControlClient::new(self.routers.connect(router).await?);
         // A controller closes a connection that calls more often.
@@ -99,11 +101,14 @@ impl Clients {
         Ok(())
     }
 
-    /// Opens a session when all others do, and repeats that when all have their list.
+    /// Opens a session at the same moment as all other clients, and repeats that once all have their list.
     pub(super) async fn storm(self: Arc<Self>, together: Arc<Barrier>) {
         let router = match self.routers.take() {
             Ok(router) => router,
-            Err(reason) => return self.load.failed(&reason),
+            Err(reason) => {
+                self.load.failed(&reason);
+                return;
+            }
         };
         // All certificates are issued before the first attempt.
         self.load.stop.run_until_cancelled(together.wait()).await;
@@ -118,12 +123,15 @@ impl Clients {
         }
     }
 
-    /// Keeps a session open, and measures how much later than the first one it gets each new list. It arrives
-    /// at `opened` when it has its first one.
+    /// Keeps a session open, and measures how much later than the first session it gets each new list. It arrives at
+    /// the barrier `opened` once it has its first list.
     pub(super) async fn stay(self: Arc<Self>, opened: Arc<Barrier>, seen: Arc<FirstSeen>) {
         let router = match self.routers.take() {
             Ok(router) => router,
-            Err(reason) => return self.load.failed(&reason),
+            Err(reason) => {
+                self.load.failed(&reason);
+                return;
+            }
         };
         let Some(mut session) = self.session(&router).await else {
             return;
@@ -140,7 +148,10 @@ impl Clients {
                         .or_insert_with(Instant::now);
                     self.load.succeeded(first.elapsed());
                 }
-                Err(reason) => return self.load.failed(&reason),
+                Err(reason) => {
+                    self.load.failed(&reason);
+                    return;
+                }
             }
         }
     }

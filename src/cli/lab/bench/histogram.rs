@@ -33,12 +33,15 @@ impl Histogram {
 
     /// The latency that this share of all latencies does not exceed; zero if there are none.
     pub(super) fn percentile(&self, percent: u64) -> Duration {
-        let (rank, mut seen) = ((self.count * percent).div_ceil(100), 0);
-        let bucket = self.buckets.iter().find(|(_, count)| {
-            seen += **count;
-            seen >= rank
-        });
-        bucket.map_or(Duration::ZERO, |(micros, _)| Duration::from_micros(*micros))
+        let rank = (self.count * percent).div_ceil(100);
+        let mut seen = 0;
+        for (micros, count) in &self.buckets {
+            seen += count;
+            if seen >= rank {
+                return Duration::from_micros(*micros);
+            }
+        }
+        Duration::ZERO
     }
 }
 

@@ -27,12 +27,15 @@ pub(super) struct Outcome {
 
 impl Outcome {
     pub(super) fn check(mut self) -> Result<(), Failure> {
-        let interrupted = |_| Err(may_remain(Failure::new("a signal ended the change"), &self.peer));
-        self.ended.try_recv().unwrap_or_else(interrupted)
+        match self.ended.try_recv() {
+            Ok(result) => result,
+            Err(_) => Err(may_remain(Failure::new("a signal ended the change"), &self.peer)),
+        }
     }
 }
 
-/// Begins when all sessions have arrived at `opened`. It ends the measurement, or outlasts it to remove the learner.
+/// Returns the task that makes both changes, and its outcome. The task begins when all sessions have arrived at
+/// `opened`. It ends the measurement when it is done, or outlasts the measurement to remove the learner.
 pub(super) fn add_and_remove(
     clients: Arc<Clients>,
     opened: Arc<Barrier>,

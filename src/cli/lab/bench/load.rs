@@ -52,7 +52,8 @@ impl Load {
     }
 
     pub(super) fn failed(&self, reason: &str) {
-        let (failures, mut reason) = (&mut self.measured.lock().failures, excerpt(reason, REASON_CHARS_MAX));
+        let failures = &mut self.measured.lock().failures;
+        let mut reason = excerpt(reason, REASON_CHARS_MAX);
         if failures.len() >= REASONS_MAX && !failures.contains_key(&reason) {
             "other reasons".clone_into(&mut reason);
         }

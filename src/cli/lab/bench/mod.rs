@@ -1,10 +1,14 @@
 //! `bench …`: measures a cluster with simulated routers.
 //!
-//! ```text
-//! clients ── what each client does      routers ── ids, certificates and connections
-//! session ── a router's session         load ───── the common end, and the results in a histogram
-//! learner ── the only member that a measurement adds and removes
-//! ```
+//! Each simulated router is driven by a client, which is a task that repeats one operation until the time is over.
+//!
+//! | module | what it is |
+//! |---|---|
+//! | `clients` | what a client does for each operation |
+//! | `routers` | the ids, certificates and connections of the simulated routers |
+//! | `session` | the session of a simulated router |
+//! | `load`, `histogram` | when a measurement ends, and its results |
+//! | `learner` | the only member that a measurement adds and removes |
 
 pub(crate) mod arguments;
 mod clients;
@@ -45,27 +49,55 @@ const WRITE_EVERY: Duration = Duration::from_millis(10);
 /// Registrations that are deleted at the same time.
 const FORGOTTEN_AT_ONCE: usize = 8;
 
-pub(crate) fn dispatch(command: BenchCommand, console: Console) -> Result<ExitStatus, Failure> {
-    let (operation, delete, learner, load) = match command {
-        BenchCommand::Register(BenchWrites { keep, load }) => (Operation::Register, !keep, None, load),
-        BenchCommand::Failover(BenchWrites { keep, load }) => (Operation::Failover, !keep, None, load),
-        BenchCommand::Read(load) => (Operation::Read, false, None, load),
-        BenchCommand::Storm(load) => (Operation::Storm, false, None, load),
-        BenchCommand::Fanout(BenchFanout { learner, load, .. }) => (Operation::Fanout, false, learner, load),
-    };
-    // With a lower limit, connections fail, and the report says why.
-    let _ = descriptors::raise_limit();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    runtime.block_on(run(operation, &load, delete, learner, console))
+/// The measurement that a command asks for.
+struct Bench {
+    operation: Operation,
+    load: BenchLoad,
+    /// Whether the registered routers are deleted afterwards.
+    deletes_routers: bool,
+    /// The peer address of a controller that is added and removed, to change the list.
+    learner: Option<Endpoint>,
 }
 
-async fn run(
-    operation: Operation,
-    asked: &BenchLoad,
-    delete: bool,
-    learner: Option<Endpoint>,
-    console: Console,
-) -> Result<ExitStatus, Failure> {
+impl Bench {
+    fn of(command: BenchCommand) -> Self {
+        match command {
+            BenchCommand::Register(writes) => Self::writing(Operation::Register, writes),
+            BenchCommand::Failover(writes) => Self::writing(Operation::Failover, writes),
+            BenchCommand::Read(load) => Self::reading(Operation::Read, load, None),
+            BenchCommand::Storm(load) => Self::reading(Operation::Storm, load, None),
+            BenchCommand::Fanout(BenchFanout { learner, load, .. }) => Self::reading(Operation::Fanout, load, learner),
+        }
+    }
+
+    fn writing(operation: Operation, writes: BenchWrites) -> Self {
+        Self {
+            operation,
+            load: writes.load,
+            deletes_routers: !writes.keep,
+            learner: None,
+        }
+    }
+
+    const fn reading(operation: Operation, load: BenchLoad, learner: Option<Endpoint>) -> Self {
+        Self {
+            operation,
+            load,
+            deletes_routers: false,
+            learner,
+        }
+    }
+}
+
+pub(crate) fn dispatch(command: BenchCommand, console: Console) -> Result<ExitStatus, Failure> {
+    // An error is ignored: with a lower limit, connections fail, and the report says why.
+    let _ = descriptors::raise_limit();
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    runtime.block_on(run(Bench::of(command), console))
+}
+
+async fn run(bench: Bench, console: Console) -> Result<ExitStatus, Failure> {
+    let asked = &bench.load;
     let connecting = async {
         let mut admin = connect(&asked.reach).await?;
         let status = admin.status().await?;
@@ -77,40 +109,50 @@ async fn run(
         routers,
         load: Load::default(),
     });
-    let (mut signals, progress) = (StopSignals::catch()?, Progress::begin(console, "connecting"));
-    let together = Arc::new(Barrier::new(asked.clients as usize + usize::from(learner.is_some())));
-    let mut running = start(operation, asked.clients, &clients, &together);
-    let outcome = learner.map(|peer| {
-        let (changes, outcome) = learner::add_and_remove(clients.clone(), together, peer, asked.reach.clone());
+    let mut signals = StopSignals::catch()?;
+    let progress = Progress::begin(console, "connecting");
+    // The task that adds the learner waits at the barrier too, until all sessions are open.
+    let barrier = Arc::new(Barrier::new(
+        asked.clients as usize + usize::from(bench.learner.is_some()),
+    ));
+    let mut running = start_clients(bench.operation, asked.clients, &clients, &barrier);
+    let mut learner_outcome = None;
+    if let Some(peer) = bench.learner {
+        let (changes, outcome) = learner::add_and_remove(clients.clone(), barrier, peer, asked.reach.clone());
         running.spawn(changes);
-        outcome
-    });
+        learner_outcome = Some(outcome);
+    }
     let (measured, took) = clients.load.run(running, asked.lasting, &mut signals, &progress).await;
     drop(progress);
-    let report = report(operation, asked.clients, &measured, took);
+    let report = report(bench.operation, asked.clients, &measured, took);
+    // A failure to print is reported last, so that the routers are deleted even if the terminal is gone.
     let printed = console.data(&match asked.reach.output.output {
         Output::Json => json(&report),
         Output::Table => table(&report, console.style()),
     });
-    if delete {
+    if bench.deletes_routers {
         let _progress = Progress::begin(console, "deleting the registered routers");
         forget(&admin, &clients.routers, &mut signals).await?;
     }
-    // The routers are deleted even if the terminal is gone.
-    outcome.map_or(Ok(()), learner::Outcome::check)?;
+    if let Some(outcome) = learner_outcome {
+        outcome.check()?;
+    }
     printed?;
     let failed = report.operations == 0 && !report.failures.is_empty();
     Ok(if failed { ExitStatus::Failed } else { ExitStatus::Done })
 }
 
-fn start(operation: Operation, count: u32, clients: &Arc<Clients>, together: &Arc<Barrier>) -> JoinSet<()> {
-    let (mut running, began, seen) = (JoinSet::new(), Instant::now(), Arc::<FirstSeen>::default());
+fn start_clients(operation: Operation, count: u32, clients: &Arc<Clients>, together: &Arc<Barrier>) -> JoinSet<()> {
+    let mut running = JoinSet::new();
+    let began = Instant::now();
+    let seen = Arc::<FirstSeen>::default();
     for number in 0..count {
         let client = Arc::clone(clients);
         match operation {
             Operation::Register => running.spawn(client.write(None)),
             Operation::Read => running.spawn(client.read()),
             Operation::Failover => {
+                // The clients take turns, so that together they write once in each `WRITE_EVERY`.
                 let mut turns = interval_at(began + WRITE_EVERY * number, WRITE_EVERY * count);
                 turns.set_missed_tick_behavior(MissedTickBehavior::Skip);
                 running.spawn(client.write(Some(turns)))
@@ -124,7 +166,8 @@ fn start(operation: Operation, count: u32, clients: &Arc<Clients>, together: &Ar
 
 /// Deletes the registrations of this measurement, until one deletion fails or a signal arrives.
 async fn forget(admin: &AdminClient, routers: &Routers, signals: &mut StopSignals) -> Result<(), Failure> {
-    let (ids, prefix) = (routers.registered(), &routers.prefix);
+    let ids = routers.registered();
+    let prefix = &routers.prefix;
     let mut remaining = ids.len();
     let calls = stream::iter(ids).map(|id| {
         let mut admin = admin.clone();

@@ -91,10 +91,8 @@ pub fn verdict(report: &BenchReport) -> String {
         max_ms,
         ..
     } = report;
-    let (failures, gap_ms) = (
-        report.failures.values().sum::<u64>(),
-        report.longest_gap_ms.unwrap_or_default(),
-    );
+    let failures: u64 = report.failures.values().sum();
+    let gap_ms = report.longest_gap_ms.unwrap_or_default();
     let election_ms = TIMING.election_min_ms;
     let slow = *p50_ms > TYPICAL_WRITE_MS_MAX as f64 || *p99_ms > election_ms as f64;
     match report.operation {

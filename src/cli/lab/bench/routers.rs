@@ -22,7 +22,7 @@ use pilothouse_router::{Connector as _, TcpConnector};
 use pilothouse_tls::Security;
 use pilothouse_tls::authority::{Issuer, LeafSpec, Request, ValidityPeriod, make_request};
 
-/// Time after which a controller permits as many registrations of a router at once as at first.
+/// Time after which a controller permits a full burst of registrations of a router again.
 const REST: Duration = Duration::from_millis(REGISTRATIONS_PER_ROUTER.every_ms * REGISTRATIONS_PER_ROUTER.burst as u64);
 /// Lifetime of the certificates: longer than any measurement.
 const CERTIFIED: Duration = Duration::from_secs(2 * 60 * 60);
@@ -37,7 +37,7 @@ pub(super) struct Routers {
     security: Security,
     issuer: Option<Issuer>,
     created: AtomicUsize,
-    /// Routers for more writes, by the time from which they are permitted, and by number.
+    /// Routers that wait for more writes. The key is the time from which a router may write, and its number.
     idle: Mutex<BTreeMap<(Instant, usize), Router>>,
     /// Routers that sent a registration.
     registered: Mutex<Vec<RouterId>>,
@@ -69,19 +69,19 @@ impl Routers {
             }
         };
         let prefix = format!("bench-{:08x}-", rand::random::<u32>());
-        let (created, idle, registered) = Default::default();
         Ok(Self {
             prefix,
             endpoints,
             security,
             issuer,
-            created,
-            idle,
-            registered,
+            created: AtomicUsize::new(0),
+            idle: Mutex::default(),
+            registered: Mutex::default(),
         })
     }
 
-    /// Returns a router that may register, if possible a known one: each has to be deleted afterwards.
+    /// Returns a router that may register. It reuses an idle router if possible, because each router has to be deleted
+    /// afterwards.
     pub(super) fn take(&self) -> Result<Router, String> {
         if let Some(first) = self.idle.lock().first_entry()
             && first.key().0 <= Instant::now()
@@ -91,7 +91,8 @@ impl Routers {
         let number = self.created.fetch_add(1, Ordering::Relaxed);
         let id = RouterId::new(format!("{}{number}", self.prefix));
         let id = id.expect("it has few characters, which are all allowed");
-        let (boot_id, security) = (rand::random::<[u8; 16]>().to_vec(), self.security_of(&id)?);
+        let boot_id = rand::random::<[u8; 16]>().to_vec();
+        let security = self.security_of(&id)?;
         Ok(Router {
             number,
             id,
@@ -102,7 +103,8 @@ impl Routers {
         })
     }
 
-    /// Keeps a router for more writes. Each controller limits its rate, so it rests when it has used all of them.
+    /// Keeps a router for more writes. Each controller limits the rate of a router, so the router rests once it has
+    /// used every controller.
     pub(super) fn give_back(&self, mut router: Router) {
         router.turns += 1;
         let rests = router.sequence > 0 && router.turns.is_multiple_of(self.endpoints.len());
@@ -118,7 +120,7 @@ impl Routers {
             .channel)
     }
 
-    /// Returns the sequence number of a router's next registration, which has to be deleted later.
+    /// Returns the sequence number of a router's next registration, and notes that the router has to be deleted later.
     pub(super) fn next_sequence(&self, router: &mut Router) -> u64 {
         if router.sequence == 0 {
             self.registered.lock().push(router.id.clone());

@@ -88,7 +88,8 @@ impl Session {
         let ack = acknowledgement(update);
         self.held.version = ack.version;
         let before = std::mem::replace(&mut self.held.digest, update.digest.clone());
-        // Held back as real routers do. The next heartbeat notices a controller that reads nothing.
+        // The acknowledgement is held back, as by real routers. A failure to send is ignored, because the next
+        // heartbeat notices a controller that reads nothing.
         let outgoing = self.router.outgoing().clone();
         let delay = sleep(Duration::from_millis(update.ack_after_ms.min(ACK_AFTER_MS_MAX).into()));
         tokio::spawn(delay.map(move |()| outgoing.send(FromRouter::Ack(ack))));
@@ -113,8 +114,11 @@ pub(super) fn reason(status: &Status) -> String {
     if let Some(code) = reason_of(status) {
         return code.to_owned();
     }
-    let message = Some(status.message()).filter(|message| !message.is_empty());
-    let message = message.map_or_else(|| status.code().to_string(), str::to_owned);
+    let message = if status.message().is_empty() {
+        status.code().to_string()
+    } else {
+        status.message().to_owned()
+    };
     let cause = successors(status.source(), |&cause| cause.source())
         .last()
         .map(ToString::to_string);

@@ -73,8 +73,12 @@ async fn liar(asked: &LiarConformance, console: Console) -> Result<ExitStatus, F
         Failure::new(&why).hint("this must be the router address of one of the cluster's controllers")
     })?;
     console.data(&table(&report, console.style()))?;
-    let all = report.conforms() && report.count(Outcome::Skipped) == 0;
-    Ok(if all { ExitStatus::Done } else { ExitStatus::Failed })
+    let has_passed = report.conforms() && report.count(Outcome::Skipped) == 0;
+    Ok(if has_passed {
+        ExitStatus::Done
+    } else {
+        ExitStatus::Failed
+    })
 }
 
 async fn router(asked: &RouterConformance, console: Console) -> Result<ExitStatus, Failure> {
@@ -164,15 +168,15 @@ fn security(asked: &RouterConformance) -> Result<(Security, u64), Failure> {
 /// Reads the certificate of a controller from a directory, and the id in it.
 fn controller(dir: PathBuf) -> Result<(Security, u64), Failure> {
     let mut problems = Problems::default();
-    let meant = ControllerTlsFile {
+    let tls = ControllerTlsFile {
         dir: Some(dir),
         ..ControllerTlsFile::default()
     }
     .resolve(&mut problems);
-    let Some(meant) = meant else {
+    let Some(tls) = tls else {
         return Err(Failure::usage(problems.into_invalid()));
     };
-    let security = meant.open().map_err(Failure::of)?;
+    let security = tls.open().map_err(Failure::of)?;
     let role = security
         .store()
         .map(|store| store.current().leaf().principal.role.clone());

@@ -70,7 +70,8 @@ impl Children {
     }
 
     pub(crate) fn configure(layout: &Layout, unit: Unit, config: &str) -> anyhow::Result<()> {
-        let (folder, path) = (layout.folder_of(unit), layout.config_of(unit));
+        let folder = layout.folder_of(unit);
+        let path = layout.config_of(unit);
         std::fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;
         std::fs::write(&path, config).with_context(|| format!("write {}", path.display()))
     }
@@ -90,7 +91,7 @@ impl Children {
         let pid = pid.with_context(|| format!("{unit} ended at once"))?;
         let stdin = process.stdin.take();
         let stderr = process.stderr.take().context("the output is piped")?;
-        let log = tokio::spawn(keep(stderr, BoundedLog::open(layout.log_of(unit))?));
+        let log = tokio::spawn(copy_to_log(stderr, BoundedLog::open(layout.log_of(unit))?));
         let pid_file = layout.pid_file_of(unit);
         self.running.insert(
             unit,
@@ -153,8 +154,12 @@ impl Children {
 
     /// Children that ended unexpectedly since the last call, with their exit status. Their logs are complete.
     pub(crate) async fn ended(&mut self) -> Vec<(Unit, ExitStatus)> {
-        let gone = |(unit, running): (&Unit, &mut ChildProcess)| Some((*unit, running.process.try_wait().ok()??));
-        let ended: Vec<_> = self.running.iter_mut().filter_map(gone).collect();
+        let mut ended = Vec::new();
+        for (unit, running) in &mut self.running {
+            if let Ok(Some(status)) = running.process.try_wait() {
+                ended.push((*unit, status));
+            }
+        }
         for (unit, _) in &ended {
             if let Some(running) = self.running.get_mut(unit) {
                 // This takes longer only if a grandchild keeps the pipe open, and then the rest is not the child's
@@ -191,9 +196,9 @@ impl Children {
             .running
             .get_mut(&unit)
             .with_context(|| format!("{unit} is not running"))?;
-        let obeyed = obey(running).await;
+        let stopped_in_time = terminate(running).await;
         self.forget(unit);
-        obeyed
+        stopped_in_time
     }
 
     /// Stops all children, routers first, because they would otherwise try to reconnect. Returns those that had to be
@@ -206,11 +211,11 @@ impl Children {
                 .running
                 .iter_mut()
                 .filter(|(unit, _)| of_kind(unit))
-                .map(|(unit, running)| async move { (*unit, obey(running).await.unwrap_or(false)) });
+                .map(|(unit, running)| async move { (*unit, terminate(running).await.unwrap_or(false)) });
             let stopped = futures::future::join_all(stops).await;
-            for (unit, obeyed) in stopped {
+            for (unit, stopped_in_time) in stopped {
                 self.forget(unit);
-                if !obeyed {
+                if !stopped_in_time {
                     killed.push(unit);
                 }
             }
@@ -236,7 +241,8 @@ impl Children {
     }
 }
 
-async fn obey(running: &mut ChildProcess) -> anyhow::Result<bool> {
+/// Sends SIGTERM, and SIGKILL after the deadline. Returns false if the child had to be killed.
+async fn terminate(running: &mut ChildProcess) -> anyhow::Result<bool> {
     // SIGCONT lets a paused process (SIGSTOP) handle SIGTERM. Both fail only if the process has ended.
     for signal in [Signal::SIGTERM, Signal::SIGCONT] {
         let _ = kill(running.pid, signal);
@@ -250,7 +256,7 @@ async fn obey(running: &mut ChildProcess) -> anyhow::Result<bool> {
 }
 
 /// Copies the output of a child to its log until the output ends.
-async fn keep(mut output: ChildStderr, mut log: BoundedLog) {
+async fn copy_to_log(mut output: ChildStderr, mut log: BoundedLog) {
     let mut buffer = vec![0; READ_BYTES];
     while let Ok(length @ 1..) = output.read(&mut buffer).await {
         // If the log cannot be written, keep reading and drop the output, because a full pipe would block the child.
@@ -328,7 +334,7 @@ mod tests {
         });
         ready.await.unwrap();
         let running = children.running.get_mut(&UNIT).unwrap();
-        assert!(obey(running).await.unwrap());
+        assert!(terminate(running).await.unwrap());
         (&mut running.log).await.unwrap();
         // 124 means that `cat` was still waiting for input at its timeout.
         assert!(log().ends_with("124\n"), "{}", log());

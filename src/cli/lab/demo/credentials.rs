@@ -66,7 +66,7 @@ pub(crate) fn of_router(layout: &Layout, id: &str) -> anyhow::Result<Security> {
     security(layout, RoleKind::Router, &dir)
 }
 
-/// Where [`of_router`] keeps them.
+/// The folder in which [`of_router`] keeps the credentials of a router.
 pub(crate) fn folder_of_router(layout: &Layout, id: &str) -> PathBuf {
     layout
         .authority()
@@ -85,32 +85,31 @@ fn issue(layout: &Layout, kind: RoleKind, id: &str, dir: &Path) -> anyhow::Resul
         return Ok(());
     }
     let role = Role::new(kind, id).with_context(|| format!("use {kind}/{id} as an identity"))?;
-    let (dns, ips) = match kind {
-        RoleKind::Controller => (vec!["localhost".to_owned()], vec![IpAddr::from(Ipv4Addr::LOCALHOST)]),
-        RoleKind::Router | RoleKind::Admin => (Vec::new(), Vec::new()),
-    };
-    let made = || {
-        let folder = layout.authority();
-        let authority = AuthorityDir(&folder);
-        let issuer = authority.issuer(kind)?;
-        let principal = Principal {
-            domain: issuer.trust_domain().clone(),
-            role,
-        };
-        let signed = IssuedCertificate::with_new_key(
-            &issuer,
-            &LeafSpec {
-                principal,
-                dns,
-                ips,
-                valid: lasting(),
-            },
-        )?;
-        authority.fill(dir, kind, kind == RoleKind::Controller, &signed)
-    };
-    made()
+    issue_to(layout, role, dir)
         .map_err(Failure::into_error)
         .with_context(|| format!("issue the certificate of {kind} {id}"))
+}
+
+fn issue_to(layout: &Layout, role: Role, dir: &Path) -> Result<(), Failure> {
+    let kind = role.kind();
+    let folder = layout.authority();
+    let authority = AuthorityDir(&folder);
+    let issuer = authority.issuer(kind)?;
+    let mut leaf = LeafSpec {
+        principal: Principal {
+            domain: issuer.trust_domain().clone(),
+            role,
+        },
+        dns: Vec::new(),
+        ips: Vec::new(),
+        valid: lasting(),
+    };
+    if kind == RoleKind::Controller {
+        leaf.dns.push("localhost".to_owned());
+        leaf.ips.push(IpAddr::from(Ipv4Addr::LOCALHOST));
+    }
+    let signed = IssuedCertificate::with_new_key(&issuer, &leaf)?;
+    authority.fill(dir, kind, kind == RoleKind::Controller, &signed)
 }
 
 /// All certificates are valid as long as their issuers, so that an old folder still works.
@@ -122,8 +121,9 @@ fn security(layout: &Layout, kind: RoleKind, dir: &Path) -> anyhow::Result<Secur
     if !layout.secure {
         return Ok(Security::default());
     }
-    let (dir, mut problems) = (Some(dir.to_owned()), Problems::default());
-    let meant = match kind {
+    let dir = Some(dir.to_owned());
+    let mut problems = Problems::default();
+    let tls = match kind {
         RoleKind::Controller => ControllerTlsFile {
             dir,
             ..ControllerTlsFile::default()
@@ -135,8 +135,8 @@ fn security(layout: &Layout, kind: RoleKind, dir: &Path) -> anyhow::Result<Secur
         }
         .resolve(kind, &mut problems),
     };
-    let meant = meant.with_context(|| problems.into_invalid().to_string())?;
-    Ok(meant.open()?)
+    let tls = tls.with_context(|| problems.into_invalid().to_string())?;
+    Ok(tls.open()?)
 }
 
 #[cfg(test)]

@@ -58,7 +58,7 @@ impl Home {
     /// Opens or creates the folder, locks it, and chooses the ports.
     pub(crate) fn settle(request: &HomeRequest) -> anyhow::Result<Self> {
         match &request.folder {
-            Some(folder) => Self::in_folder(request, given(folder)?, false),
+            Some(folder) => Self::in_folder(request, open_given_folder(folder)?, false),
             None => {
                 let folder = temporary()?;
                 Self::in_folder(request, folder.clone(), true).inspect_err(|_| {
@@ -71,7 +71,7 @@ impl Home {
 
     fn in_folder(request: &HomeRequest, folder: PathBuf, temporary: bool) -> anyhow::Result<Self> {
         let lock = lock(&folder)?;
-        let record = remembered(&folder)?;
+        let record = read_record(&folder)?;
         if request.fresh && record.is_some() {
             bail!(
                 "{} is not empty, but this needs a new cluster: give a new folder",
@@ -88,7 +88,7 @@ impl Home {
         if let Some(taken) = home.layout.all_ports().into_iter().find(|port| !is_free(*port)) {
             bail!("port {taken} is in use: stop the process that uses it, or give another --base-port");
         }
-        home.remember()?;
+        home.write_record()?;
         Ok(home)
     }
 
@@ -108,7 +108,7 @@ impl Home {
         gone.with_context(|| format!("clean up {}", folder.display()))
     }
 
-    fn remember(&self) -> anyhow::Result<()> {
+    fn write_record(&self) -> anyhow::Result<()> {
         let Layout {
             base_port,
             controllers,
@@ -129,7 +129,7 @@ impl Home {
 
 /// The layout of the interactive demo that another process runs in this folder.
 pub(super) fn layout_of_running(folder: PathBuf) -> anyhow::Result<Layout> {
-    let Some(record) = remembered(&folder)?.filter(|_| folder.join(LOCK).exists()) else {
+    let Some(record) = read_record(&folder)?.filter(|_| folder.join(LOCK).exists()) else {
         bail!(
             "no demo runs in {}: start it with this folder as its --data-dir",
             folder.display()
@@ -163,7 +163,8 @@ fn laid_out(request: &HomeRequest, folder: PathBuf, base_port: u16) -> Layout {
     }
 }
 
-fn given(folder: &Path) -> anyhow::Result<PathBuf> {
+/// Creates the folder that the user has named, and fails if it contains files that are not a demo's.
+fn open_given_folder(folder: &Path) -> anyhow::Result<PathBuf> {
     std::fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
     let folder = folder
         .canonicalize()
@@ -173,26 +174,9 @@ fn given(folder: &Path) -> anyhow::Result<PathBuf> {
         "{} is not a UTF-8 path: give another --data-dir",
         folder.display()
     );
-    let ours = |name: &str| {
-        let child = name
-            .strip_prefix("controller-")
-            .or_else(|| name.strip_prefix("router-"));
-        let known = [
-            RECORD,
-            LOCK,
-            names::AUTHORITY,
-            names::UNFINISHED_AUTHORITY,
-            names::ADMIN,
-            names::UNGUARDED,
-            names::BACKUPS,
-            names::TRIALS,
-            names::PORTS,
-        ];
-        known.contains(&name) || child.is_some_and(|number| number.parse::<u16>().is_ok())
-    };
     for entry in std::fs::read_dir(&folder).with_context(|| format!("read {}", folder.display()))? {
         let name = entry?.file_name();
-        if !ours(&name.to_string_lossy()) {
+        if !belongs_to_a_demo(&name.to_string_lossy()) {
             bail!(
                 "{} contains {:?}, which is not part of a demo: give an empty folder",
                 folder.display(),
@@ -201,6 +185,24 @@ fn given(folder: &Path) -> anyhow::Result<PathBuf> {
         }
     }
     Ok(folder)
+}
+
+fn belongs_to_a_demo(name: &str) -> bool {
+    let known = [
+        RECORD,
+        LOCK,
+        names::AUTHORITY,
+        names::UNFINISHED_AUTHORITY,
+        names::ADMIN,
+        names::UNGUARDED,
+        names::BACKUPS,
+        names::TRIALS,
+        names::PORTS,
+    ];
+    let child = name
+        .strip_prefix("controller-")
+        .or_else(|| name.strip_prefix("router-"));
+    known.contains(&name) || child.is_some_and(|number| number.parse::<u16>().is_ok())
 }
 
 fn temporary() -> anyhow::Result<PathBuf> {
@@ -229,7 +231,7 @@ fn lock(folder: &Path) -> anyhow::Result<File> {
     }
 }
 
-fn remembered(folder: &Path) -> anyhow::Result<Option<Record>> {
+fn read_record(folder: &Path) -> anyhow::Result<Option<Record>> {
     let path = folder.join(RECORD);
     match std::fs::read_to_string(&path) {
         Ok(text) => serde_json::from_str(&text)
@@ -281,7 +283,8 @@ fn free_base_port(request: &HomeRequest) -> anyhow::Result<u16> {
     bail!("found no free ports in {BASE_PORT_ATTEMPTS_MAX} attempts: give some with --base-port")
 }
 
-/// Binds without listening: a child that starts meanwhile inherits the socket for a moment, and would keep the port.
+/// Whether a port can be bound. It does not listen there, because a child that starts meanwhile inherits the socket for
+/// a moment, and would keep the port.
 fn is_free(port: u16) -> bool {
     let bind = |socket: TcpSocket| {
         socket.set_reuseaddr(true)?;

@@ -93,7 +93,9 @@ async fn offer_empty_lists(claim: Claim, mut events: mpsc::Receiver<Event>, answ
                 // Only the first answers matter.
                 let _ = answered.try_send(answer);
             }
-            Event::Ended { session, .. } => _ = open.remove(&session),
+            Event::Ended { session, .. } => {
+                open.remove(&session);
+            }
         }
     }
 }

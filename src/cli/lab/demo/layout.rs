@@ -145,12 +145,13 @@ impl Layout {
                 let ca = self
                     .tls_of(unit)
                     .join(pilothouse_tls::config::file_names::CA_CONTROLLERS);
-                let check = match self.secure {
-                    true => format!(
+                let check = if self.secure {
+                    format!(
                         "url = \"https://{{address}}/readyz\", ca = {}",
                         quoted(ca.to_string_lossy())
-                    ),
-                    false => "url = \"http://{address}/readyz\"".to_owned(),
+                    )
+                } else {
+                    "url = \"http://{address}/readyz\"".to_owned()
                 };
                 let port = self.ports(number).http;
                 format!("\n[services]\nweb = [\"127.0.0.1:{port}\"]\n\n[checks]\nweb = {{ {check} }}\n")
@@ -250,11 +251,12 @@ impl Layout {
         let membership = match entry {
             Entry::Joins => "join = true\n".to_owned(),
             Entry::Founds => {
-                let member = |n: u16| {
-                    let (name, peer) = (Unit::Controller(n), self.endpoint(self.ports(n).peer));
-                    format!("    {{ id = {n}, name = \"{name}\", peer = \"{peer}\" }},\n")
-                };
-                let members: String = self.founders().map(member).collect();
+                let mut members = String::new();
+                for id in self.founders() {
+                    let name = Unit::Controller(id);
+                    let peer = self.endpoint(self.ports(id).peer);
+                    members += &format!("    {{ id = {id}, name = \"{name}\", peer = \"{peer}\" }},\n");
+                }
                 format!("id = {number}\ninitial_members = [\n{members}]\n")
             }
         };

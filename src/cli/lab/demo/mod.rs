@@ -248,7 +248,8 @@ async fn narrate_events(demo: &mut RunningDemo) -> anyhow::Result<()> {
                 for sentence in narrate::sentences(&seen, &now) {
                     demo.println(&sentence)?;
                 }
-                (seen, answered) = (now, true);
+                seen = now;
+                answered = true;
             }
             // Before the first response, the cluster is still starting.
             Err(error) if answered && seen != ClusterView::default() => {
@@ -308,9 +309,10 @@ async fn end(demo: &mut RunningDemo, home: &Home, signals: &mut StopSignals) {
     } else {
         format!("killed: {}", names.join(", "))
     };
-    let rest = match home.is_temporary() {
-        true => "their folder was deleted".to_owned(),
-        false => format!("their folder is kept: {}", demo.layout.folder.display()),
+    let rest = if home.is_temporary() {
+        "their folder was deleted".to_owned()
+    } else {
+        format!("their folder is kept: {}", demo.layout.folder.display())
     };
     let _ = demo.println(&format!("{how}; {rest}"));
 }

@@ -62,7 +62,8 @@ async fn routers(client: &mut AdminClient) -> anyhow::Result<Vec<RouterStatus>> 
 }
 
 pub(crate) async fn router(layout: &Layout, number: u16) -> anyhow::Result<RouterSelf> {
-    let (port, path) = (layout.router_http(number), "/api/v1/status");
+    let port = layout.router_http(number);
+    let path = "/api/v1/status";
     let answer = tokio::time::timeout(ANSWER_DEADLINE, get(port, path)).await;
     let (status, body) =
         answer.with_context(|| format!("no response from port {port} within {ANSWER_DEADLINE:?}"))??;
@@ -73,11 +74,12 @@ pub(crate) async fn router(layout: &Layout, number: u16) -> anyhow::Result<Route
 /// Fails unless router 1 has this verdict on the HTTP port of a controller.
 pub(crate) async fn verdict(layout: &Layout, number: u16, wanted: &str) -> anyhow::Result<()> {
     let answer = tokio::time::timeout(ANSWER_DEADLINE, get(layout.router_http(1), "/api/v1/controllers")).await;
-    let all: serde_json::Value = serde_json::from_str(&answer.context("router-1 does not respond")??.1)?;
+    let (_, body) = answer.context("router-1 does not respond")??;
+    let view: serde_json::Value = serde_json::from_str(&body)?;
     let address = layout.endpoint(layout.ports(number).http).authority();
-    let mut listed = all["services"]["web"].as_array().into_iter().flatten();
-    let is_so = listed.any(|one| one["address"] == address && one["verdict"] == wanted);
-    anyhow::ensure!(is_so, "{address} is not {wanted} for router-1");
+    let mut servers = view["services"]["web"].as_array().into_iter().flatten();
+    let has_verdict = servers.any(|server| server["address"] == address && server["verdict"] == wanted);
+    anyhow::ensure!(has_verdict, "{address} is not {wanted} for router-1");
     Ok(())
 }
 

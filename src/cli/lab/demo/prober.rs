@@ -40,27 +40,32 @@ pub(crate) struct Prober {
 impl Prober {
     /// Starts a probe for each of these controllers.
     pub(crate) fn of(layout: &Layout, controllers: impl IntoIterator<Item = u16>) -> anyhow::Result<Self> {
-        let ports = (1..).zip(controllers).map(|(probe, number)| {
-            // A router can only register itself, so each one needs its own certificate.
-            let routers = Self::ids(probe).map(|id| credentials::of_router(layout, &id).map(|security| (id, security)));
-            Ok((
-                layout.endpoint(layout.ports(number).router),
-                routers.collect::<anyhow::Result<_>>()?,
-            ))
-        });
-        Ok(Self::start(ports.collect::<anyhow::Result<_>>()?))
+        // All certificates are issued first, so that this takes no time from the measurement.
+        let mut targets = Vec::new();
+        for (probe, number) in (1..).zip(controllers) {
+            let endpoint = layout.endpoint(layout.ports(number).router);
+            let mut routers = Vec::new();
+            for id in Self::ids(probe) {
+                // A router can only register itself, so each router needs its own certificate.
+                let security = credentials::of_router(layout, &id)?;
+                routers.push((id, security));
+            }
+            targets.push((endpoint, routers));
+        }
+        Ok(Self::start(targets))
     }
 
     /// Starts a probe for each router port, with its own routers and their credentials.
-    fn start(ports: Vec<(Endpoint, Vec<(String, Security)>)>) -> Self {
-        let (acks_ms, began) = (Arc::default(), Instant::now());
-        let probe = |(endpoint, routers): (Endpoint, Vec<(String, Security)>)| {
-            let routers = routers
+    fn start(targets: Vec<(Endpoint, Vec<(String, Security)>)>) -> Self {
+        let acks_ms = Arc::default();
+        let began = Instant::now();
+        let mut probes = Vec::new();
+        for (endpoint, routers) in targets {
+            let channels = routers
                 .into_iter()
                 .map(|(id, security)| (id, channel(endpoint.clone(), security)));
-            tokio::spawn(probe(routers.collect(), Arc::clone(&acks_ms), began))
-        };
-        let probes = ports.into_iter().map(probe).collect();
+            probes.push(tokio::spawn(probe(channels.collect(), Arc::clone(&acks_ms), began)));
+        }
         Self { acks_ms, began, probes }
     }
 
@@ -113,7 +118,8 @@ pub(crate) fn channel(to: Endpoint, security: Security) -> Channel {
         .expect("an endpoint is a URI")
         .timeout(PROBE_DEADLINE)
         .connect_with_connector_lazy(tower::service_fn(move |_| {
-            let (to, security) = (to.clone(), security.clone());
+            let to = to.clone();
+            let security = security.clone();
             async move { security.dial(&to).await.map(|dialed| TokioIo::new(dialed.stream)) }
         }))
 }
@@ -124,7 +130,8 @@ async fn probe(routers: Vec<(String, Channel)>, acks_ms: Arc<Mutex<Vec<u64>>>, b
     let mut ticks = interval(PROBE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for turn in 0.. {
-        let ((router_id, channel), sequence) = (&routers[turn % routers.len()], turn / routers.len() + 1);
+        let (router_id, channel) = &routers[turn % routers.len()];
+        let sequence = turn / routers.len() + 1;
         // Repeat the same registration until it is acknowledged. It is idempotent.
         while register(channel.clone(), router_id, &boot_id, sequence as u64)
             .await

@@ -9,6 +9,7 @@ use anyhow::Context as _;
 
 use super::children::Children;
 use super::credentials;
+use super::layout::names;
 use super::layout::{Entry, Layout, RouterChoice, Unit};
 use super::observe;
 use super::summary::wrap;
@@ -42,12 +43,11 @@ pub(crate) struct RunningDemo {
 impl RunningDemo {
     /// Creates a demo without processes.
     pub(crate) fn new(layout: Layout, children: Children) -> Self {
-        let (asked, security) = (BTreeSet::new(), Security::default());
         Self {
             layout,
             children,
-            asked,
-            security,
+            asked: BTreeSet::new(),
+            security: Security::default(),
             has_service: false,
             client: None,
             began: Instant::now(),
@@ -58,10 +58,9 @@ impl RunningDemo {
     pub(crate) async fn open(&mut self, choice: &RouterChoice) -> anyhow::Result<()> {
         self.security = credentials::prepare(&self.layout)?;
         // Issue all certificates before the first start, because the controllers wait for each other.
-        self.layout
-            .units()
-            .into_iter()
-            .try_for_each(|unit| credentials::of_unit(&self.layout, unit))?;
+        for unit in self.layout.units() {
+            credentials::of_unit(&self.layout, unit)?;
+        }
         self.write_client_config(self.layout.founders())?;
         for number in self.layout.founders() {
             self.start_controller(number, Entry::Founds)?;
@@ -101,11 +100,9 @@ impl RunningDemo {
     /// Writes the client configuration for `pilothouse --config`.
     pub(crate) fn write_client_config(&self, controllers: impl IntoIterator<Item = u16>) -> anyhow::Result<()> {
         let path = self.layout.client_config_path();
-        let written = || {
-            path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-            std::fs::write(&path, self.layout.client_config(controllers))
-        };
-        written().with_context(|| format!("write {}", path.display()))
+        let written = std::fs::create_dir_all(self.layout.folder.join(names::ADMIN))
+            .and_then(|()| std::fs::write(&path, self.layout.client_config(controllers)));
+        written.with_context(|| format!("write {}", path.display()))
     }
 
     pub(crate) fn start_controller(&mut self, number: u16, entry: Entry) -> anyhow::Result<()> {
@@ -126,7 +123,9 @@ impl RunningDemo {
     }
 
     fn configure(&self, unit: Unit, mut config: String) -> anyhow::Result<()> {
-        config.extend(self.has_service.then(|| self.layout.service_table(unit)));
+        if self.has_service {
+            config += &self.layout.service_table(unit);
+        }
         Children::configure(&self.layout, unit, &config)
     }
 
@@ -198,12 +197,14 @@ impl RunningDemo {
     fn exit_report(&self, unit: Unit, status: ExitStatus) -> String {
         let log = std::fs::read_to_string(self.layout.log_of(unit)).unwrap_or_default();
         let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
-        let last = lines[lines.len().saturating_sub(LAST_LINES)..].iter();
+        let mut report = format!("{unit} ended ({status})");
         // A killed process logs no reason.
-        let last = last.filter(|_| status.code().is_some()).map(|line| format!("| {line}"));
-        let first = format!("{unit} ended ({status})");
-        let lines: Vec<String> = std::iter::once(first).chain(last).collect();
-        lines.join("\n")
+        if status.code().is_some() {
+            for line in &lines[lines.len().saturating_sub(LAST_LINES)..] {
+                report += &format!("\n| {line}");
+            }
+        }
+        report
     }
 
     pub(crate) fn since_start(&self, at: Instant) -> Duration {

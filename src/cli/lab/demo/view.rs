@@ -35,14 +35,19 @@ pub(crate) struct MemberView {
     pub(crate) version: String,
 }
 
+impl MemberView {
+    fn of(member: MemberStatus) -> Self {
+        Self {
+            name: member.name,
+            voter: member.role == "voter",
+            up: member.state == "up",
+            version: member.software_version,
+        }
+    }
+}
+
 impl ClusterView {
     pub(crate) fn new(status: StatusResponse, routers: Vec<RouterStatus>) -> Self {
-        let member = |m: MemberStatus| MemberView {
-            name: m.name,
-            voter: m.role == "voter",
-            up: m.state == "up",
-            version: m.software_version,
-        };
         Self {
             leader: Some(status.leader).filter(|id| *id != 0),
             list: (status.list_index != 0).then(|| format!("{}.{}", status.epoch, status.list_index)),
@@ -50,10 +55,14 @@ impl ClusterView {
             unknown: status
                 .members
                 .iter()
-                .filter(|m| m.state == "unknown")
-                .map(|m| m.id)
+                .filter(|member| member.state == "unknown")
+                .map(|member| member.id)
                 .collect(),
-            members: status.members.into_iter().map(|m| (m.id, member(m))).collect(),
+            members: status
+                .members
+                .into_iter()
+                .map(|member| (member.id, MemberView::of(member)))
+                .collect(),
             joint: status.voter_sets.len() > 1,
             routers: routers.into_iter().map(|router| (router.id.clone(), router)).collect(),
         }

@@ -35,7 +35,7 @@ pub(super) type Histories = BTreeMap<String, History>;
 
 impl History {
     fn record(&mut self, at_ms: u64, held: Option<HeldSelf>) {
-        self.pass(at_ms);
+        self.update_silence(at_ms);
         self.answered_ms = at_ms;
         let changed = self.lists.last().is_none_or(|(_, last)| *last != held);
         if changed && self.lists.len() < CHANGES_MAX {
@@ -50,7 +50,7 @@ impl History {
     }
 
     /// Updates the longest time without a response.
-    fn pass(&mut self, now_ms: u64) {
+    fn update_silence(&mut self, now_ms: u64) {
         self.silent_ms = self.silent_ms.max(now_ms.saturating_sub(self.answered_ms));
     }
 }
@@ -66,15 +66,20 @@ pub(super) struct ListWatcher {
 impl ListWatcher {
     /// Starts to poll all routers of a layout. Times are relative to `began`.
     pub(super) fn of(layout: &Layout, began: Instant) -> Self {
-        let new = || History {
-            answered_ms: millis(began.elapsed()),
-            ..History::default()
-        };
-        let names = (1..=layout.routers).map(|number| Unit::Router(number).to_string());
-        let histories = Arc::new(Mutex::new(names.map(|name| (name, new())).collect()));
-        let watch = |number| tokio::spawn(watch(layout.clone(), number, began, Arc::clone(&histories)));
+        let mut histories = Histories::new();
+        for number in 1..=layout.routers {
+            let history = History {
+                answered_ms: millis(began.elapsed()),
+                ..History::default()
+            };
+            histories.insert(Unit::Router(number).to_string(), history);
+        }
+        let histories = Arc::new(Mutex::new(histories));
+        let tasks = (1..=layout.routers)
+            .map(|number| tokio::spawn(watch(layout.clone(), number, began, Arc::clone(&histories))))
+            .collect();
         Self {
-            tasks: (1..=layout.routers).map(watch).collect(),
+            tasks,
             began,
             histories,
         }
@@ -95,9 +100,9 @@ impl ListWatcher {
 
     pub(super) fn histories(&self) -> Histories {
         let mut histories = self.histories.lock().clone();
-        histories
-            .values_mut()
-            .for_each(|history| history.pass(millis(self.began.elapsed())));
+        for history in histories.values_mut() {
+            history.update_silence(millis(self.began.elapsed()));
+        }
         histories
     }
 }
@@ -212,7 +217,7 @@ mod tests {
             [10, 100, 110]
         );
         assert_eq!(history.silent_ms, 80);
-        history.pass(300);
+        history.update_silence(300);
         assert_eq!(history.silent_ms, 190);
     }
 }

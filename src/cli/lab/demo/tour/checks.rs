@@ -29,8 +29,8 @@ pub(crate) fn formed(view: &ClusterView, controllers: usize) -> anyhow::Result<S
     let silent: Vec<&str> = view
         .members
         .values()
-        .filter(|m| !m.up)
-        .map(|m| m.name.as_str())
+        .filter(|member| !member.up)
+        .map(|member| member.name.as_str())
         .collect();
     ensure!(silent.is_empty(), "{} do not respond", silent.join(", "));
     ensure!(!view.joint, "a change is in progress");
@@ -87,7 +87,8 @@ pub(crate) fn failed_over(killed: u64, view: &ClusterView, acks_ms: &[u64], ende
         gap <= WRITE_GAP_MAX,
         "no registration was acknowledged for {gap:?}, the limit is {WRITE_GAP_MAX:?}"
     );
-    let (was, is) = (view.name(killed), view.name(leader));
+    let was = view.name(killed);
+    let is = view.name(leader);
     let count = acks_ms.len();
     Ok(format!(
         "{was} was killed, {is} leads; the longest gap between {count} writes was {} ms",
@@ -97,9 +98,11 @@ pub(crate) fn failed_over(killed: u64, view: &ClusterView, acks_ms: &[u64], ende
 
 /// The longest time without an acknowledgement, including the time until the end of the measurement.
 pub(crate) fn longest_gap(acks_ms: &[u64], ended_ms: u64) -> Option<Duration> {
+    if acks_ms.is_empty() {
+        return None;
+    }
     let mut times = acks_ms.to_vec();
     times.sort_unstable();
-    times.first()?;
     times.push(ended_ms);
     times
         .windows(2)

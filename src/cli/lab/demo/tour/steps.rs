@@ -69,12 +69,15 @@ async fn register(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     until(async || tour.agreed().await).await
 }
 
-/// Pauses a follower, whose HTTP port is an address of the service. Without a check, it would get its share.
+/// Pauses a follower, whose HTTP port is a server of the service, and checks that requests avoid it. Without a health
+/// check, it would get its share of them.
 async fn avoid_unready(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     let leader = tour.cluster().await?.leader;
     let follower = tour.members.iter().find(|(_, id)| Some(**id) != leader);
     let number = *follower.context("there is no follower")?.0;
-    let (unit, demo, requests) = (Unit::Controller(number), &*tour.demo, 2 * tour.members.len());
+    let unit = Unit::Controller(number);
+    let demo = &*tour.demo;
+    let requests = 2 * tour.members.len();
     until(async || observe::verdict(&demo.layout, number, "passing").await).await?;
     demo.children.pause(unit, true)?;
     until(async || observe::verdict(&demo.layout, number, "failing").await).await?;
@@ -131,7 +134,7 @@ async fn fail_over(tour: &mut Tour<'_>) -> anyhow::Result<String> {
 async fn join(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     let number = tour.demo.layout.controllers + 1;
     let id = tour.add(number).await?;
-    seen(tour, |view| checks::member(view, id, false)).await
+    until_change_has_spread(tour, |view| checks::member(view, id, false)).await
 }
 
 /// Promotes the learner to a voter.
@@ -139,7 +142,7 @@ async fn promote(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     let number = tour.demo.layout.controllers + 1;
     let id = *tour.members.get(&number).context("no controller joined")?;
     tour.give_vote(id).await?;
-    seen(tour, |view| checks::member(view, id, true)).await
+    until_change_has_spread(tour, |view| checks::member(view, id, true)).await
 }
 
 /// Removes one of the first controllers that is not the leader.
@@ -151,13 +154,17 @@ async fn remove(tour: &mut Tour<'_>) -> anyhow::Result<String> {
         .iter()
         .find(|(number, id)| **number <= founders && Some(**id) != leader);
     let leaving = *leaving.context("there is no follower to remove")?.0;
-    let (name, id) = (Unit::Controller(leaving).to_string(), tour.take_out(leaving).await?);
+    let name = Unit::Controller(leaving).to_string();
+    let id = tour.take_out(leaving).await?;
     let voters = tour.members.len();
-    seen(tour, |view| checks::removed(view, &name, id, voters)).await
+    until_change_has_spread(tour, |view| checks::removed(view, &name, id, voters)).await
 }
 
 /// Waits until the change is visible and all routers have acknowledged the new list.
-async fn seen(tour: &mut Tour<'_>, check: impl Fn(&ClusterView) -> anyhow::Result<String>) -> anyhow::Result<String> {
+async fn until_change_has_spread(
+    tour: &mut Tour<'_>,
+    check: impl Fn(&ClusterView) -> anyhow::Result<String>,
+) -> anyhow::Result<String> {
     until(async || {
         let view = tour.cluster().await?;
         let changed = check(&view)?;
@@ -187,7 +194,8 @@ async fn corrupt_file(tour: &mut Tour<'_>) -> anyhow::Result<String> {
 async fn restart_after(tour: &mut Tour<'_>, damage: impl FnOnce(Vec<u8>) -> Vec<u8>) -> anyhow::Result<String> {
     let unit = Unit::Router(VICTIM);
     tour.stop_router(VICTIM).await?;
-    let (folder, log) = (tour.demo.layout.data_of(unit), tour.demo.layout.log_of(unit));
+    let folder = tour.demo.layout.data_of(unit);
+    let log = tour.demo.layout.log_of(unit);
     let before = set_aside(&folder)?;
     let log_began = std::fs::metadata(&log)
         .with_context(|| format!("read the size of {}", log.display()))?
@@ -219,14 +227,12 @@ async fn restart_after(tour: &mut Tour<'_>, damage: impl FnOnce(Vec<u8>) -> Vec<
 fn set_aside(folder: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     let entries = std::fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let rejected = names.filter(|name| name.contains(".rejected-"));
-    let read = |name: String| {
-        Ok((
-            name.clone(),
-            std::fs::read(folder.join(&name)).with_context(|| format!("read {name}"))?,
-        ))
-    };
-    rejected.map(read).collect()
+    let mut files = BTreeMap::new();
+    for name in names.filter(|name| name.contains(".rejected-")) {
+        let content = std::fs::read(folder.join(&name)).with_context(|| format!("read {name}"))?;
+        files.insert(name, content);
+    }
+    Ok(files)
 }
 
 /// The part of a log after `offset`, or the whole log if it was rotated.

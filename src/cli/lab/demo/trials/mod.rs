@@ -124,7 +124,8 @@ echo "$1 is enrolled: $PWD/$1/router.toml"
     )
 }
 
-/// The field `list` is an encoded message, which grpcurl shows as Base64. The script picks the names and addresses out.
+/// The script `./watch`. The field `list` is an encoded message, which grpcurl shows as Base64, so the script picks the
+/// names and addresses out of it.
 fn watch(layout: &Layout) -> String {
     let connect = find_controller(layout);
     let flags = security_flags(layout);

@@ -16,7 +16,7 @@ use pilothouse_proto::router::{RegisterRequest, RegisterResponse};
 pub(super) const PURPOSE: &str = "Registers a router over gRPC, and prints the same call for grpcurl.";
 const METHOD: &str = "pilothouse.router.v1.RouterControl/Register";
 
-/// Only the answer goes to stdout, so that a program can read it as JSON.
+/// Makes the call, and prints it. Only the answer goes to stdout, so that a program can read it as JSON.
 pub(super) async fn run(layout: &Layout, console: Console) -> Result<(), Failure> {
     let request = RegisterRequest {
         router_id: MANUAL_ROUTER.to_owned(),

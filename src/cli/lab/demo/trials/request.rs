@@ -33,7 +33,8 @@ pub(super) async fn run(layout: &Layout, console: Console) -> Result<(), Failure
     Ok(())
 }
 
-/// A server names itself in its certificate. Without TLS, only the router's counters tell which server it chose.
+/// Sends one request, and describes who answered. A server names itself in its certificate. Without TLS, only the
+/// router's counters tell which server it chose.
 async fn request(layout: &Layout, security: &Security) -> anyhow::Result<String> {
     let before = observe::router_metrics(layout, 1).await?;
     let answer = observe::through_router(layout, security).await?;

@@ -95,9 +95,9 @@ impl Scenario<'_> {
 
     /// Waits until the cluster has this number of voters and all routers hold its list.
     async fn until_settled(&mut self, voters: u16) -> anyhow::Result<(ClusterView, Routers)> {
-        let seen = settled(self.demo, voters).await?;
-        self.report(&checks::agreed(&seen.0, &seen.1)?)?;
-        Ok(seen)
+        let (view, routers) = settled(self.demo, voters).await?;
+        self.report(&checks::agreed(&view, &routers)?)?;
+        Ok((view, routers))
     }
 
     /// Kills controllers and deletes their files.
@@ -157,7 +157,8 @@ impl Scenario<'_> {
 
     /// Creates the certificate and configuration of a new controller. It saves automatic backups.
     fn prepare(&self, number: u16) -> anyhow::Result<()> {
-        let (layout, unit) = (&self.demo.layout, Unit::Controller(number));
+        let layout = &self.demo.layout;
+        let unit = Unit::Controller(number);
         credentials::of_unit(layout, unit)?;
         let backups = layout.backups();
         std::fs::create_dir_all(&backups).with_context(|| format!("create {}", backups.display()))?;

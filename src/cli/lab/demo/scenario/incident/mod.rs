@@ -1,11 +1,10 @@
-//! The incident: our router and a router without safety checks go through the same four steps in the same cluster.
+//! The scenario `incident`: two routers get an empty controller list. One is ours, and the other lacks safety checks.
+//! Both go through the same four steps in the same cluster. In names, "theirs" is that other router.
 //!
-//! ```text
-//! unguarded ── the other router     verdict ── checks of the result (pure)     columns ── output format (pure)
-//! ```
+//! Our controllers cannot send an empty list, so an imposter sends it. The imposter uses the port and the certificate
+//! of a stopped controller, as if that controller had been upgraded to a defective version.
 //!
-//! Our controllers cannot send an empty list. Instead, an imposter sends it, which uses the port and certificate of a
-//! stopped controller, as if that one had been upgraded to a defective version.
+//! `unguarded` is the other router, `verdict` checks what both routers did, and `columns` prints that side by side.
 
 mod columns;
 mod unguarded;
@@ -89,40 +88,51 @@ struct FakeUpgrade {
     imposter: Imposter,
 }
 
+/// What both routers did with the empty list.
+struct Reactions {
+    theirs: UnguardedState,
+    ours: RouterSelf,
+    /// The reason with which our router has refused the list.
+    nack: String,
+}
+
 impl Scenario<'_> {
     async fn steps(&mut self) -> anyhow::Result<Observations> {
-        self.begin("1/4  both routers are connected to a cluster of three")?;
+        self.announce("1/4  both routers are connected to a cluster of three")?;
         let configuration = self.configuration()?;
-        let router = UnguardedRouter::start(&configuration).map_err(anyhow::Error::msg)?;
-        let served = self.served(&router).await?;
-        let mut upgraded = self.upgrade().await?;
-        self.begin("3/4  the imposter sends both routers an empty list with a high version")?;
-        let (stranded, nack, kept) = self.empty_list(&served, &router, &mut upgraded).await?;
-        self.begin("4/4  both routers are restarted")?;
-        drop(router);
-        let restarted = self.start_theirs(&configuration)?;
-        let back = self.restart_ours(&kept, &upgraded).await?;
-        let (after, moved_on) = self
-            .put_right(&served, &upgraded.claim, upgraded.number, upgraded.imposter)
-            .await?;
-        let end = self.start_theirs(&configuration)?;
+        let their_router = UnguardedRouter::start(&configuration).map_err(anyhow::Error::msg)?;
+        let baseline = self.wait_until_served(&their_router).await?;
+
+        let mut upgrade = self.start_imposter().await?;
+        let upgraded = upgrade.claim.controller_id;
+        let empty_index = upgrade.claim.flat_index();
+
+        self.announce("3/4  the imposter sends both routers an empty list with a high version")?;
+        let reactions = self.observe_empty_list(&baseline, &their_router, &mut upgrade).await?;
+
+        self.announce("4/4  both routers are restarted")?;
+        drop(their_router);
+        let theirs_restarted = self.start_theirs(&configuration)?;
+        let ours_restarted = self.restart_ours(&reactions.ours, &upgrade).await?;
+        let (after, ours_at_end) = self.repair_cluster(&baseline, upgrade).await?;
+        let theirs_at_end = self.start_theirs(&configuration)?;
         Ok(Observations {
-            before: served.view,
-            upgraded: upgraded.claim.controller_id,
-            empty_index: upgraded.claim.flat_index(),
+            before: baseline.view,
+            upgraded,
+            empty_index,
             after,
             theirs: Theirs {
-                served: served.theirs,
-                offered: stranded,
-                restarted,
-                end,
+                served: baseline.theirs,
+                offered: reactions.theirs,
+                restarted: theirs_restarted,
+                end: theirs_at_end,
             },
             ours: Ours {
-                served: served.ours,
-                nack,
-                offered: kept,
-                restarted: back,
-                end: moved_on,
+                served: baseline.ours,
+                nack: reactions.nack,
+                offered: reactions.ours,
+                restarted: ours_restarted,
+                end: ours_at_end,
             },
         })
     }
@@ -141,24 +151,26 @@ impl Scenario<'_> {
         })
     }
 
-    async fn served(&mut self, router: &UnguardedRouter) -> anyhow::Result<Baseline> {
-        let (served, their, our) = until(async || {
+    /// Waits until both routers hold the list of the whole cluster.
+    async fn wait_until_served(&mut self, their_router: &UnguardedRouter) -> anyhow::Result<Baseline> {
+        let (baseline, their_line, our_line) = until(async || {
             let view = self.demo.cluster().await?;
             checks::formed(&view, usize::from(CONTROLLERS))?;
-            let (theirs, ours) = (router.seen(), observe::router(&self.demo.layout, OURS).await?);
-            let their = verdict::they_are_served(&view, &theirs).context("the router of 1.3.1")?;
-            let our = verdict::we_are_served(&view, &ours).context("our router")?;
-            Ok((Baseline { view, theirs, ours }, their, our))
+            let theirs = their_router.seen();
+            let ours = observe::router(&self.demo.layout, OURS).await?;
+            let their_line = verdict::they_are_served(&view, &theirs).context("the router of 1.3.1")?;
+            let our_line = verdict::we_are_served(&view, &ours).context("our router")?;
+            Ok((Baseline { view, theirs, ours }, their_line, our_line))
         })
         .await?;
-        self.record(Side::Left, &their);
-        self.record(Side::Right, &our);
-        self.print_entries(Some(router))?;
-        Ok(served)
+        self.record(Side::Left, &their_line);
+        self.record(Side::Right, &our_line);
+        self.print_entries(Some(their_router))?;
+        Ok(baseline)
     }
 
     /// Stops a follower and starts an imposter in its place.
-    async fn upgrade(&mut self) -> anyhow::Result<FakeUpgrade> {
+    async fn start_imposter(&mut self) -> anyhow::Result<FakeUpgrade> {
         let status = self.demo.admin().await?.status().await?;
         let follower = self
             .demo
@@ -167,7 +179,7 @@ impl Scenario<'_> {
             .find(|number| u64::from(*number) != status.leader);
         let number = follower.context("there is no follower")?;
         let unit = Unit::Controller(number);
-        self.begin(&format!(
+        self.announce(&format!(
             "2/4  an imposter takes the port and the certificate of {unit}"
         ))?;
         self.demo.avoid(number);
@@ -187,33 +199,35 @@ impl Scenario<'_> {
         })
     }
 
-    async fn empty_list(
+    /// Waits until our router has refused the empty list, and the other router has adopted it.
+    async fn observe_empty_list(
         &mut self,
-        served: &Baseline,
-        router: &UnguardedRouter,
-        upgraded: &mut FakeUpgrade,
-    ) -> anyhow::Result<(UnguardedState, String, RouterSelf)> {
-        let answer = tokio::time::timeout(STEP_DEADLINE, upgraded.imposter.answers.recv()).await;
+        baseline: &Baseline,
+        their_router: &UnguardedRouter,
+        upgrade: &mut FakeUpgrade,
+    ) -> anyhow::Result<Reactions> {
+        let answer = tokio::time::timeout(STEP_DEADLINE, upgrade.imposter.answers.recv()).await;
         let nack = answer
             .context("our router did not respond to the empty list")?
             .context("the imposter ended")?;
         // The router counts the refusal shortly after it has sent the NACK.
-        let (offered, result) = until(async || {
-            let now = observe::router(&self.demo.layout, OURS).await?;
-            let result = verdict::kept(&served.ours, &nack, &now).context("our router")?;
-            Ok((now, result))
+        let (ours, line) = until(async || {
+            let ours = observe::router(&self.demo.layout, OURS).await?;
+            let line = verdict::kept_its_list(&baseline.ours, &nack, &ours).context("our router")?;
+            Ok((ours, line))
         })
         .await?;
-        self.record(Side::Right, &result);
-        let (stranded, result) = until(async || {
-            let seen = router.seen();
-            let result = verdict::stranded(&served.theirs, upgraded.claim.flat_index(), &seen);
-            result.map(|result| (seen, result)).context("the router of 1.3.1")
+        self.record(Side::Right, &line);
+        let (theirs, line) = until(async || {
+            let theirs = their_router.seen();
+            let line = verdict::is_stranded(&baseline.theirs, upgrade.claim.flat_index(), &theirs)
+                .context("the router of 1.3.1")?;
+            Ok((theirs, line))
         })
         .await?;
-        self.record(Side::Left, &result);
-        self.print_entries(Some(router))?;
-        Ok((stranded, nack, offered))
+        self.record(Side::Left, &line);
+        self.print_entries(Some(their_router))?;
+        Ok(Reactions { theirs, ours, nack })
     }
 
     /// Restarts the other router with the same configuration and its saved list.
@@ -222,34 +236,41 @@ impl Scenario<'_> {
             Ok(_) => Start::Runs,
             Err(why) => Start::Refused(why),
         };
-        self.record(Side::Left, &verdict::refused(&start).context("the router of 1.3.1")?);
+        self.record(
+            Side::Left,
+            &verdict::refuses_to_start(&start).context("the router of 1.3.1")?,
+        );
         Ok(start)
     }
 
-    async fn restart_ours(&mut self, kept: &RouterSelf, upgraded: &FakeUpgrade) -> anyhow::Result<RouterSelf> {
+    async fn restart_ours(&mut self, before: &RouterSelf, upgrade: &FakeUpgrade) -> anyhow::Result<RouterSelf> {
         self.demo.children.stop(Unit::Router(OURS)).await?;
         self.demo.start_router(OURS, &choice())?;
-        let (back, result) = until(async || {
+        let (restarted, line) = until(async || {
             let ours = observe::router(&self.demo.layout, OURS).await?;
-            let result = verdict::back(kept, upgraded.claim.controller_id, &ours).context("our router")?;
-            Ok((ours, result))
+            let line =
+                verdict::restarted_with_its_list(before, upgrade.claim.controller_id, &ours).context("our router")?;
+            Ok((ours, line))
         })
         .await?;
-        self.record(Side::Right, &result);
+        self.record(Side::Right, &line);
         self.print_entries(None)?;
-        Ok(back)
+        Ok(restarted)
     }
 
     /// Replaces the imposter by the original controller, and adds a fourth one, which causes a new list.
-    async fn put_right(
+    async fn repair_cluster(
         &mut self,
-        served: &Baseline,
-        claim: &Claim,
-        number: u16,
-        imposter: Imposter,
+        baseline: &Baseline,
+        upgrade: FakeUpgrade,
     ) -> anyhow::Result<(ClusterView, RouterSelf)> {
+        let FakeUpgrade {
+            number,
+            claim,
+            imposter,
+        } = upgrade;
         let joins = CONTROLLERS + 1;
-        self.begin(&format!(
+        self.announce(&format!(
             "     then the real {} returns, and {} joins",
             Unit::Controller(number),
             Unit::Controller(joins)
@@ -261,22 +282,24 @@ impl Scenario<'_> {
             .await
             .with_context(|| format!("repair controller {}", claim.controller_id))?;
         self.demo.add(joins).await?;
-        let (view, ours, result) = until(async || {
+        let (view, ours, line) = until(async || {
             let view = self.demo.cluster().await?;
             verdict::all_answer(&view)?;
             let ours = observe::router(&self.demo.layout, OURS).await?;
-            let result = verdict::moved_on(&served.ours, &view, &ours).context("our router")?;
-            Ok((view, ours, result))
+            let line = verdict::adopted_new_list(&baseline.ours, &view, &ours).context("our router")?;
+            Ok((view, ours, line))
         })
         .await?;
-        self.record(Side::Right, &result);
+        self.record(Side::Right, &line);
         Ok((view, ours))
     }
 
-    fn begin(&self, step: &str) -> anyhow::Result<()> {
+    /// Prints the heading of a step.
+    fn announce(&self, step: &str) -> anyhow::Result<()> {
         Ok(self.demo.print(&wrap(Console::detect().style(), "     ", step))?)
     }
 
+    /// Keeps a line for the column of one router, until `print_entries` prints it.
     fn record(&mut self, side: Side, what: &str) {
         self.entries.push(Entry {
             at: self.demo.since_start(Instant::now()),

@@ -67,10 +67,9 @@ impl UnguardedRouter {
         }
         let (state, seen) = watch::channel(UnguardedState::default());
         let (sender, updates) = mpsc::channel(UPDATES_MAX);
-        let (configuration, connections) = (configuration.clone(), BTreeMap::new());
         let agent = Agent {
-            configuration,
-            connections,
+            configuration: configuration.clone(),
+            connections: BTreeMap::new(),
             tasks: JoinSet::new(),
             state,
         };
@@ -123,7 +122,7 @@ impl Agent {
                 // MISSING: a saved version. After a restart, it adopts the first list, however old.
                 // MISSING: a check of the content. It adopts any newer list.
                 if list.index > self.state.borrow().index {
-                    self.take(&list, &sender);
+                    self.adopt(&list, &sender);
                 }
             }
             let connected = self
@@ -135,7 +134,7 @@ impl Agent {
         }
     }
 
-    fn take(&mut self, list: &FlatList, sender: &Sender) {
+    fn adopt(&mut self, list: &FlatList, sender: &Sender) {
         let named = list.addresses.len();
         self.log(format!("adopted a newer list with {named} controllers"));
         let before = self.connections.len();
@@ -158,20 +157,24 @@ impl Agent {
                 "closed {closed} control connections; the list is {saved} over the previous one"
             ));
         }
-        self.state
-            .send_modify(|seen| (seen.named, seen.index) = (Some(named), list.index));
+        self.state.send_modify(|seen| {
+            seen.named = Some(named);
+            seen.index = list.index;
+        });
     }
 
     fn connect(&mut self, addresses: &[String], sender: &Sender) {
         for address in addresses {
-            let (configuration, sender) = (&self.configuration, sender.clone());
-            self.connections.entry(address.clone()).or_insert_with(|| {
-                let (id, security) = (configuration.id.clone(), configuration.security.clone());
-                Connection {
-                    handle: self.tasks.spawn(follow(id, address.clone(), security, sender)),
-                    is_open: false,
-                }
-            });
+            if self.connections.contains_key(address) {
+                continue;
+            }
+            let id = self.configuration.id.clone();
+            let security = self.configuration.security.clone();
+            let handle = self
+                .tasks
+                .spawn(watch_controller(id, address.clone(), security, sender.clone()));
+            self.connections
+                .insert(address.clone(), Connection { handle, is_open: false });
         }
     }
 
@@ -187,7 +190,7 @@ impl Agent {
 type Sender = mpsc::Sender<(String, Update)>;
 
 /// Forwards all lists of a controller, and reconnects forever.
-async fn follow(id: String, address: String, security: Security, sender: Sender) {
+async fn watch_controller(id: String, address: String, security: Security, sender: Sender) {
     let Ok(endpoint) = address.parse::<Endpoint>() else {
         return;
     };

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use super::unguarded::UnguardedState;
 use crate::lab::demo::tour::checks;
 use crate::lab::demo::tour::checks::RefusalObservations;
-use crate::lab::demo::view::{ClusterView, HeldSelf, RouterSelf};
+use crate::lab::demo::view::{ClusterView, RouterSelf};
 
 /// Result of starting the router of 1.3.1.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,14 +61,14 @@ pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
     let their = |what: &'static str| move || format!("the router of 1.3.1, {what}");
     let our = |what: &'static str| move || format!("our router, {what}");
     they_are_served(before, &theirs.served).with_context(their("before the incident"))?;
-    stranded(&theirs.served, *empty_index, &theirs.offered).with_context(their("after the empty list"))?;
-    refused(&theirs.restarted).with_context(their("after its restart"))?;
-    refused(&theirs.end).with_context(their("at the end"))?;
+    is_stranded(&theirs.served, *empty_index, &theirs.offered).with_context(their("after the empty list"))?;
+    refuses_to_start(&theirs.restarted).with_context(their("after its restart"))?;
+    refuses_to_start(&theirs.end).with_context(their("at the end"))?;
     we_are_served(before, &ours.served).with_context(our("before the incident"))?;
-    kept(&ours.served, &ours.nack, &ours.offered).with_context(our("after the empty list"))?;
-    back(&ours.offered, *upgraded, &ours.restarted).with_context(our("after its restart"))?;
+    kept_its_list(&ours.served, &ours.nack, &ours.offered).with_context(our("after the empty list"))?;
+    restarted_with_its_list(&ours.offered, *upgraded, &ours.restarted).with_context(our("after its restart"))?;
     all_answer(after).context("at the end")?;
-    moved_on(&ours.served, after, &ours.end).with_context(our("at the end"))?;
+    adopted_new_list(&ours.served, after, &ours.end).with_context(our("at the end"))?;
     Ok(format!(
         "the router of 1.3.1 is disconnected, although all {} controllers respond;\n\
          ours kept its list, is connected, and has adopted list {}",
@@ -79,7 +79,8 @@ pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
 
 /// Checks that the router of 1.3.1 is connected to all controllers and holds the committed list.
 pub(super) fn they_are_served(view: &ClusterView, seen: &UnguardedState) -> anyhow::Result<String> {
-    let (list, count) = (view.list.as_ref().context("no list is committed")?, view.members.len());
+    let list = view.list.as_ref().context("no list is committed")?;
+    let count = view.members.len();
     ensure!(
         seen.named == Some(count),
         "its list names {:?} controllers instead of {count}",
@@ -94,7 +95,7 @@ pub(super) fn they_are_served(view: &ClusterView, seen: &UnguardedState) -> anyh
 }
 
 /// Checks that the router of 1.3.1 adopted the empty list and has no connection left.
-pub(super) fn stranded(before: &UnguardedState, empty_index: u64, seen: &UnguardedState) -> anyhow::Result<String> {
+pub(super) fn is_stranded(before: &UnguardedState, empty_index: u64, seen: &UnguardedState) -> anyhow::Result<String> {
     ensure!(
         before.index < empty_index,
         "the empty list was not newer than the one before"
@@ -110,7 +111,7 @@ pub(super) fn stranded(before: &UnguardedState, empty_index: u64, seen: &Unguard
 }
 
 /// Checks that the router of 1.3.1 does not start because of its saved list.
-pub(super) fn refused(start: &Start) -> anyhow::Result<String> {
+pub(super) fn refuses_to_start(start: &Start) -> anyhow::Result<String> {
     let Start::Refused(why) = start else {
         anyhow::bail!("it runs")
     };
@@ -140,7 +141,7 @@ pub(super) fn we_are_served(view: &ClusterView, router: &RouterSelf) -> anyhow::
 }
 
 /// Checks that our router refused the empty list and kept its own.
-pub(super) fn kept(before: &RouterSelf, nack: &str, after: &RouterSelf) -> anyhow::Result<String> {
+pub(super) fn kept_its_list(before: &RouterSelf, nack: &str, after: &RouterSelf) -> anyhow::Result<String> {
     checks::refused_empty(&RefusalObservations {
         before: before.clone(),
         after: after.clone(),
@@ -149,10 +150,13 @@ pub(super) fn kept(before: &RouterSelf, nack: &str, after: &RouterSelf) -> anyho
 }
 
 /// Checks that our router restarts with its saved list and has a session with a real controller.
-pub(super) fn back(before: &RouterSelf, upgraded: u64, router: &RouterSelf) -> anyhow::Result<String> {
-    let list = |held: &Option<HeldSelf>| held.clone();
+pub(super) fn restarted_with_its_list(
+    before: &RouterSelf,
+    upgraded: u64,
+    router: &RouterSelf,
+) -> anyhow::Result<String> {
     ensure!(
-        list(&router.held) == list(&before.held),
+        router.held == before.held,
         "it holds {:?} instead of {:?}",
         router.held,
         before.held
@@ -176,15 +180,15 @@ pub(super) fn all_answer(view: &ClusterView) -> anyhow::Result<()> {
     let silent: Vec<&str> = view
         .members
         .values()
-        .filter(|m| !m.up)
-        .map(|m| m.name.as_str())
+        .filter(|member| !member.up)
+        .map(|member| member.name.as_str())
         .collect();
     ensure!(silent.is_empty(), "{} do not respond", silent.join(", "));
     Ok(())
 }
 
 /// Checks that our router holds the new committed list and has sessions.
-pub(super) fn moved_on(before: &RouterSelf, view: &ClusterView, router: &RouterSelf) -> anyhow::Result<String> {
+pub(super) fn adopted_new_list(before: &RouterSelf, view: &ClusterView, router: &RouterSelf) -> anyhow::Result<String> {
     holds(view, router)?;
     ensure!(
         router.version() != before.version(),

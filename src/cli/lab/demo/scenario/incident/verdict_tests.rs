@@ -1,7 +1,7 @@
 //! The verdict accepts the expected observations, and fails after any single change to them.
 
 use super::*;
-use crate::lab::demo::view::{MemberView, Offers, SessionSelf};
+use crate::lab::demo::view::{HeldSelf, MemberView, Offers, SessionSelf};
 
 const EMPTY_INDEX: u64 = (2 << 32) - 1;
 

@@ -78,7 +78,7 @@ impl Scenario<'_> {
         let mut changed = false;
         for unit in order(&self.demo.layout, before.leader) {
             self.upgrade(unit, newer, &load).await?;
-            if let (Unit::Controller(_), false) = (unit, changed) {
+            if matches!(unit, Unit::Controller(_)) && !changed {
                 self.readdress(before.leader).await?;
                 changed = true;
             }
@@ -87,7 +87,8 @@ impl Scenario<'_> {
         let acks = load.count();
         until(async || load.went_on_after(acks)).await?;
         let (after, routers) = until(async || {
-            let (view, routers) = (self.demo.cluster().await?, self.demo.routers().await?);
+            let view = self.demo.cluster().await?;
+            let routers = self.demo.routers().await?;
             checks::agreed(&view, &routers).map(|_| (view, routers))
         })
         .await?;
@@ -97,19 +98,14 @@ impl Scenario<'_> {
             checks::agreed(&after, &routers)?
         ))?;
         let (acks_ms, ended_ms) = load.stop();
-        let (versions, upgraded, without_list) = (
-            binaries.versions.clone(),
-            self.upgraded.clone(),
-            faults(&watcher.histories()),
-        );
         Ok(Observations {
             before,
-            versions,
+            versions: binaries.versions.clone(),
             units,
-            upgraded,
+            upgraded: self.upgraded.clone(),
             acks_ms,
             ended_ms,
-            without_list,
+            without_list: faults(&watcher.histories()),
             after,
             routers,
         })

@@ -51,7 +51,8 @@ pub(super) fn verdict(seen: &Observations) -> anyhow::Result<String> {
     );
     ensure!(after.list != before.list, "the list did not change");
     let agreed = checks::agreed(after, &seen.routers)?;
-    let (writes, count) = (seen.acks_ms.len(), units.len());
+    let writes = seen.acks_ms.len();
+    let count = units.len();
     Ok(format!(
         "{count} processes were upgraded from {older} to {newer}; all routers always had a list;\n\
          the longest gap between {writes} writes was {} ms;\n{agreed}",
