@@ -133,7 +133,7 @@ pub enum Command {
         #[arg(long, value_name = "DIR")]
         dir: PathBuf,
         /// Date of the pages, in seconds since 1970; by default they have none
-        #[arg(long, value_name = "SECONDS", env = "SOURCE_DATE_EPOCH", value_parser = moment)]
+        #[arg(long, value_name = "SECONDS", env = "SOURCE_DATE_EPOCH", value_parser = parse_unix_time)]
         epoch: Option<OffsetDateTime>,
     },
     /// Open the dashboard in your browser, with the certificate of this command line
@@ -145,7 +145,7 @@ pub enum Command {
     DemoTrial(TrialArguments),
 }
 
-fn moment(text: &str) -> Result<OffsetDateTime, String> {
+fn parse_unix_time(text: &str) -> Result<OffsetDateTime, String> {
     let seconds = text.parse().map_err(|_| "it is not a whole number".to_owned())?;
     OffsetDateTime::from_unix_timestamp(seconds).map_err(|why| why.to_string())
 }

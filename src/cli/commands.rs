@@ -29,6 +29,7 @@ pub fn dispatch(mut command: Command, console: Console) -> Result<ExitStatus, Fa
     execute(command, IfDone::Refuse, console)
 }
 
+/// Replaces the default of a command's `--dir` with the CA that belongs to the configuration file in use.
 pub(crate) fn choose_authority(command: &mut Command) -> Result<(), Failure> {
     // `pki issue` and `pki renew` contact no cluster, so they lack the flag that reads this variable.
     let variable = std::env::var_os("PILOTHOUSE_CONFIG").filter(|value| !value.is_empty());

@@ -1,4 +1,4 @@
-//! From the words of a command line to an exit status.
+//! Runs a command line: parses its words, runs the command, and reports a failure.
 
 use std::ffi::OsString;
 
@@ -28,24 +28,29 @@ pub(crate) fn run(words: Vec<OsString>) -> ExitStatus {
     let parsed = matches.and_then(|matches| Ok((Arguments::from_arg_matches(&matches)?, matches)));
     let (arguments, matches) = match parsed {
         Ok(parsed) => parsed,
-        Err(mut error) => {
-            if let Some(ContextValue::String(guess)) = error.get(ContextKind::InvalidSubcommand)
-                && let Some(meant) = help::groups::meant_by(guess)
-            {
-                error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(meant.to_owned()));
-            }
-            // clap prints help and version to stdout and usage errors to stderr.
-            return match error.print() {
-                _ if error.use_stderr() => ExitStatus::Usage,
-                Err(why) if why.kind() != std::io::ErrorKind::BrokenPipe => {
-                    console.note(&format!("error: {why}"));
-                    ExitStatus::Failed
-                }
-                _ => ExitStatus::Done,
-            };
-        }
+        Err(error) => return print_usage(error, console),
     };
     execute(arguments.command, &matches, console).unwrap_or_else(|failure| report(&failure, console))
+}
+
+/// Prints the help, the version or a usage error. clap sends the first two to stdout, and errors to stderr.
+fn print_usage(mut error: clap::Error, console: Console) -> ExitStatus {
+    if let Some(ContextValue::String(guess)) = error.get(ContextKind::InvalidSubcommand)
+        && let Some(meant) = help::groups::meant_by(guess)
+    {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(meant.to_owned()));
+    }
+    let printed = error.print();
+    if error.use_stderr() {
+        return ExitStatus::Usage;
+    }
+    match printed {
+        Err(why) if why.kind() != std::io::ErrorKind::BrokenPipe => {
+            console.note(&format!("error: {why}"));
+            ExitStatus::Failed
+        }
+        _ => ExitStatus::Done,
+    }
 }
 
 fn program(words: &[OsString], console: Console) -> clap::Command {

@@ -29,7 +29,8 @@ use pilothouse_net::stagger::{self, Schedule};
 use pilothouse_ops::http::ByteStream;
 use pilothouse_tls::Security;
 
-/// One controller answers for as long as it is up, because actions need the token of its page.
+/// The controllers are tried in a fixed order, so that the same one answers for as long as it is up. Actions need the
+/// token of its page.
 const CONTROLLERS: Schedule = Schedule {
     interval: Duration::from_secs(1),
     concurrent_max: 4,
@@ -100,7 +101,7 @@ pub(crate) async fn listen(asked: &Dashboard) -> Result<Listening, Failure> {
     Ok(Listening { url, listener, proxy })
 }
 
-/// Through a private file, because all users see the arguments of a process.
+/// Opens the URL through a private file, because all users can see the arguments of a process.
 fn open_browser(url: &str) -> std::io::Result<tempfile::NamedTempFile> {
     let mut page = tempfile::Builder::new()
         .prefix("pilothouse")
@@ -139,7 +140,8 @@ async fn answer(State(proxy): State<Arc<Proxy>>, mut request: Request) -> Respon
     response
 }
 
-/// No name is admitted, because its owner could point it at this host. Browsers leave out port 80.
+/// Whether a `Host` header names the listening address. No DNS name is admitted, because its owner could point it at
+/// this host. Browsers leave out port 80.
 fn is_own_host(host: &str, listen: SocketAddr) -> bool {
     let asked = host.parse::<SocketAddr>().or_else(|_| format!("{host}:80").parse());
     asked
@@ -152,7 +154,10 @@ impl Proxy {
         let (secret, path) = request.uri().path_and_query()?.as_str().get(1..)?.split_once('/')?;
         let is_own = is_own_host(request.headers().get(header::HOST)?.to_str().ok()?, self.listen);
         // Hashes are compared, so that the time reveals nothing about the secret.
-        (is_own && Sha256::digest(secret) == Sha256::digest(&self.secret)).then(|| format!("/{path}").parse().ok())?
+        if !is_own || Sha256::digest(secret) != Sha256::digest(&self.secret) {
+            return None;
+        }
+        format!("/{path}").parse().ok()
     }
 
     async fn pass_on(&self, request: Request) -> Result<Response, String> {

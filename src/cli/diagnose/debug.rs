@@ -66,10 +66,13 @@ async fn log_level(
             request(reach, async |mut client| client.set_log_filter(asked).await).await,
         )
     };
-    let (mut before, mut outcome) = (std::collections::BTreeMap::new(), Ok(ExitStatus::Done));
+    let mut before = std::collections::BTreeMap::new();
+    let mut outcome = Ok(ExitStatus::Done);
     for (id, answer) in join_all(ids.into_iter().map(set)).await {
         match answer {
-            Ok(answer) => _ = before.insert(id, answer.before),
+            Ok(answer) => {
+                before.insert(id, answer.before);
+            }
             Err(failure) => outcome = Err(failure),
         }
     }
@@ -83,7 +86,8 @@ async fn log_level(
     outcome
 }
 
-/// Names and contents. A bundle is made when something is broken, so what cannot be collected is only noted.
+/// The files of a bundle, as names and contents. A bundle is made when something is broken, so what cannot be collected
+/// is only noted in `missing`.
 #[derive(Default)]
 struct Bundle {
     files: Vec<(String, String)>,
@@ -125,8 +129,12 @@ impl Bundle {
                 .map(|summary| json(&summary)),
         );
         for (member, own) in members {
-            let Ok(mut own) = own.map_err(|why| bundle.missing.push(format!("{member}: {why}"))) else {
-                continue;
+            let mut own = match own {
+                Ok(own) => own,
+                Err(why) => {
+                    bundle.missing.push(format!("{member}: {why}"));
+                    continue;
+                }
             };
             let files = [
                 ("metrics.txt", take(&mut own.metrics)),
@@ -173,10 +181,9 @@ async fn bundle(path: &Path, reach: &Reach, console: Console) -> Result<ExitStat
     });
     written
         .map_err(|why| Failure::new(format!("cannot create {}: {why}", path.display())).hint("name another file"))?;
-    bundle
-        .missing
-        .iter()
-        .for_each(|missing| console.note(&format!("missing: {missing}")));
+    for missing in &bundle.missing {
+        console.note(&format!("missing: {missing}"));
+    }
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "file": path.to_string_lossy(), "missing": bundle.missing })),
         Output::Table => format!("{}\n", path.display()),

@@ -23,17 +23,19 @@ use pilothouse_proto::admin::InspectRequest;
 /// Runs `status`: shows the daemons on this host, or the cluster if the arguments ask for it.
 pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatus, Failure> {
     // A packaged controller is reached by its socket, without the right to read its configuration.
-    let own = match Path::new(ADMIN_SOCKET).exists() {
-        true => homes::written_config(homes::CONTROLLER).or_else(|| homes::written_config(homes::ROUTER)),
-        false => homes::any_config(),
+    let own = if Path::new(ADMIN_SOCKET).exists() {
+        homes::written_config(homes::CONTROLLER).or_else(|| homes::written_config(homes::ROUTER))
+    } else {
+        homes::any_config()
     };
     let reach = &asked.reach;
     let file = reach.config.as_deref().or(own.as_deref());
-    let of_many = asked.all || !reach.endpoints.is_empty();
+    let asks_for_cluster = asked.all || !reach.endpoints.is_empty();
     let role = match (file, detect_role(file)) {
-        // A named file of a router goes before PILOTHOUSE_ENDPOINT: it cannot say how to reach a controller.
-        (Some(_), Ok(Role::Router)) if !of_many || reach.config.is_some() && !asked.all => homes::ROUTER,
-        _ if of_many => return of_cluster(asked, console).await,
+        // A router's file that the user has named overrides PILOTHOUSE_ENDPOINT, because it cannot say how to reach a
+        // controller.
+        (Some(_), Ok(Role::Router)) if !asks_for_cluster || (reach.config.is_some() && !asked.all) => homes::ROUTER,
+        _ if asks_for_cluster => return of_cluster(asked, console).await,
         (None, _) if has_router_variables() => homes::ROUTER,
         (Some(_), Err(_)) => return of_cluster(asked, console).await,
         _ => homes::CONTROLLER,
@@ -114,7 +116,7 @@ async fn show_controller(reach: &Reach, console: Console) -> Result<ExitStatus, 
         client.inspect(InspectRequest::default()).await
     })
     .await?;
-    // A follower has no conditions of services.
+    // Only the leader has the conditions of services, so they are taken from the cluster's status.
     let cluster = status::ask(reach).await;
     if let Ok(cluster) = &cluster {
         own.conditions

@@ -37,7 +37,7 @@ pub(crate) async fn dispatch(arguments: EventsArguments, console: Console) -> Re
     let asking = async { Ok(connect(&arguments.reach).await?.events(arguments.follow).await?) };
     let mut stream = within(deadline, asking).await?;
     if arguments.follow {
-        return follow(stream, &arguments, console).await;
+        return print_as_they_arrive(stream, &arguments, console).await;
     }
     let responses = within(deadline, all(&mut stream)).await?;
     let mut merged = merge(responses, arguments.severity.into());
@@ -79,8 +79,13 @@ pub(crate) async fn all(stream: &mut Stream) -> Result<Vec<EventsResponse>, Fail
 
 /// Prints events until stdout is closed. If the connection ends, it continues with any controller that responds, and
 /// fails if there is none.
-async fn follow(mut stream: Stream, arguments: &EventsArguments, console: Console) -> Result<ExitStatus, Failure> {
-    let (mut shown, mut gaps) = (PrintedEvents::default(), None);
+async fn print_as_they_arrive(
+    mut stream: Stream,
+    arguments: &EventsArguments,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    let mut shown = PrintedEvents::default();
+    let mut gaps = None;
     loop {
         let ended = loop {
             let next = tokio::select! {
@@ -96,9 +101,9 @@ async fn follow(mut stream: Stream, arguments: &EventsArguments, console: Consol
                     if !print(&merged, arguments, console)? {
                         return Ok(ExitStatus::Done);
                     }
-                    let now = Some(merged.not_asked.clone());
-                    if gaps != now || merged.dropped > 0 {
-                        gaps = now;
+                    let missing = Some(merged.not_asked.clone());
+                    if gaps != missing || merged.dropped > 0 {
+                        gaps = missing;
                         warn_of_gaps(&merged, console);
                     }
                 }
@@ -111,7 +116,7 @@ async fn follow(mut stream: Stream, arguments: &EventsArguments, console: Consol
         console.note(&format!(
             "the controller no longer sends events ({ended}): reconnecting"
         ));
-        stream = again(arguments).await?;
+        stream = reconnect(arguments).await?;
     }
 }
 
@@ -126,10 +131,11 @@ fn print(merged: &Events, arguments: &EventsArguments, console: Console) -> Resu
 }
 
 /// Connects to any controller that responds, with retries until the deadline.
-async fn again(arguments: &EventsArguments) -> Result<Stream, Failure> {
+async fn reconnect(arguments: &EventsArguments) -> Result<Stream, Failure> {
     let deadline = Instant::now() + arguments.reach.deadline_or(FOLLOW_AGAIN_MAX);
     for attempt in 0.. {
         tokio::time::sleep(delay(Backoff::DIAL, attempt, rand::random())).await;
+        // An error comes with whether it is final.
         let asking = async {
             match connect(&arguments.reach).await {
                 Ok(mut client) => client
@@ -183,11 +189,13 @@ impl PrintedEvents {
             severity,
             ..
         } = &event.record;
-        let condition = || (code.clone(), subject.clone());
+        if event.source != CLUSTER {
+            return true;
+        }
+        let condition = (code.clone(), subject.clone());
         match Phase::from_name(phase) {
-            _ if event.source != CLUSTER => true,
-            Some(Phase::Started) => self.lasting.insert(condition(), severity.clone()).as_ref() != Some(severity),
-            Some(Phase::Resolved) => self.lasting.remove(&condition()).is_some(),
+            Some(Phase::Started) => self.lasting.insert(condition, severity.clone()).as_ref() != Some(severity),
+            Some(Phase::Resolved) => self.lasting.remove(&condition).is_some(),
             _ => true,
         }
     }

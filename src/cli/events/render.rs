@@ -69,19 +69,12 @@ pub fn event_json(event: &Event) -> impl Serialize {
 }
 
 impl Event {
-    fn of(
-        admin::Event {
-            instance,
-            source,
-            reported_by,
-            told: record,
-        }: admin::Event,
-    ) -> Option<Self> {
+    fn of(event: admin::Event) -> Option<Self> {
         Some(Self {
-            source,
-            instance,
-            reported_by,
-            record: record?,
+            source: event.source,
+            instance: event.instance,
+            reported_by: event.reported_by,
+            record: event.told?,
         })
     }
 
@@ -114,7 +107,7 @@ impl Event {
         }
     }
 
-    /// Only what needs the operator has one, so that rows stay short.
+    /// The hint to show. Only an event that needs the operator shows one, so that rows stay short.
     fn hint(&self) -> &str {
         if self.tone() == Tone::Plain {
             ""
@@ -173,7 +166,7 @@ pub fn table(events: &[Event], style: Style) -> String {
     if table.fits(style) {
         return table.render(style);
     }
-    // Blocks would take six lines for each event.
+    // A table that does not fit would be printed as blocks, which take six lines for each event.
     let folded = |event: &Event| fold(style, "", line(event, Style::PLAIN).trim_end());
     events
         .iter()
@@ -184,7 +177,8 @@ pub fn table(events: &[Event], style: Style) -> String {
 /// Formats one event of `--follow`. Its columns are not aligned, because later events are not known yet.
 #[must_use]
 pub fn line(event: &Event, style: Style) -> String {
-    let (ReportedEvent { at_ms, severity, .. }, hint) = (&event.record, event.hint());
+    let ReportedEvent { at_ms, severity, .. } = &event.record;
+    let hint = event.hint();
     let text = format!("{}  {severity:7}  {}  {}", rfc3339(*at_ms), event.who(), event.what());
     let hint = if hint.is_empty() {
         String::new()

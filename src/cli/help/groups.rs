@@ -1,4 +1,4 @@
-//! The list of commands in `--help`, in groups. clap has one heading for all.
+//! The list of commands in `--help`, in groups. clap itself has only one heading for all commands.
 
 use clap::{Command, CommandFactory as _};
 
@@ -55,7 +55,7 @@ pub(crate) fn program_with_summary(style: Style) -> Command {
     let program = Arguments::command();
     let mut listing = String::new();
     for (name, summary) in EVERYDAY {
-        // A build may lack the laboratory.
+        // A build may lack the commands of the feature `lab`.
         if program.find_subcommand(name).is_some() {
             listing += &(fold(style, &format!("  {name:<12} "), summary) + "\n");
         }
@@ -75,16 +75,12 @@ pub(crate) fn program(style: Style) -> Command {
     let program = Arguments::command();
     let mut listing = String::new();
     for (heading, names) in GROUPS {
-        let line = |one: &Command| {
-            let about = one.get_about().map(ToString::to_string).unwrap_or_default();
-            fold(style, &format!("  {:<12} ", one.get_name()), &about) + "\n"
-        };
-        // A build may lack the laboratory.
-        let lines: String = names
-            .iter()
-            .filter_map(|name| program.find_subcommand(name))
-            .map(line)
-            .collect();
+        let mut lines = String::new();
+        // A build may lack the commands of the feature `lab`.
+        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            lines += &(fold(style, &format!("  {:<12} ", command.get_name()), &about) + "\n");
+        }
         if !lines.is_empty() {
             listing += &format!("{heading}:\n{lines}\n");
         }

@@ -50,24 +50,25 @@ fn page(command: &Command, parent: Option<&Command>, date: &str) -> Page {
         .source(concat!("Pilothouse ", env!("CARGO_PKG_VERSION")))
         .manual("Pilothouse");
     let mut text = Vec::new();
-    let mut written = || {
-        man.render_title(&mut text)?;
-        man.render_name_section(&mut text)?;
-        man.render_synopsis_section(&mut text)?;
-        man.render_description_section(&mut text)?;
-        if command.get_arguments().any(|argument| !argument.is_hide_set()) {
-            man.render_options_section(&mut text)?;
-        }
-        if visible(command).next().is_some() {
-            man.render_subcommands_section(&mut text)?;
-        }
-        closing_sections(command, parent).to_writer(&mut text)
-    };
-    written().expect("writing to a Vec cannot fail");
+    write_sections(&man, command, parent, &mut text).expect("writing to a Vec cannot fail");
     Page {
         file: man.get_filename(),
         text: tidied(&String::from_utf8_lossy(&text)),
     }
+}
+
+fn write_sections(man: &Man, command: &Command, parent: Option<&Command>, text: &mut Vec<u8>) -> std::io::Result<()> {
+    man.render_title(text)?;
+    man.render_name_section(text)?;
+    man.render_synopsis_section(text)?;
+    man.render_description_section(text)?;
+    if command.get_arguments().any(|argument| !argument.is_hide_set()) {
+        man.render_options_section(text)?;
+    }
+    if visible(command).next().is_some() {
+        man.render_subcommands_section(text)?;
+    }
+    closing_sections(command, parent).to_writer(text)
 }
 
 /// The sections that clap does not know, in the order of man-pages(7).

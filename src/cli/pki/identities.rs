@@ -64,7 +64,7 @@ pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Fa
 
 pub(super) fn renew(asked: &PkiRenew, out: &Path, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
-    let (held, principal) = held(&authority, out)?;
+    let (held, principal) = read_own_certificate(&authority, out)?;
     let kind = principal.role.kind();
     match (out.join(KEY).symlink_metadata().is_ok(), asked.csr.is_some()) {
         (true, true) => {
@@ -122,8 +122,9 @@ pub(super) fn renew_trust(asked: &PkiRenew, out: &Path, console: Console) -> Res
 fn read(out: &Path) -> Result<(String, Principal), Failure> {
     let path = out.join(CERTIFICATE);
     let text = read_certificates(&path).map_err(Failure::of)?;
-    let all = describe(&text).map_err(|why| Failure::of(why).doing(format!("cannot read {}", path.display())))?;
-    match all.into_iter().next().and_then(|leaf| leaf.principal) {
+    let certificates =
+        describe(&text).map_err(|why| Failure::of(why).doing(format!("cannot read {}", path.display())))?;
+    match certificates.into_iter().next().and_then(|leaf| leaf.principal) {
         Some(principal) => Ok((text, principal)),
         None => Err(Failure::new(format!(
             "{} does not belong to a controller, router or admin",
@@ -135,7 +136,7 @@ fn read(out: &Path) -> Result<(String, Principal), Failure> {
 
 /// Reads the certificate in a directory and verifies that this authority issued it. A directory that was on another
 /// host may have been modified there to obtain the certificate of another identity.
-fn held(authority: &AuthorityDir<'_>, out: &Path) -> Result<(CertificateInfo, Principal), Failure> {
+fn read_own_certificate(authority: &AuthorityDir<'_>, out: &Path) -> Result<(CertificateInfo, Principal), Failure> {
     let (text, principal) = read(out)?;
     let anchors = authority.anchors(principal.role.kind())?;
     let held = leaf_issued_by(&text, &anchors)
@@ -171,7 +172,8 @@ fn read_request(path: &Path, principal: &Principal) -> Result<Request, Failure> 
 /// Prints the next step if an issuer is being replaced.
 fn note_rollover(authority: &AuthorityDir<'_>, kind: RoleKind, console: Console) -> Result<(), Failure> {
     if describe(&authority.anchors(kind)?).map_err(Failure::of)?.len() > 1 {
-        let (dir, roles) = (authority.0.display(), plural(kind));
+        let dir = authority.0.display();
+        let roles = plural(kind);
         console.note(&format!(
             "the issuer of {roles} is being replaced; when all certificates of {roles} are renewed and in use, run:\n  \
              pilothouse pki renew --dir {dir} --issuer {roles} --drop-old"

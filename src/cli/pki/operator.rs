@@ -1,4 +1,5 @@
-//! `pki operator`: writes the directory of a second operator, or rebuilds the first one's beside a backup of the authority.
+//! `pki operator`: writes the directory of a second operator, or rebuilds the first operator's directory beside a
+//! backup of the CA.
 
 use std::path::Path;
 
@@ -38,7 +39,7 @@ pub(super) async fn write(asked: &PkiOperator, console: Console) -> Result<ExitS
         authority.mark_operators_unknown();
     }
     let (owner, signed) = authority.add_operator(&asked.name, &tls, asked.days)?;
-    // The directory of a second operator moves to another host.
+    // The directory of a second operator moves to another host, so its settings get a relative path.
     let named = if asked.out.is_some() { Path::new("tls") } else { &tls };
     operator_home::write_settings(&settings, endpoints.iter().map(ToString::to_string), named)?;
     report(&signed, &owner, &tls, console)?;

@@ -16,7 +16,8 @@ use pilothouse_tls::authority::plural;
 
 pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
-    let (dir, roles) = (asked.dir.display(), plural(kind));
+    let dir = asked.dir.display();
+    let roles = plural(kind);
     if !authority.predecessors(kind)?.is_empty() {
         return Err(Failure::new(format!("the issuer of {roles} is already being replaced")).hint(format!(
             "renew all certificates of {roles}, then run `pilothouse pki renew --dir {dir} --issuer {roles} --drop-old`"
@@ -75,7 +76,8 @@ pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resu
     Ok(ExitStatus::Done)
 }
 
-/// Routers that renew their certificates take the anchors of controllers from a controller that has their statement.
+/// Signs a new statement of the trust anchors if those of controllers have changed. Routers that renew their
+/// certificates take the anchors from a controller that has this statement.
 fn tell_routers(authority: &AuthorityDir<'_>, kind: RoleKind) -> Result<(), Failure> {
     match kind {
         RoleKind::Controller => authority.state_anchors().map(drop),

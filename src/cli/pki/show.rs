@@ -30,11 +30,12 @@ pub(super) fn show(asked: &PkiShow, console: Console) -> Result<ExitStatus, Fail
     };
     for path in files {
         let text = read_certificates(&path).map_err(Failure::of)?;
-        let all = describe(&text).map_err(|why| Failure::of(why).doing(format!("cannot read {}", path.display())))?;
-        found.certificates.extend(
-            all.into_iter()
-                .map(|one| CertificateView::of(path.display().to_string(), one, now)),
-        );
+        let described =
+            describe(&text).map_err(|why| Failure::of(why).doing(format!("cannot read {}", path.display())))?;
+        for certificate in described {
+            let view = CertificateView::of(path.display().to_string(), certificate, now);
+            found.certificates.push(view);
+        }
     }
     if found.certificates.is_empty() {
         return Err(
@@ -51,12 +52,8 @@ pub(super) fn show(asked: &PkiShow, console: Console) -> Result<ExitStatus, Fail
 
 /// Collects the `.pem` files except keys, sorted by path.
 fn collect(dir: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
-    let listed = || {
-        std::fs::read_dir(dir)?
-            .map(|entry| Ok(entry?.path()))
-            .collect::<std::io::Result<Vec<_>>>()
-    };
-    let mut paths = listed().map_err(|why| Failure::from(why).doing(format!("cannot list {}", dir.display())))?;
+    let mut paths =
+        entries_of(dir).map_err(|why| Failure::from(why).doing(format!("cannot list {}", dir.display())))?;
     paths.sort();
     for path in paths {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -67,4 +64,8 @@ fn collect(dir: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), Fai
         }
     }
     Ok(())
+}
+
+fn entries_of(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
+    std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
 }

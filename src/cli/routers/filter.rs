@@ -10,8 +10,8 @@ use crate::shell::flags::duration;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_rpc::fleet::RouterState;
 
-/// The key under which [`Filter::selector`] has the prefix of the ids. Programs build a `Filter` from its fields, so it
-/// cannot gain one, and no selector has `=` in its key.
+/// The key under which [`Filter::selector`] holds the value of `--prefix`. `Filter` cannot gain a field, because
+/// programs build it from its fields. No real selector has `=` in its key.
 pub(super) const ID_PREFIX: &str = "id=";
 
 /// Conditions that a router must all meet.

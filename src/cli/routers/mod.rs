@@ -24,6 +24,7 @@ use crate::shell::reach::{ANSWER_MAX, CHANGE_MAX, connect, repeat, request, with
 use pilothouse_domain::ids::RouterId;
 use pilothouse_proto::admin::{DiagnoseRouterRequest, RouterFilter};
 use pilothouse_proto::admin::{ListRoutersRequest, RouterStatus};
+use pilothouse_proto::router::Diagnosis;
 
 /// Time to wait for routers to accept a list. They respond at once, and controllers report that within a second.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(5);
@@ -43,22 +44,16 @@ pub(crate) async fn dispatch(
             watch,
             reach,
         } => {
-            let (filter, after) = (
-                selection::selection(filter)?,
-                after.map(String::from).unwrap_or_default(),
-            );
-            let show = async || match summary {
-                true => selection::print_counts(
-                    &filter.count(&reach).await?,
-                    self::render_fleet::summary,
-                    &reach,
-                    console,
-                ),
-                false => filter.print(
-                    &filter.find(&reach, &after, limit.map(u32::from)).await?,
-                    &reach,
-                    console,
-                ),
+            let selection = selection::selection(filter)?;
+            let after = after.map(String::from).unwrap_or_default();
+            let show = async || {
+                if summary {
+                    let counts = selection.count(&reach).await?;
+                    selection::print_counts(&counts, self::render_fleet::summary, &reach, console)
+                } else {
+                    let found = selection.find(&reach, &after, limit.map(u32::from)).await?;
+                    selection.print(&found, &reach, console)
+                }
             };
             repeat(watch, console, show).await
         }
@@ -105,21 +100,10 @@ async fn show_one(id: &RouterId, live: bool, reach: &Reach, console: Console) ->
     staleness::warn(&View::of(&found), console);
     staleness::warn_of_gaps(&found.unreachable, console);
     let router = found.routers.first().ok_or_else(|| unknown(id))?;
-    let diagnosis = match router.controllers.first() {
-        _ if !live => None,
-        None => {
-            return Err(
-                Failure::new(format!("router {id} has no session, so it cannot be asked"))
-                    .hint("run `pilothouse status` on its host"),
-            );
-        }
-        Some(&controller) => {
-            let asked = DiagnoseRouterRequest {
-                id: id.to_string(),
-                controller,
-            };
-            Some(request(reach, async |mut client| client.diagnose_router(asked).await).await?)
-        }
+    let diagnosis = if live {
+        Some(diagnose(id, router, reach).await?)
+    } else {
+        None
     };
     console.data(&match (reach.output.output, diagnosis) {
         (Output::Json, diagnosis) => json(&show_json(&found, router, diagnosis)),
@@ -129,6 +113,32 @@ async fn show_one(id: &RouterId, live: bool, reach: &Reach, console: Console) ->
         }
     })?;
     Ok(ExitStatus::Done)
+}
+
+/// Asks the router itself, through a controller with which it has a session.
+async fn diagnose(id: &RouterId, router: &RouterStatus, reach: &Reach) -> Result<Diagnosis, Failure> {
+    let Some(&controller) = router.controllers.first() else {
+        return Err(
+            Failure::new(format!("router {id} has no session, so it cannot be asked"))
+                .hint("run `pilothouse status` on its host"),
+        );
+    };
+    let asked = DiagnoseRouterRequest {
+        id: id.to_string(),
+        controller,
+    };
+    request(reach, async |mut client| client.diagnose_router(asked).await).await
+}
+
+async fn ids_with_labels(selector: &[(String, String)], reach: &Reach) -> Result<Vec<String>, Failure> {
+    let selectors = Vec::from_iter(selector.iter().map(Selector::of));
+    // All routers are fetched, because older controllers cannot search.
+    let mut routers = selection::find(reach, &RouterFilter::default(), "", None)
+        .await?
+        .routers;
+    routers.retain(|router| selectors.iter().all(|selector| selector.matches(&router.labels)));
+    selection::refuse_ambiguous(&selectors, &routers)?;
+    Ok(routers.into_iter().map(|router| router.id).collect())
 }
 
 /// Asks routers to accept the cluster's list, and waits until they hold it or refuse it.
@@ -142,15 +152,7 @@ async fn trust_reset(
         let mut client = connect(reach).await?;
         let mut ids: Vec<_> = ids.iter().map(RouterId::to_string).collect();
         if !selector.is_empty() {
-            // Without a filter, because older controllers cannot search.
-            let (all, selectors) = (
-                RouterFilter::default(),
-                Vec::from_iter(selector.iter().map(Selector::of)),
-            );
-            let mut routers = selection::find(reach, &all, "", None).await?.routers;
-            routers.retain(|router| selectors.iter().all(|one| one.matches(&router.labels)));
-            selection::refuse_ambiguous(&selectors, &routers)?;
-            ids = routers.into_iter().map(|router| router.id).collect();
+            ids = ids_with_labels(selector, reach).await?;
         }
         if ids.is_empty() {
             return Err(Failure::new("no router has these labels").hint("`pilothouse routers list -o json` shows them"));

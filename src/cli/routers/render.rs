@@ -60,30 +60,29 @@ pub fn router_json(router: &RouterStatus) -> impl Serialize {
         registered_ms: known(&router.registered_ms),
         updated_ms: known(&router.updated_ms),
         certificate: &router.certificate,
-        forwarding: Vec::from_iter(router.forwarding.iter().map(|one| object! {
-            service: &one.service,
-            address: &one.address,
-            health: &one.health,
-            verdict: known(&one.verdict),
-            connections: one.connections,
+        forwarding: Vec::from_iter(router.forwarding.iter().map(|forwarded| object! {
+            service: &forwarded.service,
+            address: &forwarded.address,
+            health: &forwarded.health,
+            verdict: known(&forwarded.verdict),
+            connections: forwarded.connections,
         })),
-        conditions: Vec::from_iter(router.conditions.iter().map(|one| object! {
-            code: &one.code,
-            severity: &one.severity,
-            message: known(&one.message),
-            hint: known(&one.hint),
+        conditions: Vec::from_iter(router.conditions.iter().map(|condition| object! {
+            code: &condition.code,
+            severity: &condition.severity,
+            message: known(&condition.message),
+            hint: known(&condition.hint),
         })),
     }
 }
 
 fn tone(router: &RouterStatus) -> Tone {
-    match (
-        router.controllers.is_empty(),
-        !router.last_refusal.is_empty() || !router.current || !router.conditions.is_empty(),
-    ) {
-        (true, _) => Tone::Bad,
-        (false, true) => Tone::Doubtful,
-        (false, false) => Tone::Plain,
+    if router.controllers.is_empty() {
+        Tone::Bad
+    } else if !router.last_refusal.is_empty() || !router.current || !router.conditions.is_empty() {
+        Tone::Doubtful
+    } else {
+        Tone::Plain
     }
 }
 
@@ -129,11 +128,13 @@ pub fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
 pub fn list(routers: &[RouterStatus], style: Style) -> String {
     let table = table(routers);
     let mut optional = vec!["SOURCE", "PROTOCOL", "VERSION"];
-    optional.extend(Some("LAST REFUSAL").filter(|column| !table.is_filled(column)));
+    if !table.is_filled("LAST REFUSAL") {
+        optional.push("LAST REFUSAL");
+    }
     table.fitted(style, &optional).render(style)
 }
 
-/// The same with all columns.
+/// As [`list`], with all columns.
 #[must_use]
 pub fn wide_list(routers: &[RouterStatus], style: Style) -> String {
     let mut table = table(routers);
@@ -181,7 +182,15 @@ fn table(routers: &[RouterStatus]) -> Table {
         table.row(tone(router), cells);
     }
     if routers.iter().any(|router| !router.conditions.is_empty()) {
-        let codes = |router: &RouterStatus| listed(&router.conditions.iter().map(|one| &one.code).collect::<Vec<_>>());
+        let codes = |router: &RouterStatus| {
+            listed(
+                &router
+                    .conditions
+                    .iter()
+                    .map(|condition| &condition.code)
+                    .collect::<Vec<_>>(),
+            )
+        };
         table.column("CONDITIONS", routers.iter().map(codes));
     }
     table
@@ -228,23 +237,23 @@ pub fn show(router: &RouterStatus, style: Style) -> String {
             .as_ref()
             .map(|known| ("certificate", certificate(known))),
     );
-    for one in &router.forwarding {
-        let verdict = known(&one.verdict)
+    for forwarded in &router.forwarding {
+        let verdict = known(&forwarded.verdict)
             .map(|verdict| format!(", {verdict}"))
             .unwrap_or_default();
-        let connections = pilothouse_domain::text::counted(one.connections, "connection");
+        let connections = pilothouse_domain::text::counted(forwarded.connections, "connection");
         lines.push((
             "forwards",
             format!(
                 "{} to {}: {}, {connections}{verdict}",
-                one.service, one.address, one.health
+                forwarded.service, forwarded.address, forwarded.health
             ),
         ));
     }
     let problems = router
         .conditions
         .iter()
-        .map(|one| format!("{} (hint: {})", one.message, one.hint));
+        .map(|condition| format!("{} (hint: {})", condition.message, condition.hint));
     lines.extend(problems.map(|problem| ("problem", problem)));
     facts(style, &lines)
 }

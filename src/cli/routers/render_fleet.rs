@@ -1,4 +1,5 @@
-//! Counts of routers, the diagnosis of one, and join tokens. Their JSON has the field names of `proto/admin.proto`.
+//! Output for counts of routers, the diagnosis of one router, and join tokens. Their JSON has the field names of
+//! `proto/admin.proto`.
 
 use crate::events::render::rfc3339;
 use crate::shell::output::console::{Style, Tone};
@@ -53,25 +54,23 @@ pub fn summary(summary: &RouterSummary, style: Style) -> String {
 
 fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: Style) -> String {
     let mut table = Table::new(&["BY", "VALUE", "ROUTERS", "FOR EXAMPLE"]);
-    for (by, groups) in [
+    let always = [
         ("state", &summary.by_state),
         ("list", &summary.by_list),
         ("refusal", &summary.by_refusal),
         ("condition", &summary.by_condition),
-    ]
-    .iter()
-    .chain(more)
-    {
-        for RouterGroup {
-            name,
-            count,
-            examples,
-            controller,
-        } in *groups
-        {
-            let name = known(controller).map_or_else(|| name.clone(), |id| format!("{id}, list {name}"));
-            let tone = if *by == "refusal" { Tone::Bad } else { Tone::Plain };
-            table.row(tone, vec![(*by).to_owned(), name, count.to_string(), listed(examples)]);
+    ];
+    for (by, groups) in always.iter().chain(more) {
+        let tone = if *by == "refusal" { Tone::Bad } else { Tone::Plain };
+        for group in *groups {
+            let name = match known(&group.controller) {
+                Some(id) => format!("{id}, list {}", group.name),
+                None => group.name.clone(),
+            };
+            table.row(
+                tone,
+                vec![(*by).to_owned(), name, group.count.to_string(), listed(&group.examples)],
+            );
         }
     }
     format!("{}\n\n{}", spread(summary), table.render(style))
@@ -80,16 +79,16 @@ fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: St
 #[must_use]
 pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
     let mut table = Table::new(&["CANDIDATE", "CONTROLLER", "KNOWN FROM", "SESSION", "LAST FAILURE"]);
-    for one in &diagnosis.candidates {
+    for candidate in &diagnosis.candidates {
         let cells = vec![
-            one.endpoint.clone(),
-            or_hyphen(known(&one.controller)),
-            one.known_from.clone(),
-            or_hyphen(one.connected.then_some("yes")),
-            or_hyphen(known(&one.failure)),
+            candidate.endpoint.clone(),
+            or_hyphen(known(&candidate.controller)),
+            candidate.known_from.clone(),
+            or_hyphen(candidate.connected.then_some("yes")),
+            or_hyphen(known(&candidate.failure)),
         ];
         table.row(
-            if one.failure.is_empty() {
+            if candidate.failure.is_empty() {
                 Tone::Plain
             } else {
                 Tone::Doubtful
@@ -108,24 +107,14 @@ pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
 #[must_use]
 pub fn tokens(tokens: &[TokenStatus], style: Style) -> String {
     let mut table = Table::new(&["ID", "FOR", "USED", "EXPIRES"]);
-    for TokenStatus {
-        id,
-        routers,
-        uses,
-        used,
-        expires_ms,
-        ..
-    } in tokens
-    {
-        table.row(
-            Tone::Plain,
-            vec![
-                id.clone(),
-                routers.clone(),
-                format!("{used} of {uses}"),
-                rfc3339(*expires_ms),
-            ],
-        );
+    for token in tokens {
+        let cells = vec![
+            token.id.clone(),
+            token.routers.clone(),
+            format!("{} of {}", token.used, token.uses),
+            rfc3339(token.expires_ms),
+        ];
+        table.row(Tone::Plain, cells);
     }
     table.render(style)
 }

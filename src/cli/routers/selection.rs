@@ -33,11 +33,11 @@ pub(crate) const ENDS_GRACE: &str =
 /// Routers in one request of a bulk change.
 const CHANGED_AT_ONCE: usize = 250;
 
-/// What controllers select by, and the selectors, which the command checks itself.
+/// The conditions of a command. Controllers apply `filter`, and the command checks the selectors and the prefix itself.
 pub(crate) struct Selection {
     filter: RouterFilter,
     selectors: Vec<Selector>,
-    /// Controllers can only check that an id contains it.
+    /// The prefix of the ids. Controllers can only check that an id contains it.
     prefix: String,
 }
 
@@ -76,9 +76,11 @@ impl Selection {
             limit.filter(|_| self.is_left_to_controllers()),
         )
         .await?;
-        // An older controller ignores conditions that it does not know. Only the silence is not in its response.
+        // The conditions are checked again, because an older controller ignores those that it does not know. Only the
+        // silence cannot be checked, because its response lacks it.
         found.routers.retain(|router| {
-            matches(&self.filter, router, u64::MAX) && self.selectors.iter().all(|one| one.matches(&router.labels))
+            matches(&self.filter, router, u64::MAX)
+                && self.selectors.iter().all(|selector| selector.matches(&router.labels))
         });
         found.routers.retain(|router| router.id.starts_with(&self.prefix));
         let limit = limit.map_or(usize::MAX, |limit| limit as usize);
@@ -114,13 +116,13 @@ impl Selection {
     }
 
     pub(crate) async fn count(&self, reach: &Reach) -> Result<RouterSummary, Failure> {
-        let all = count(&self.filter, reach).await?;
+        let counted_by_controllers = count(&self.filter, reach).await?;
         if self.is_left_to_controllers() {
-            return Ok(all);
+            return Ok(counted_by_controllers);
         }
         let found = self.find(reach, "", None).await?;
         Ok(RouterSummary {
-            list: all.list,
+            list: counted_by_controllers.list,
             unreachable: found.unreachable,
             view: found.view,
             ..summarize(found.routers.into_iter())
@@ -164,7 +166,8 @@ pub(crate) async fn find(
     limit: Option<u32>,
 ) -> Result<ListRoutersResponse, Failure> {
     request(reach, async |mut client| {
-        let (mut found, mut left) = (ListRoutersResponse::default(), limit.unwrap_or(u32::MAX));
+        let mut found = ListRoutersResponse::default();
+        let mut left = limit.unwrap_or(u32::MAX);
         loop {
             let after = found.routers.last().map_or(after, |last| &last.id).to_owned();
             // Older builds know only the call without a filter.
@@ -240,8 +243,9 @@ pub(crate) fn print_counts(
     Ok(ExitStatus::Done)
 }
 
-/// Only a confirmed leader knows the committed list. A router that seems disconnected may be on a controller that did
-/// not report, so it counts as behind then; so does a fleet of which none is connected.
+/// Whether this share of the routers holds the committed list, which only a confirmed leader knows. Disconnected
+/// routers count as behind if a controller did not report, because they may be connected to it, and if no router at all
+/// is connected.
 fn has_converged(summary: &RouterSummary, percent: f64) -> bool {
     let in_doubt = !summary.unreachable.is_empty() || summary.connected == 0;
     let missing = summary
@@ -292,10 +296,11 @@ pub(crate) async fn converge(percent: f64, reach: &Reach, console: Console) -> R
     }
 }
 
-/// A change must not reach routers by a reading that the operator did not mean.
+/// Refuses a selector that has two readings, if both select routers. A change must not reach routers by a reading that
+/// the operator did not mean.
 pub(super) fn refuse_ambiguous(selectors: &[Selector], selected: &[RouterStatus]) -> Result<(), Failure> {
     let labels = || selected.iter().map(|router| &router.labels);
-    match selectors.iter().find_map(|one| one.ambiguous_among(labels())) {
+    match selectors.iter().find_map(|selector| selector.ambiguous_among(labels())) {
         None => Ok(()),
         Some(text) => Err(Failure::usage(format!(
             "{text:?} selects some routers as one label, and others as several conditions"
@@ -304,7 +309,8 @@ pub(super) fn refuse_ambiguous(selectors: &[Selector], selected: &[RouterStatus]
     }
 }
 
-/// An operator who forgets a running router wants to free its id, or to keep it out.
+/// Warns of selected routers that are still connected. An operator who forgets a running router wants to free its id,
+/// or to keep it out, and achieves neither.
 pub(super) fn warn_of_connected(selected: &[RouterStatus], console: Console) {
     let connected = Vec::from_iter(selected.iter().filter(|router| !router.controllers.is_empty()));
     if connected.is_empty() {
@@ -354,7 +360,7 @@ pub(crate) async fn forget(
     if targets.dry_run || found.routers.is_empty() {
         return selection.print(&found, reach, console);
     }
-    if !View::of(&found).current || !found.unreachable.is_empty() && !filter.state.is_empty() {
+    if !View::of(&found).current || (!found.unreachable.is_empty() && !filter.state.is_empty()) {
         return Err(
             Failure::new("a controller did not respond, so routers could be selected by mistake")
                 .hint("nothing was changed; run `pilothouse check`"),
@@ -362,7 +368,8 @@ pub(crate) async fn forget(
     }
     warn_of_unknown_silence(&found, console);
     let ids: Vec<_> = found.routers.into_iter().map(|router| router.id).collect();
-    let (all, done) = (counted(ids.len(), "router"), if ban { "banned" } else { "forgotten" });
+    let all = counted(ids.len(), "router");
+    let done = if ban { "banned" } else { "forgotten" };
     if !ban {
         console.note(ENDS_GRACE);
     }
@@ -374,11 +381,11 @@ pub(crate) async fn forget(
         confirm(console)?;
     }
     let progress = Progress::begin(console, "changing routers …");
-    for (round, some) in ids.chunks(CHANGED_AT_ONCE).enumerate() {
+    for (round, batch) in ids.chunks(CHANGED_AT_ONCE).enumerate() {
         let so_far = format!("at least {} of {all} are {done}", round * CHANGED_AT_ONCE);
         progress.so_far(so_far.clone());
         let asked = ForgetRoutersRequest {
-            ids: some.to_vec(),
+            ids: batch.to_vec(),
             ban,
         };
         request(reach, async |mut client| client.forget_routers(asked).await)

@@ -23,7 +23,8 @@ use pilothouse_rpc::client::{AdminClient, ClientError};
 
 /// Default timeout of a save.
 const SAVE_MAX: Duration = Duration::from_secs(600);
-/// Give up after this many lost connections in a row without progress. Controllers keep the copy for a minute.
+/// A download ends after this many lost connections in a row without progress. A controller keeps its copy of the
+/// snapshot for a minute, so that the download can resume.
 const RESUMES_MAX: u32 = 12;
 const MIB: u64 = 1024 * 1024;
 
@@ -38,6 +39,7 @@ pub(crate) async fn dispatch(command: SnapshotCommand, console: Console) -> Resu
 async fn save(asked: SnapshotSave, console: Console) -> Result<ExitStatus, Failure> {
     let SnapshotSave { file, stale, reach } = asked;
     let progress = Progress::begin(console, "requesting a snapshot");
+    // It yields the description of the snapshot, or `None` if the snapshot went to stdout or into a pipe.
     let saving = async {
         let mut client = connect(&reach).await?;
         if file.as_os_str() == "-" {
@@ -51,10 +53,10 @@ async fn save(asked: SnapshotSave, console: Console) -> Result<ExitStatus, Failu
             download(&mut client, stale, &mut opened.into_std().await, &progress).await?;
             return Ok(None);
         }
-        let mut saving = UnfinishedSnapshot::begin(&file).map_err(Failure::of)?;
-        download(&mut client, stale, &mut saving, &progress).await?;
+        let mut unfinished = UnfinishedSnapshot::begin(&file).map_err(Failure::of)?;
+        download(&mut client, stale, &mut unfinished, &progress).await?;
         progress.so_far("checking the snapshot".to_owned());
-        Ok(Some(match saving.complete_or_keep().map_err(Failure::of)? {
+        Ok(Some(match unfinished.complete_or_keep().map_err(Failure::of)? {
             Some((saved, state)) => table(&saved, &state, console.style()),
             None => {
                 console.note(
@@ -80,19 +82,21 @@ async fn download(
     to: &mut impl Write,
     progress: &Progress,
 ) -> Result<(), Failure> {
-    let (mut request, mut total_bytes, mut failures) = (
-        SaveSnapshotRequest {
-            stale,
-            ..Default::default()
-        },
-        0,
-        0,
-    );
+    let mut request = SaveSnapshotRequest {
+        stale,
+        ..Default::default()
+    };
+    let mut total_bytes = 0;
+    let mut failures = 0;
     loop {
-        let before = request.offset;
+        let offset_before = request.offset;
         let read = read_pieces(client, &mut request, &mut total_bytes, to, progress).await?;
         let Err(broken) = read else { return Ok(to.flush()?) };
-        failures = if request.offset > before { 1 } else { failures + 1 };
+        failures = if request.offset > offset_before {
+            1
+        } else {
+            failures + 1
+        };
         // There is no copy to resume from: the controller runs an older build, or the first response was lost.
         if request.copy.is_empty() || failures > RESUMES_MAX {
             return Err(broken.into());
@@ -110,10 +114,9 @@ async fn read_pieces(
     to: &mut impl Write,
     progress: &Progress,
 ) -> Result<Result<(), ClientError>, Failure> {
-    let lost = |error: &ClientError| matches!(error, ClientError::Broken { .. } | ClientError::Unreachable { .. });
     let mut pieces = match client.snapshot(request.clone()).await {
         Ok(pieces) => pieces,
-        Err(error) if lost(&error) => return Ok(Err(error)),
+        Err(error) if is_lost_connection(&error) => return Ok(Err(error)),
         Err(error) => return Err(error.into()),
     };
     loop {
@@ -131,7 +134,7 @@ async fn read_pieces(
             }
             // A resumed stream has no piece if the last one arrived before the connection broke.
             Ok(None) if request.offset > 0 && request.offset == *total_bytes => return Ok(Ok(())),
-            // A controller that stops ends its streams in order.
+            // A controller that shuts down ends its streams without an error, also in the middle of a snapshot.
             Ok(None) => {
                 let ended = Failure::new(format!(
                     "the snapshot ended after {} of {total_bytes} bytes",
@@ -139,10 +142,14 @@ async fn read_pieces(
                 ));
                 return Err(ended.hint("save it again"));
             }
-            Err(error) if lost(&error) => return Ok(Err(error)),
+            Err(error) if is_lost_connection(&error) => return Ok(Err(error)),
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+fn is_lost_connection(error: &ClientError) -> bool {
+    matches!(error, ClientError::Broken { .. } | ClientError::Unreachable { .. })
 }
 
 /// The file from which a snapshot is read: `-` is the standard input.

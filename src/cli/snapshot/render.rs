@@ -32,6 +32,7 @@ fn position(state: &ClusterState) -> String {
     )
 }
 
+/// The id of the cluster as text, and its epoch.
 fn identity(state: &ClusterState) -> (String, u32) {
     state.identity.map_or_else(
         || ("none yet".to_owned(), 0),
@@ -53,10 +54,8 @@ pub const KEPT_BESIDE: &str = "also keep what a snapshot does not contain: the d
 #[must_use]
 pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
     let (cluster, epoch) = identity(state);
-    let (members, routers) = (
-        counted(members(state).len(), "member"),
-        counted(state.routers.len(), "router"),
-    );
+    let members = counted(members(state).len(), "member");
+    let routers = counted(state.routers.len(), "router");
     format!(
         "complete; cluster {cluster}, epoch {epoch}, {}, {members}, {routers}, {}, {} bytes",
         position(state),

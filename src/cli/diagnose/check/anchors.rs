@@ -1,4 +1,4 @@
-//! Compares the issuers that the members trust. Pure.
+//! Compares the issuers that the members trust. Nothing here does I/O.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,16 @@ use crate::shell::output::text::listed;
 const HINT: &str =
     "run `pilothouse pki rotate`; unless a CA is being replaced, find out who has changed the ca-*.pem files";
 
-/// `own` are the operator's anchors, which are those of controllers alone. Members without TLS report none.
+/// Adds a finding about the members' trust anchors. `own` are the operator's anchors, which are only those of
+/// controllers. Members without TLS report none.
 pub(super) fn compare(members: &[InspectionResult], own: &[String], findings: &mut Findings) {
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for member in members
-        .iter()
-        .flat_map(|(_, member)| member)
-        .filter(|one| !one.trusted.is_empty())
-    {
-        groups.entry(&member.trusted).or_default().push(&member.name);
+    for (_, response) in members {
+        if let Ok(member) = response
+            && !member.trusted.is_empty()
+        {
+            groups.entry(&member.trusted).or_default().push(&member.name);
+        }
     }
     let Some((trusted, _)) = groups.first_key_value() else {
         return;

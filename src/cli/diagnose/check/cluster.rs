@@ -1,5 +1,5 @@
 //! The checks of a cluster that only the command can make, because it asks each member and has the operator's
-//! certificate. Pure.
+//! certificate. Nothing here does I/O.
 
 use super::host::grade;
 use crate::cluster::render_daemon::InspectionResult;
@@ -15,6 +15,7 @@ fn is_down(member: &MemberStatus) -> bool {
     MemberState::of(member).is_silent()
 }
 
+/// Adds a finding about the certificate that expires first, of the members and the operator.
 pub(super) fn certificate_ends(
     members: &[InspectionResult],
     operator: Option<Validity>,
@@ -47,28 +48,35 @@ pub(super) fn certificate_ends(
     }
 }
 
-/// `inspected` is in the order of the members.
+/// Adds a finding about members that are up, but do not respond or do not reach each other. `inspected` is in the order
+/// of the members.
 pub(super) fn addresses(status: &StatusResponse, inspected: &[InspectionResult], findings: &mut Findings) {
-    let up = status
-        .members
-        .iter()
-        .zip(inspected)
-        .filter(|(member, _)| !is_down(member));
-    let silent = up.filter_map(|(_, (_, own))| own.clone().err());
-    let is_of_down = |id| status.members.iter().any(|one| one.id == id && is_down(one));
-    let blocked = inspected.iter().flat_map(|(_, own)| own).flat_map(|own| {
+    let mut problems = Vec::new();
+    for (member, (_, response)) in status.members.iter().zip(inspected) {
+        if !is_down(member)
+            && let Err(why) = response
+        {
+            problems.push(why.clone());
+        }
+    }
+    for own in inspected.iter().filter_map(|(_, response)| response.as_ref().ok()) {
         let member = status.members.iter().find(|member| member.id == own.id);
         let name = member.map_or_else(|| own.name.clone(), pilothouse_rpc::problems::label);
-        own.addresses
-            .iter()
-            .filter(|at| !at.failure.is_empty() && !is_of_down(at.controller))
-            .map(move |at| format!("{name} does not reach the {}: {}", at.name, at.failure))
-    });
+        for probe in own.addresses.iter().filter(|probe| !probe.failure.is_empty()) {
+            let is_target_down = status
+                .members
+                .iter()
+                .any(|target| target.id == probe.controller && is_down(target));
+            if !is_target_down {
+                problems.push(format!("{name} does not reach the {}: {}", probe.name, probe.failure));
+            }
+        }
+    }
     let hint = "open that port in the firewall, and check the address in `pilothouse cluster members`";
     findings.expect_none(
         "addresses",
         "the members that are up reach each other",
-        silent.chain(blocked).collect(),
+        problems,
         Grade::Warn,
         hint,
     );

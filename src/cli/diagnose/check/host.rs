@@ -42,11 +42,12 @@ const MIB: u64 = 1024 * 1024;
 const LISTENING: &str = "0A";
 
 impl Findings {
-    /// Checks whether a port can be bound. It may be in use by the running daemon, whose process id is `runs`.
-    pub(crate) fn port(&mut self, what: &str, address: SocketAddr, runs: Option<u32>) {
-        if let Some(process) = runs.filter(|process| listens(*process, address.port())) {
+    /// Checks whether a port can be bound. It may be in use by the running daemon, whose process id is `running_pid`.
+    pub(crate) fn port(&mut self, what: &str, address: SocketAddr, running_pid: Option<u32>) {
+        if let Some(process) = running_pid.filter(|process| listens(*process, address.port())) {
             let text = format!("{address} is in use by the running daemon (process {process})");
-            return self.add(what, Ok::<_, String>(text));
+            self.add(what, Ok::<_, String>(text));
+            return;
         }
         let bound = TcpListener::bind(address);
         self.add(
@@ -77,26 +78,28 @@ impl Findings {
 
     /// Checks whether the certificates can be read, match each other and are valid.
     pub(crate) fn certificates(&mut self, tls: &TlsConfig) {
-        let finding = match tls.open() {
-            Err(why) => Err(why.to_string()),
-            Ok(security) => match security.store().map(|store| store.current()) {
-                None => Ok("plain text (tls.insecure)".to_owned()),
-                Some(credentials) => {
-                    match (
-                        certificate(&credentials),
-                        credentials.leaf().validity().expiry(unix_now()),
-                    ) {
-                        (Ok(text), expiry) if expiry != Expiry::Far => {
-                            return self.push(Grade::Warn, "certificates", &text, "renew it: `pilothouse pki renew`");
-                        }
-                        (finding, _) => finding,
-                    }
-                }
-            },
+        let security = match tls.open() {
+            Ok(security) => security,
+            Err(why) => {
+                self.add("certificates", Err::<String, _>(why.to_string()));
+                return;
+            }
         };
-        self.add("certificates", finding);
+        let Some(credentials) = security.store().map(|store| store.current()) else {
+            self.add("certificates", Ok::<_, String>("plain text (tls.insecure)".to_owned()));
+            return;
+        };
+        let finding = certificate(&credentials);
+        let expires_soon = credentials.leaf().validity().expiry(unix_now()) != Expiry::Far;
+        match finding {
+            Ok(text) if expires_soon => {
+                self.push(Grade::Warn, "certificates", &text, "renew it: `pilothouse pki renew`")
+            }
+            finding => self.add("certificates", finding),
+        }
     }
 
+    /// Checks whether this user can create a missing directory.
     pub(crate) fn creatable(&mut self, what: &str, directory: &Path) {
         let at = existing(directory);
         let found = access(at, AccessFlags::W_OK | AccessFlags::X_OK);
@@ -157,6 +160,7 @@ impl Findings {
     }
 
     fn modes(&mut self, tls: &TlsConfig, data_dir: &Path) {
+        // Each file with the permission that other users must lack, and its verb.
         let mut files = vec![(data_dir, 0o002, "change")];
         if let TlsConfig::Files(tls) = tls {
             let keys = tls.router_issuer.iter().map(|(_, key)| key).chain([&tls.key]);
@@ -255,8 +259,10 @@ fn existing(directory: &Path) -> &Path {
 
 /// The median and the longest time to append a page and sync it. The file has no name, so nothing is left behind.
 fn sync_times(directory: &Path) -> io::Result<(Duration, Duration)> {
-    let (mut file, mut times, began) = (tempfile::tempfile_in(directory)?, Vec::new(), Instant::now());
-    while times.len() < SYNCS_MIN || times.len() < SYNCS_MAX && began.elapsed() < SYNCS_WITHIN {
+    let mut file = tempfile::tempfile_in(directory)?;
+    let mut times = Vec::new();
+    let began = Instant::now();
+    while times.len() < SYNCS_MIN || (times.len() < SYNCS_MAX && began.elapsed() < SYNCS_WITHIN) {
         let began = Instant::now();
         file.write_all(&[1; 4_096]).and_then(|()| file.sync_data())?;
         times.push(began.elapsed());
@@ -271,7 +277,9 @@ fn listens(process: u32, port: u16) -> bool {
         .into_iter()
         .flatten()
         .flatten();
-    let sockets: BTreeSet<_> = descriptors.filter_map(|one| fs::read_link(one.path()).ok()).collect();
+    let sockets: BTreeSet<_> = descriptors
+        .filter_map(|descriptor| fs::read_link(descriptor.path()).ok())
+        .collect();
     let tables = ["tcp", "tcp6"].map(|table| fs::read_to_string(format!("/proc/{process}/net/{table}")));
     tables
         .iter()
@@ -294,9 +302,9 @@ fn listens(process: u32, port: u16) -> bool {
 /// Measures the time to connect, which is one round trip. `None` if the peer does not respond.
 async fn round_trip_ms(peer: &Endpoint) -> Option<u64> {
     // The first connection finds an address that responds; the second one measures it.
-    let stand: Handshake<SocketAddr> =
+    let no_handshake: Handshake<SocketAddr> =
         Arc::new(|stream| Box::pin(async move { stream.peer_addr().map_err(|why| (Stage::Connect, why.to_string())) }));
-    let address = pilothouse_net::connect(Resolver::system(), peer, CONNECTS_WITHIN, stand)
+    let address = pilothouse_net::connect(Resolver::system(), peer, CONNECTS_WITHIN, no_handshake)
         .await
         .ok()?;
     let began = Instant::now();

@@ -17,6 +17,7 @@ use crate::daemon::config::arguments::Role;
 use crate::daemon::config::detect_role;
 use crate::daemon::{controller, router};
 use crate::shell::flags::Reach;
+use crate::shell::output::checks::Line;
 use crate::shell::output::checks::{Findings, Grade};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -39,7 +40,8 @@ const PASSES_WITHIN: Duration = Duration::from_secs(300);
 const FIRST_HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitStatus, Failure> {
-    // A router's file cannot say how to reach a controller. A pipe can be read only once.
+    // A router's file cannot say how to reach a controller, so it implies `--pre`. A pipe is not examined, because it
+    // can be read only once.
     let file = asked.reach.config.as_deref().filter(|file| file.is_file());
     asked.pre |= !asked.routers && matches!(detect_role(file), Ok(Role::Router));
     let deadline = Instant::now() + asked.reach.deadline_or(PASSES_WITHIN);
@@ -55,16 +57,9 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
         if findings.result == Grade::Fail {
             failed_at = Instant::now();
         }
-        let unhashed = findings
-            .checks
-            .iter()
-            .find(|line| line.check == problems::HASHES && line.result == Grade::Warn);
-        let Some(failed) = findings
-            .failures()
-            .next()
-            .or(unhashed.filter(|_| failed_at.elapsed() < FIRST_HASH_TIMEOUT))
-            .filter(|_| asked.wait && Instant::now() < deadline)
-        else {
+        let awaited = awaited_line(&findings, failed_at.elapsed() < FIRST_HASH_TIMEOUT);
+        let may_wait = asked.wait && Instant::now() < deadline;
+        let Some(failed) = awaited.filter(|_| may_wait) else {
             drop(progress);
             return report(&findings, Some(asked.reach.output), console);
         };
@@ -73,8 +68,17 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
     }
 }
 
-/// `--wait` is the step between two restarts of controllers. A stopped application or a broken link must not hold it up,
-/// because no waiting repairs them.
+/// The finding for which `--wait` waits: the first failure, or else, with `awaits_hashes`, a missing hash.
+fn awaited_line(findings: &Findings, awaits_hashes: bool) -> Option<&Line> {
+    let unhashed = findings
+        .checks
+        .iter()
+        .find(|line| line.check == problems::HASHES && line.result == Grade::Warn);
+    findings.failures().next().or(unhashed.filter(|_| awaits_hashes))
+}
+
+/// Turns the failures that no waiting repairs into warnings. `--wait` is the step between two restarts of controllers,
+/// and a stopped application or a broken link must not hold it up.
 fn between_restarts(findings: Findings) -> Findings {
     let tolerated = [Kind::ServiceDown, Kind::SeveralPrimaries, Kind::LinkDown].map(Kind::as_str);
     let mut excused = Findings::default();
@@ -89,10 +93,11 @@ fn between_restarts(findings: Findings) -> Findings {
     excused
 }
 
-/// What prevents all checks is a failed check itself, so that `--wait` and reports cover it.
+/// Turns an error that prevents all checks into a failed check, so that `--wait` and reports cover it.
 fn or_failed(check: &str, findings: Result<Findings, Failure>) -> Findings {
     findings.unwrap_or_else(|failure| {
-        let (mut findings, (finding, hint)) = (Findings::default(), failure.into_texts());
+        let (finding, hint) = failure.into_texts();
+        let mut findings = Findings::default();
         findings.push(Grade::Fail, check, &finding, &hint);
         findings
     })
@@ -125,18 +130,18 @@ pub(crate) async fn of_routers(reach: &Reach) -> Findings {
         // Only controllers know of a router that has the id of another, because it gets no session.
         let status = client.status().await.unwrap_or_default();
         let members = inspect_members(&client, &status, InspectRequest::default()).await;
-        let all = members
+        let reported = members
             .into_iter()
             .filter_map(|(_, own)| own.ok())
             .flat_map(|own| own.conditions);
-        let twins = all.filter(|one| one.code == Kind::RouterTwice.as_str());
-        for (message, hint) in BTreeSet::from_iter(twins.map(|one| (one.message, one.hint))) {
+        let twins = reported.filter(|condition| condition.code == Kind::RouterTwice.as_str());
+        for (message, hint) in BTreeSet::from_iter(twins.map(|condition| (condition.message, condition.hint))) {
             findings.push(Grade::Fail, "ids", &message, &hint);
         }
         for finding in problems::routers::found_by_controllers(&status) {
             findings.push(Grade::Warn, &finding.code, &finding.message, &finding.hint);
         }
-        for cut_off in conditions(&status).filter(|one| one.code == Kind::RoutersCutOff.as_str()) {
+        for cut_off in conditions(&status).filter(|condition| condition.code == Kind::RoutersCutOff.as_str()) {
             findings.push(Grade::Warn, &cut_off.code, &cut_off.message, &cut_off.hint);
         }
         Ok(findings)

@@ -17,7 +17,7 @@ impl Rotation<'_> {
             let newest = controllers.iter().map(|host| host.files.anchors).max();
             self.authority.catch_up(newest.unwrap_or(0))?;
         }
-        // A replacement distributes its own.
+        // The replacement of an issuer distributes the anchors itself.
         if self.authority.replacing()?.is_some() {
             return Ok(());
         }
@@ -58,7 +58,8 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// If a controller lacks a current issuer, either it or this authority has a predecessor, which may be stolen.
+    /// Fails if a controller does not trust a current issuer. Then either the controller or this CA still has a
+    /// predecessor, which may be stolen.
     fn check_issuers_are_trusted(&self, host: &Host) -> Result<(), Failure> {
         for kind in RoleKind::VARIANTS {
             let current = anchor_names(*kind, self.authority.current(*kind)?.as_bytes());

@@ -22,16 +22,18 @@ use pilothouse_tls::authority::{
 use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{CredentialStore, Security};
 
+/// A controller, or the operator's own host.
 pub(super) struct Host {
     pub(super) name: String,
     role: Role,
     way: Way,
-    /// What it uses.
+    /// The certificates that it has installed.
     pub(super) files: InstalledCertificates,
     /// Whether this authority has signed its certificate, as far as a renewal has found.
     pub(super) is_ours: bool,
 }
 
+/// How the files of a host are reached.
 enum Way {
     /// A connection to that very controller, never through another one.
     Direct(Box<AdminClient>),
@@ -98,7 +100,8 @@ impl Rotation<'_> {
     /// Renews a certificate if it is due, or with `must_move` if a replaced issuer has signed it. Key and names stay the
     /// same.
     pub(super) async fn renew(&mut self, host: &mut Host, must_move: bool) -> Result<(), Failure> {
-        let (kind, chain) = (host.role.kind(), &host.files.certificate);
+        let kind = host.role.kind();
+        let chain = &host.files.certificate;
         let issuer = self.authority.issuer(kind)?;
         let ours = issuer.certificate_pem() + &self.authority.predecessors(kind)?;
         let Ok(held) = leaf_issued_by(chain, &ours) else {
@@ -109,8 +112,8 @@ impl Rotation<'_> {
             return Ok(());
         };
         host.is_ours = true;
-        let wanted = self.wanted(host, &held);
-        let lifetime = wanted.unwrap_or(kept(kind, &held, &ours)?);
+        let wanted = self.wanted_lifetime(host, &held);
+        let lifetime = wanted.unwrap_or(lifetime_to_keep(kind, &held, &ours)?);
         let is_left_behind = must_move && leaf_issued_by(chain, &issuer.certificate_pem()).is_err();
         if !is_left_behind && !is_due(&held, issuer.not_after(), wanted) {
             return Ok(());
@@ -151,8 +154,9 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// The authority's lifetime, if it applies. A second operator keeps a short one, unless they ask for another.
-    fn wanted(&self, host: &Host, held: &CertificateInfo) -> Option<Duration> {
+    /// The lifetime that the CA prescribes for this host, if any. A second operator keeps a short lifetime, unless
+    /// `--days` asks for another.
+    fn wanted_lifetime(&self, host: &Host, held: &CertificateInfo) -> Option<Duration> {
         let kind = host.role.kind();
         let applies = match &host.way {
             Way::Direct(_) => true,
@@ -175,9 +179,9 @@ impl Rotation<'_> {
 }
 
 /// The lifetime of a certificate, and at least the default if the end of one of its `issuers` has cut it.
-fn kept(kind: RoleKind, held: &CertificateInfo, issuers: &str) -> Result<Duration, Failure> {
+fn lifetime_to_keep(kind: RoleKind, held: &CertificateInfo, issuers: &str) -> Result<Duration, Failure> {
     let issuers = describe(issuers).map_err(Failure::of)?;
-    let was_cut = issuers.iter().any(|one| one.not_after == held.not_after);
+    let was_cut = issuers.iter().any(|issuer| issuer.not_after == held.not_after);
     Ok(if was_cut {
         leaf_lifetime(None, kind).max(lifetime_of(held))
     } else {
@@ -191,12 +195,13 @@ fn lifetime_of(held: &CertificateInfo) -> Duration {
         .saturating_sub(CLOCK_SKEW)
 }
 
-/// Whether a certificate is old, from the future, or has another lifetime than the `wanted` one.
+/// Whether a certificate is old, from the future, or has another lifetime than the `wanted_lifetime` one.
 fn is_due(held: &CertificateInfo, issuer_end: OffsetDateTime, wanted: Option<Duration>) -> bool {
-    let (from_s, until_s) = (held.not_before.unix_timestamp(), held.not_after.unix_timestamp());
+    let from_s = held.not_before.unix_timestamp();
+    let until_s = held.not_after.unix_timestamp();
     let is_old = due(from_s, until_s, 0) <= unix_now();
     let is_short = wanted.is_some_and(|wanted| lifetime_of(held) < wanted);
     let is_long = wanted.is_some_and(|wanted| lifetime_of(held) > wanted);
     let can_last_longer = held.not_after < issuer_end;
-    (is_old || is_short) && can_last_longer || is_long || from_s > unix_now()
+    ((is_old || is_short) && can_last_longer) || is_long || from_s > unix_now()
 }

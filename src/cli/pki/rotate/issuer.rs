@@ -4,7 +4,8 @@
 //! create ──> all trust both ──> move the certificates ──> is anyone cut off? ──> all trust the new one ──> save that
 //! ```
 //!
-//! Each step skips what is done. The authority forgets the old issuer last, so a repeated command continues.
+//! Each step skips what is already done. The CA forgets the old issuer last, so a repeated command continues where the
+//! last one stopped.
 
 use std::time::Duration;
 
@@ -45,7 +46,8 @@ impl Rotation<'_> {
         controllers: &mut [Host],
         own: &mut Host,
     ) -> Result<(), Failure> {
-        let (roles, is_begun) = (plural(kind), self.is_begun(kind)?);
+        let roles = plural(kind);
+        let is_begun = self.is_begun(kind)?;
         if kind == RoleKind::Controller {
             self.check_chain(is_begun).await?;
             self.check_sole_voter().await?;
@@ -63,12 +65,14 @@ impl Rotation<'_> {
             .await?;
         match kind {
             RoleKind::Admin => self.renew(own, true).await?,
-            _ => {
+            RoleKind::Router => {
                 for host in &mut *controllers {
-                    match kind {
-                        RoleKind::Router => self.hand_out_issuer(host).await?,
-                        _ => self.renew(host, true).await?,
-                    }
+                    self.hand_out_issuer(host).await?;
+                }
+            }
+            RoleKind::Controller => {
+                for host in &mut *controllers {
+                    self.renew(host, true).await?;
                 }
             }
         }
@@ -86,7 +90,7 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// Fails while another issuer is being replaced.
+    /// Whether the replacement of this issuer has begun. Fails while another issuer is being replaced.
     fn is_begun(&self, kind: RoleKind) -> Result<bool, Failure> {
         for other in RoleKind::VARIANTS.iter().filter(|other| **other != kind) {
             if !self.authority.predecessors(*other)?.is_empty() {
@@ -99,7 +103,8 @@ impl Rotation<'_> {
         Ok(!self.authority.predecessors(kind)?.is_empty())
     }
 
-    /// A router that has missed the shrink to one voter needs the signature of a former voter, which ends with its issuer.
+    /// Fails if the cluster has shrunk to one voter, and routers may have missed that. Such a router needs the
+    /// signature of a former voter, which ends with its issuer.
     async fn check_sole_voter(&self) -> Result<(), Failure> {
         let asking = request(&self.asked.reach, async |mut client| {
             client.inspect(InspectRequest::default()).await
@@ -155,7 +160,7 @@ impl Rotation<'_> {
             self.step(format!("having {} {effect}", host.name));
             host.install(request.clone()).await?;
         }
-        // Through the cross-certificate, the old anchors still work.
+        // A failure only warns, because the operator's old anchors still work through the cross-certificate.
         if let Err(failure) = own.install(request).await {
             self.console.note(&format!("warning: {}", failure.into_texts().0));
         }
@@ -193,28 +198,34 @@ impl Rotation<'_> {
             RoleKind::Admin if is_begun => self.check_admins(&self.authority.predecessors(kind)?, own),
             RoleKind::Admin => self.check_admins(&current, own),
             RoleKind::Router => {
-                let new_s = is_begun.then(|| newest_s(&current));
-                let renews = controllers
-                    .iter()
-                    .any(|host| !host.files.router_issuer_request.is_empty());
-                let depends =
-                    |router: &RouterStatus| router.certificate.as_ref().is_none_or(|one| needs_old(one, new_s));
-                let moves = |router: &RouterStatus| renews && is_following(router);
-                let returns = |router: &RouterStatus| {
-                    let has_grace = |one: &RouterCertificate| one.returns_until_s > one.not_after_s;
-                    renews && router.controllers.is_empty() && router.certificate.as_ref().is_some_and(has_grace)
-                };
-                let is_left = |router: &RouterStatus| {
-                    depends(router) && !returns(router) && !(self.asked.dry_run && moves(router))
-                };
-                let left = self
-                    .routers(|router| moves(router) && !self.asked.dry_run, is_left)
-                    .await?;
-                let remedy = "wait until they renew, repair disks that cannot save a certificate, or give them new files and \
-                     restart them; forget those that are gone";
-                self.refuse_to_strand(&left, "may still need the old issuer", remedy)
+                let new_issuer_s = is_begun.then(|| newest_s(&current));
+                self.check_routers(new_issuer_s, controllers).await
             }
         }
+    }
+
+    /// Waits for the routers that move to the new issuer, and fails if others still need the old issuer. `new_issuer_s`
+    /// is when the new issuer became valid; `None` if a dry run has not created it.
+    async fn check_routers(&self, new_issuer_s: Option<u64>, controllers: &[Host]) -> Result<(), Failure> {
+        let can_renew = controllers
+            .iter()
+            .any(|host| !host.files.router_issuer_request.is_empty());
+        let moves = |router: &RouterStatus| can_renew && is_following(router);
+        let is_left = |router: &RouterStatus| {
+            let depends = router
+                .certificate
+                .as_ref()
+                .is_none_or(|certificate| needs_old(certificate, new_issuer_s));
+            let renews_later = can_renew && is_away_with_grace(router);
+            let would_move = self.asked.dry_run && moves(router);
+            depends && !renews_later && !would_move
+        };
+        let left = self
+            .routers(|router| moves(router) && !self.asked.dry_run, is_left)
+            .await?;
+        let remedy = "wait until they renew, repair disks that cannot save a certificate, or give them new files and \
+                      restart them; forget those that are gone";
+        self.refuse_to_strand(&left, "may still need the old issuer", remedy)
     }
 
     fn check_admins(&self, old: &str, own: &Host) -> Result<(), Failure> {
@@ -279,10 +290,8 @@ impl Rotation<'_> {
         is_awaited: impl Fn(&RouterStatus) -> bool,
         meets: impl Fn(&RouterStatus) -> bool,
     ) -> Result<Vec<RouterStatus>, Failure> {
-        let (reach, progress) = (
-            &self.asked.reach,
-            Progress::begin(self.console, "asking for the routers …"),
-        );
+        let reach = &self.asked.reach;
+        let progress = Progress::begin(self.console, "asking for the routers …");
         let deadline = Instant::now() + reach.deadline_or(ROUTERS_FOLLOW_WITHIN);
         loop {
             let mut found = find(reach, &RouterFilter::default(), "", None).await?;
@@ -298,18 +307,20 @@ impl Rotation<'_> {
                 examples: ids.take(EXAMPLES).collect(),
                 ..RouterGroup::default()
             };
-            match (is_current, Instant::now() >= deadline) {
-                (true, is_late) if awaited.count == 0 || is_late => return Ok(found.routers),
-                (false, true) => {
-                    return Err(Failure::new("no leader responds").hint("run `pilothouse check`, then repeat this"));
-                }
-                _ => progress.waiting(format!("waiting for {}", some_routers(&awaited))),
+            let is_late = Instant::now() >= deadline;
+            if is_current && (awaited.count == 0 || is_late) {
+                return Ok(found.routers);
             }
+            if is_late {
+                return Err(Failure::new("no leader responds").hint("run `pilothouse check`, then repeat this"));
+            }
+            progress.waiting(format!("waiting for {}", some_routers(&awaited)));
             tokio::time::sleep(REPEAT_EVERY).await;
         }
     }
 }
 
+/// The number of the statement of trust anchors that a router has; `None` if it does not report one.
 fn anchors(router: &RouterStatus) -> Option<u64> {
     router.certificate.as_ref()?.anchors
 }
@@ -317,6 +328,12 @@ fn anchors(router: &RouterStatus) -> Option<u64> {
 /// Whether a router is connected, and looks after its files.
 fn is_following(router: &RouterStatus) -> bool {
     !router.controllers.is_empty() && anchors(router).is_some()
+}
+
+/// Whether a router is disconnected, and may renew a lapsed certificate when it returns.
+fn is_away_with_grace(router: &RouterStatus) -> bool {
+    let has_grace = |certificate: &RouterCertificate| certificate.returns_until_s > certificate.not_after_s;
+    router.controllers.is_empty() && router.certificate.as_ref().is_some_and(has_grace)
 }
 
 /// Whether a certificate is of use now, and would not be with the issuer that began at `new_s` alone.

@@ -45,7 +45,7 @@ struct Rotation<'a> {
     console: Console,
     /// The admin ports that the operator has named.
     endpoints: Vec<Endpoint>,
-    /// The authority's lifetime; without one, each certificate keeps its own.
+    /// The lifetime that the CA gives to certificates. Without one, each certificate keeps its own lifetime.
     days: Option<u32>,
     /// In a dry run, the operator's credentials with the certificate that was not saved.
     stand_in: Option<CredentialStore>,
@@ -78,13 +78,14 @@ pub(super) async fn rotate(asked: &PkiRotate, console: Console) -> Result<ExitSt
         stand_in: None,
         changes: Vec::new(),
     };
-    rotation
-        .run()
-        .await
-        .map_err(|failure| match issuer.not_after() <= SystemTime::now() {
-            true => failure.hint(ISSUER_EXPIRED),
-            false => failure,
-        })?;
+    if let Err(failure) = rotation.run().await {
+        let has_expired = issuer.not_after() <= SystemTime::now();
+        return Err(if has_expired {
+            failure.hint(ISSUER_EXPIRED)
+        } else {
+            failure
+        });
+    }
     console.data(&match (asked.reach.output.output, asked.dry_run) {
         (Output::Json, dry_run) => json(&serde_json::json!({ "changes": rotation.changes, "dry_run": dry_run })),
         (Output::Table, _) if rotation.changes.is_empty() => "nothing is due\n".to_owned(),
@@ -106,7 +107,8 @@ impl Rotation<'_> {
         self.check_clock(store).await?;
         self.remember_days()?;
         let mut own = Host::own(store)?;
-        // The replacement of the issuer of admins renews it once the controllers trust the new one.
+        // A failure to renew the operator's certificate is no problem if the issuer of admins is being replaced,
+        // because that renews it once the controllers trust the new issuer.
         let unrenewed = self.renew(&mut own, false).await.err();
         let mut problems = Vec::from_iter(unrenewed.filter(|_| self.asked.issuer != Some(RoleKind::Admin)));
         let security = self.security(self.stand_in.as_ref().unwrap_or(store));
@@ -120,7 +122,7 @@ impl Rotation<'_> {
         let mut controllers = Vec::new();
         for member in &members {
             let advertised = member.admin.iter().filter_map(|at| at.parse::<Endpoint>().ok());
-            let is_unclaimed = |at: &&Endpoint| members.iter().all(|one| !one.admin.contains(&at.to_string()));
+            let is_unclaimed = |at: &&Endpoint| members.iter().all(|member| !member.admin.contains(&at.to_string()));
             let addresses: Vec<_> = advertised
                 .chain(endpoints.iter().filter(is_unclaimed).cloned())
                 .collect();
@@ -135,9 +137,9 @@ impl Rotation<'_> {
             }
         }
         if let Some(last) = problems.pop() {
-            problems
-                .iter()
-                .for_each(|one| self.console.note(one.rendered(str::to_owned).trim_end()));
+            for problem in &problems {
+                self.console.note(problem.rendered(str::to_owned).trim_end());
+            }
             return Err(last);
         }
         if !controllers.iter().any(|host| host.is_ours) {
@@ -173,10 +175,11 @@ impl Rotation<'_> {
     }
 
     fn security(&self, store: &CredentialStore) -> Security {
-        Security::Tls(match self.accepts(RotationRisk::ExpiredControllers) {
-            true => store.ignoring_the_clock(0),
-            false => store.clone(),
-        })
+        if self.accepts(RotationRisk::ExpiredControllers) {
+            Security::Tls(store.ignoring_the_clock(0))
+        } else {
+            Security::Tls(store.clone())
+        }
     }
 
     fn accepts(&self, risk: RotationRisk) -> bool {
@@ -200,10 +203,15 @@ impl Rotation<'_> {
         let mut ending = Vec::new();
         for kind in RoleKind::VARIANTS {
             let issuers = describe(&self.authority.current(*kind)?).map_err(Failure::of)?;
-            let is_ending =
-                |one: &&CertificateInfo| one.not_after - (one.not_after - one.not_before) / 10 <= SystemTime::now();
-            let end = issuers.first().filter(is_ending).map(|one| instant(one.not_after));
-            ending.extend(end.map(|end| format!("the issuer of {} ends at {end}", plural(*kind))));
+            if let Some(issuer) = issuers.first()
+                && is_in_last_tenth(issuer)
+            {
+                ending.push(format!(
+                    "the issuer of {} ends at {}",
+                    plural(*kind),
+                    instant(issuer.not_after)
+                ));
+            }
         }
         if ending.is_empty() {
             return Ok(());
@@ -211,4 +219,9 @@ impl Rotation<'_> {
         Err(Failure::new(ending.join("; "))
             .hint("no certificate outlasts its issuer: replace each with --issuer ROLES"))
     }
+}
+
+fn is_in_last_tenth(certificate: &CertificateInfo) -> bool {
+    let lifetime = certificate.not_after - certificate.not_before;
+    certificate.not_after - lifetime / 10 <= SystemTime::now()
 }

@@ -25,12 +25,14 @@ impl Rotation<'_> {
         check_clock(answers.into_iter().flatten().map(|one| one.clock_s))
     }
 
-    /// Returns the credentials with a new certificate, if a controller accepts it, and all that accept the old one.
+    /// Returns the credentials with a new certificate. At least one controller must accept it, and so must every
+    /// controller that accepts the old certificate.
     pub(super) async fn try_own(&self, old: &CredentialStore, certificate: &str) -> Result<CredentialStore, Failure> {
         let key = read_key(&old.files().key).map_err(Failure::of)?;
         let new = old.with_identity(certificate, &key).map_err(Failure::new)?;
-        let (with_old, with_new) = (self.security(old), self.security(&new));
-        let (with_old, with_new) = tokio::join!(self.ask_each(&with_old), self.ask_each(&with_new));
+        let old_security = self.security(old);
+        let new_security = self.security(&new);
+        let (with_old, with_new) = tokio::join!(self.ask_each(&old_security), self.ask_each(&new_security));
         let is_accepted = with_new.iter().any(Result::is_ok);
         let mut outcomes = with_old.into_iter().zip(with_new);
         let Some(failure) = outcomes.find_map(|(old, new)| new.err().filter(|_| old.is_ok() || !is_accepted)) else {

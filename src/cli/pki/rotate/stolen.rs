@@ -14,7 +14,7 @@ use pilothouse_proto::admin::MemberStatus;
 use pilothouse_tls::authority::plural;
 use pilothouse_tls::rotation::newest_s;
 
-/// Names the controllers if the cluster responds.
+/// The steps for the operator. They name each controller if the cluster responds.
 pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
     let members = status::ask(&asked.reach)
         .await

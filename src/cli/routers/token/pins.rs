@@ -1,5 +1,5 @@
-//! The issuers that a token makes a router trust. The leader proposes them, and the operator's host decides: any member can
-//! make itself the leader.
+//! Checks the pins of a token, which are the issuers that it makes a router trust. The leader proposes them, but the
+//! operator's host decides, because any member can make itself the leader.
 
 use sha2::{Digest as _, Sha256};
 
