@@ -296,8 +296,8 @@ pub(crate) async fn converge(percent: f64, reach: &Reach, console: Console) -> R
     }
 }
 
-/// Refuses a selector that has two readings, if both select routers. A change must not reach routers by a reading that
-/// the operator did not mean.
+/// Refuses a selector that has two readings, if both select routers, and not the same ones. A change must not reach
+/// routers by a reading that the operator did not mean.
 pub(super) fn refuse_ambiguous(selectors: &[Selector], selected: &[RouterStatus]) -> Result<(), Failure> {
     let labels = || selected.iter().map(|router| &router.labels);
     match selectors.iter().find_map(|selector| selector.ambiguous_among(labels())) {

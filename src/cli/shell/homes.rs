@@ -166,7 +166,7 @@ pub(crate) struct OtherDaemon {
 
 impl OtherDaemon {
     /// The host's other daemon, besides the one whose configuration a command has `found`. A command that has found no
-    /// file uses the controller's socket.
+    /// file is taken to be about the controller.
     pub(crate) fn besides(found: Option<&Path>) -> Option<Self> {
         let is_router = found.is_some_and(|file| file.file_stem() == Some(ROUTER.as_ref()));
         let role = if is_router { CONTROLLER } else { ROUTER };

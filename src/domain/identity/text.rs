@@ -18,8 +18,8 @@ pub fn counted(count: impl ToString, noun: &str) -> String {
     format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
 }
 
-/// Names some routers as the subject of a sentence, with the verb that fits. The result reads `router a is`, or `5
-/// routers (a, b, c, …) are`. `examples` are ids with commas between them.
+/// Names some routers as the subject of a sentence, with the verb that fits. `examples` are ids with commas between
+/// them. The result reads `router a is`, or `5 routers (a, b, c, …) are`.
 #[doc(hidden)]
 #[must_use]
 pub fn routers_that(count: impl ToString, examples: &str, singular: &str, plural: &str) -> String {

@@ -14,7 +14,8 @@ use pilothouse_proto::admin::{DefineServiceRequest, DrainRequest, Recheck};
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Draining<'_> {
-    /// Fails if it is no longer safe to stop what was drained, or if the drain has ended.
+    /// Fails if the drain has ended, or if it is no longer safe to stop what was drained. The latter is only a warning
+    /// if the operator has accepted the risk.
     pub(crate) async fn look_again(&self) -> Result<(), Failure> {
         let mut wait = Wait::new(DOUBT_TIMEOUT, self.console);
         while let Err(failure) = self.repeat_as_dry_run().await {
@@ -72,9 +73,9 @@ impl Draining<'_> {
         Ok(())
     }
 
-    /// Whether a service of these servers already had routers that could reach none of its servers. Routers forget a
-    /// drained server, so a router that could not reach it either would now seem to depend on it. This does not apply
-    /// to a drained host, whose servers routers remember.
+    /// Whether a service of these servers already had routers that could use none of its healthy servers. Routers
+    /// forget a drained server, so a router that could not reach it either would now seem to depend on it. This does
+    /// not apply to a drained host, whose servers routers remember.
     fn had_cut_off_routers(&self) -> bool {
         let Drained::Servers(addresses) = &self.drained else {
             return false;

@@ -29,7 +29,8 @@ impl Replacement {
         if !self.accepts_risk()
             && let Some(old) = plan.moves.0.keys().next()
         {
-            // Only an error matters here, which means that the controllers are too old to answer.
+            // The answer is ignored. This call only makes the command fail early if the controllers are too old to give
+            // one.
             unready(old, ReadinessPolicy::Replaced, &self.reach).await?;
         }
         for (name, service) in definitions(cluster)

@@ -353,7 +353,8 @@ async fn note_its_role(id: u64, asked: &ClusterInvite, console: Console) {
     }
 }
 
-/// Adds the new controller to the endpoints in the operator's settings, if `cluster init` has written those.
+/// Adds the new controller to the endpoints in the operator's settings, if the CA is beside them and the command was
+/// given no endpoints.
 fn remember_endpoint(asked: &ClusterInvite, console: Console) {
     let Some(settings) = asked.reach.config.clone().or_else(homes::client) else {
         return;

@@ -1,5 +1,5 @@
-//! Refuses a reload that would close forwarded ports because of a mistake around an included file. A whole fleet may
-//! share that file.
+//! Refuses a reload or an upgrade that would close forwarded ports because of a mistake around an included file. A
+//! whole fleet may share that file.
 
 use serde::Serialize;
 use serde_json::{Value, json};

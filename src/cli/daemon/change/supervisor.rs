@@ -77,7 +77,7 @@ impl Surroundings {
         }
     }
 
-    /// Names who would end the service when this process exits; `None` if the service would go on.
+    /// Names who would end the service when this process exits; `None` if no such supervisor is found.
     fn supervisor(&self) -> Option<&str> {
         self.supervisor_of(&self.lineage)
     }

@@ -1,6 +1,6 @@
 //! `bench …`: measures a cluster with simulated routers.
 //!
-//! Each simulated router is driven by a client, which is a task that repeats one operation until the time is over.
+//! A client is a task that performs one kind of operation with simulated routers.
 //!
 //! | module | what it is |
 //! |---|---|

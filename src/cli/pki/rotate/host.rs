@@ -195,7 +195,7 @@ fn lifetime_of(held: &CertificateInfo) -> Duration {
         .saturating_sub(CLOCK_SKEW)
 }
 
-/// Whether a certificate is old, from the future, or has another lifetime than the `wanted_lifetime` one.
+/// Whether a certificate is old, from the future, or has another lifetime than the `wanted` one.
 fn is_due(held: &CertificateInfo, issuer_end: OffsetDateTime, wanted: Option<Duration>) -> bool {
     let from_s = held.not_before.unix_timestamp();
     let until_s = held.not_after.unix_timestamp();

@@ -1,6 +1,5 @@
-//! Reads the text of a variable or a flag as version 0.2 did: strings in lists and tables need no quotes, as in `[a,
-//! b]` and `{rack=a7}`, and numbers are decimal, as in `02`. This reading applies only if the text does not fit its key
-//! as TOML.
+//! Reads the text of a variable or a flag as version 0.2 did, if that text does not fit its key as TOML. Strings in
+//! lists and tables then need no quotes, as in `[a, b]` and `{rack=a7}`, and numbers are decimal, as in `02`.
 //!
 //! Each `take_…` function removes what it has read from the start of `rest`.
 

@@ -325,7 +325,7 @@ fn read(path: &Path) -> Result<Document<String>, LoadError> {
         Ok(document) => return Ok(document),
         Err(error) => error,
     };
-    // The file may only have the key `http` twice.
+    // The only fault may be that a script has appended a second key `http`.
     Document::parse(without_enrolled_http(&text)).map_err(|_| LoadError::NotToml {
         path: path.into(),
         why: first_error.to_string(),

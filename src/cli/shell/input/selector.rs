@@ -1,5 +1,6 @@
-//! Parses and applies selectors of labels, as kubectl writes them: `site=north,rack!=a7,tier in
-//! (1,2),slot>4,gpu,!spare`.
+//! Parses and applies selectors of labels.
+//!
+//! They are written as for kubectl: `site=north,rack!=a7,tier in (1,2),slot>4,gpu,!spare`.
 //!
 //! The value of one of our labels can contain commas and signs. A selector therefore has two readings: as a list of
 //! terms, and as a single `KEY=VALUE`. A router is selected if either reading matches.

@@ -14,7 +14,7 @@ use super::journal;
 /// Every warning of a command begins with this.
 const WARNING_LABEL: &str = "warning:";
 const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Whether a write to stdout has failed. It is global, because stdout is.
+/// Whether writing data to stdout has failed for another reason than a closed pipe. It is global, because stdout is.
 static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
 /// Emphasis of a text.

@@ -193,7 +193,8 @@ impl From<ClientError> for Failure {
             ClientError::Refused { at, message, hint, .. } => {
                 let (message, hint) = message_and_hint(&message, hint.as_deref());
                 if hint.is_empty() {
-                return Self::new(message).hint(format!("{at} sent this error; `pilothouse cluster status` shows the cluster"));
+                    let usual = format!("{at} sent this error; `pilothouse cluster status` shows the cluster");
+                    return Self::new(message).hint(usual);
                 }
                 Self::new(message).hint(hint)
             }

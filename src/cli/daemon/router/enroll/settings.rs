@@ -107,8 +107,8 @@ pub(super) fn values(asked: &RouterEnroll, data_dir: &Path) -> Result<Vec<FlagVa
         settings.retain(|other| other.key != *key);
         settings.push(FlagValue::new(key, "--set", value.clone()));
     }
-    // The values are taken from the parsed configuration, so that text which stands for a number is written as a
-    // number.
+    // The values are taken from the parsed configuration, so that text which stands for another type, such as a number,
+    // is written as that type.
     let merged = check(settings.clone())?;
     for setting in &mut settings {
         setting.value = setting.key.split('.').fold(&merged, |table, key| &table[key]).clone();
