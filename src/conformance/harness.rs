@@ -1,5 +1,10 @@
-//! The sessions of the router with all fake controllers, and the messages in both directions. One task owns the
-//! harness; it answers hellos and sends heartbeats while a case waits.
+//! The sessions of the tested router with all fake controllers, and the messages in both directions.
+//!
+//! The task that runs the cases owns the harness. Hellos are answered, messages are recorded and heartbeats are sent
+//! only while a case is inside `wait`, so a case pauses with `pause` instead of sleeping.
+//!
+//! A session is known by its number, and a later session has a higher number. An *offer* is a list that is sent to the
+//! router. It carries a *nonce*, a number that the router repeats in its `Ack` or `Nack`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -53,10 +58,12 @@ pub(super) enum Behaviour {
 
 #[derive(Debug)]
 pub(super) struct Session {
+    /// The fake controller that serves this session.
     pub(super) slot: ControllerSlot,
     pub(super) hello: Hello,
     pub(super) dialect: Dialect,
     pub(super) behaviour: Behaviour,
+    /// `None` once either side has closed the session.
     connection: Option<Connection>,
     /// Number of heartbeats received.
     pub(super) beats: u64,
@@ -66,7 +73,7 @@ pub(super) struct Session {
     pub(super) outputs: Option<Outputs>,
     /// The last report of the router's forwarders.
     pub(super) forwarding: Option<Forwarding>,
-    /// Why the session ended; `None` while it is open.
+    /// How the router's stream ended; `None` until then, even after `disconnect`.
     pub(super) ended: Option<String>,
 }
 
@@ -79,19 +86,25 @@ pub(super) enum Answer {
 /// The state of a run.
 pub(super) struct Harness {
     pub(super) settings: RunSettings,
+    /// The address by which the router reaches the first controller.
     pub(super) endpoint: Endpoint,
+    /// The first controller, which is the router's seed.
     pub(super) controller: FakeController,
     events: mpsc::Receiver<Event>,
     /// The service for further controllers. It also keeps the queue of events open.
     service: Service,
     pub(super) sessions: BTreeMap<u64, Session>,
+    /// The router's answers to offers, by nonce.
     pub(super) answers: BTreeMap<u64, Answer>,
     /// Id of the tested router: the first one that connected.
     pub(super) router: Option<String>,
+    /// How the first controller treats new sessions. An open session keeps the behaviour with which it began.
     pub(super) behaviour: Behaviour,
-    /// The list that the router should hold.
+    /// The list that the router should hold; `None` until it has been given one.
     pub(super) good: Option<Draft>,
+    /// The epoch of the next lists.
     pub(super) epoch: u32,
+    /// The index in the version of the newest list. `draft` continues above it.
     pub(super) last_index: u64,
     /// Address of the second controller, which signs good lists but does not run; `None` while lists are unsigned.
     pub(super) cosigner: Option<ReservedAddress>,
@@ -161,6 +174,7 @@ impl Harness {
 
     /// From now on good lists have two members, and both sign them.
     pub(super) fn add_cosigner(&mut self) -> Result<(), CaseFailure> {
+        // This skips the case if the run has no certificates to sign with.
         self.identities()?;
         if self.cosigner.is_none() {
             self.cosigner = Some(self.reserve()?);
@@ -179,7 +193,7 @@ impl Harness {
         signed.map_err(|why| CaseFailure::Skipped(format!("no list can be signed: {why}")))
     }
 
-    /// The entry of a controller in a list.
+    /// The entry of a controller in a list: its id and its endpoints.
     pub(super) fn listed(&self, slot: ControllerSlot, at: &Endpoint) -> (u64, Vec<String>) {
         (self.id(slot), vec![at.to_string()])
     }
@@ -232,7 +246,7 @@ impl Harness {
         Ok(self.newest())
     }
 
-    /// The newest open session with a controller that behaves properly.
+    /// The number of the newest open session with this controller, among those in which it behaves properly.
     pub(super) fn session_at(&self, slot: ControllerSlot) -> Option<u64> {
         let mut newest_first = self.sessions.iter().rev();
         let found = newest_first.find(|(_, session)| {
@@ -262,6 +276,7 @@ impl Harness {
         connection.is_some_and(|connection| connection.send(message))
     }
 
+    /// Closes the sessions of a controller by dropping their connections. The controller keeps listening.
     pub(super) fn disconnect(&mut self, slot: ControllerSlot) {
         for session in self.sessions.values_mut().filter(|session| session.slot == slot) {
             session.connection = None;
@@ -295,6 +310,7 @@ impl Harness {
                     session.beats += 1;
                     session.held = heartbeat.held;
                     session.outputs = heartbeat.outputs;
+                    // A heartbeat without a report of the forwarders leaves the last report in place.
                     session.forwarding = heartbeat.forwarding.or(session.forwarding.take());
                 }
                 return;
@@ -307,6 +323,8 @@ impl Harness {
         self.answers.insert(nonce, answer);
     }
 
+    /// Answers a hello, and remembers the session. It refuses any router but the tested one, and a router without a
+    /// common protocol.
     fn welcome(&mut self, number: u64, slot: ControllerSlot, hello: Hello, connection: Connection) {
         let tested = self.router.get_or_insert_with(|| hello.router_id.clone());
         let is_tested = *tested == hello.router_id;
@@ -350,6 +368,7 @@ impl Harness {
 
     fn welcome_message(&self, slot: ControllerSlot, behaviour: Behaviour, hello: &Hello, dialect: Dialect) -> Welcome {
         let protocol = match behaviour {
+            // Any number above the router's range would do.
             Behaviour::BadWelcome => hello.protocol_max.max(dialect.protocol()).saturating_add(7),
             Behaviour::Anonymous => hello.protocol_min.max(1),
             Behaviour::Proper | Behaviour::Silent => dialect.protocol(),
@@ -358,6 +377,7 @@ impl Harness {
         let id = self.id(slot);
         Welcome {
             protocol,
+            // The fake controllers have one capability, which is to send verdicts on the health of servers.
             capabilities: Vec::from_iter(hello.capabilities.iter().find(|one| *one == CAPABILITY).cloned()),
             cluster_id: if named { CLUSTER.to_vec() } else { Vec::new() },
             controller_id: if named { id } else { 0 },

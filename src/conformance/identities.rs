@@ -33,6 +33,7 @@ pub(super) enum Signature {
     SecondExpired,
 }
 
+/// The certificates and keys with which fake controllers serve and sign. `Signature` describes the signers among them.
 #[derive(Debug, Clone)]
 pub struct Identities {
     own: CredentialStore,
@@ -65,6 +66,7 @@ impl Identities {
             issue_to(own, issuer, principal, valid)
         };
         let second = issue(authority, 1, valid)?;
+        // As a test, the second controller signs empty bytes, and `own` verifies that signature.
         let (trusted_signers, _) = own.signers(&[], &[second.current().endorse(&[])?]);
         if trusted_signers.is_empty() {
             return Err("--tls-dir does not trust the controllers of this authority".to_owned());

@@ -1,5 +1,6 @@
-//! A lying member of a real cluster. It replaces a controller, uses its certificate, and offers every kind of list that
-//! it could forge alone. Routers in use may connect to it, and must refuse all of them.
+//! A lying member of a real cluster. It runs in place of a stopped controller, uses its certificate, and offers the
+//! lists in `LIES`, which one controller could forge alone. Routers in use may connect to it, and must refuse all of
+//! them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,9 +23,10 @@ use pilothouse_tls::store::unix_now;
 
 const ROUTERS_MAX: usize = 1_024;
 const EXPECTED: &str = "refuses it, and keeps its list";
-/// Ids of possible other members.
+/// Guesses at the ids of other members. A hello does not name the members.
 const OTHERS: [u64; 2] = [1, 2];
 
+/// The signatures that a forged list carries. `Itself` is the lying controller.
 #[derive(Debug, Clone, Copy)]
 enum SignedBy {
     NoController,
@@ -126,7 +128,7 @@ struct ForgeryBasis {
 }
 
 impl ForgeryBasis {
-    /// Returns `None` unless a majority signed the held list: other routers trust the first controller they reach.
+    /// Returns `None` unless a majority signed the held list. A router without such a list might accept a forged one.
     fn of(held: Option<&HeldVersion>, me: &(u64, Vec<String>)) -> Option<Self> {
         let held = held.filter(|held| Rank::from_wire(held.rank) == Some(Rank::Majority))?;
         let version = held.version?;
@@ -139,6 +141,7 @@ impl ForgeryBasis {
         })
     }
 
+    /// A list of these controllers, with the version that follows the held one.
     fn next(&self, controllers: Vec<(u64, Vec<String>)>) -> Draft {
         Draft {
             cluster: self.cluster,
@@ -208,15 +211,17 @@ struct Liar<'a> {
     store: &'a CredentialStore,
     me: (u64, Vec<String>),
     sessions: BTreeMap<u64, Session>,
-    /// By router, and then by index into [`LIES`].
+    /// How the routers reacted, by router id and then by index into [`LIES`]. A router has an entry from its welcome
+    /// on.
     verdicts: BTreeMap<String, BTreeMap<usize, Reaction>>,
     last_nonce: u64,
 }
 
-/// Replaces a controller until `routers` routers have answered every forged list, or until the time is over.
+/// Replaces a controller until `routers` routers have answered every forged list, or until `settings.appear` has
+/// passed.
 ///
 /// # Errors
-/// [`RunError`] if no router was tested.
+/// [`RunError`] if no router was tested. Without TLS the error is `Listen`, because there is no key to sign with.
 pub async fn lie(
     settings: &RunSettings,
     routers: usize,

@@ -1,7 +1,10 @@
-//! Conformance tests for routers, also for those of other vendors: fake controllers misbehave in every way that a
-//! router must survive, and report what the router did. `pilothouse demo` and the tests share the fake
-//! controller; `pilothouse bench` and the tests share the fake router. Only routers that must not follow this build
-//! have their own code: frozen older ones, and the lean ones that load a controller.
+//! Conformance tests for routers, also for those of other vendors: fake controllers misbehave in ways that a router
+//! must survive, and report what the router did. `pilothouse demo` and the tests share the fake controller;
+//! `pilothouse bench` and the tests share the fake router. The routers that must not change with this build have their
+//! own code: frozen older routers, and the lean routers that put load on a controller.
+//!
+//! A *case* is one kind of misbehaviour. The *good list* is the valid list that the router should hold, and each case
+//! starts with a new one. The first fake controller is the router's *seed*, the address in its configuration.
 //!
 //! ```text
 //! case ─────── the cases and what they expect      lists ──── good and hostile lists, as bytes
@@ -62,8 +65,9 @@ const INDEX_MAX: u64 = u32::MAX as u64 / 2;
 
 #[derive(Debug, Clone)]
 pub struct RunSettings {
+    /// Where the first fake controller listens.
     pub listen: SocketAddr,
-    /// The address by which the router reaches it, if that is another one.
+    /// The address by which the router reaches the first fake controller; `None` if that is `listen`.
     pub advertise: Option<Endpoint>,
     /// TLS with a controller certificate, or plain text.
     pub security: Security,
@@ -74,9 +78,9 @@ pub struct RunSettings {
     pub cases: Vec<Case>,
     /// Timeout of each step of a case.
     pub timeout: Duration,
-    /// How long to wait for the router to connect.
+    /// How long to wait for the router to connect. For `lie`, it is the time limit of the whole run.
     pub appear: Duration,
-    /// A shell command that restarts the router.
+    /// A shell command that restarts the router. Without it, the case that needs a restart is skipped.
     pub restart: Option<String>,
 }
 
@@ -158,6 +162,7 @@ async fn run_case(harness: &mut Harness, case: Case, accepts_good_lists: &mut bo
     let seen = match prepare(harness, case).await {
         Ok(()) => harness.play(case).await,
         Err(failure) => {
+            // A skipped preparation says nothing about the router. A failed one shows that it is stranded.
             *accepts_good_lists = matches!(failure, CaseFailure::Skipped(_));
             Err(failure)
         }
@@ -165,7 +170,8 @@ async fn run_case(harness: &mut Harness, case: Case, accepts_good_lists: &mut bo
     finding(case.name(), case.expected(), began, seen)
 }
 
-/// Checks that the router is fit for a test, and continues after the version that it holds.
+/// Checks that the router of the session `first` is fit for a test, and makes the versions of this run start above the
+/// version that the router holds. Returns a report without findings.
 fn identify_router(harness: &mut Harness, first: u64) -> Result<Report, RunError> {
     let hello = harness
         .sessions
@@ -180,7 +186,7 @@ fn identify_router(harness: &mut Harness, first: u64) -> Result<Report, RunError
             let cluster = cluster.map_or_else(|| "(unreadable id)".to_owned(), |cluster| cluster.to_string());
             return Err(RunError::ForeignCluster { router, cluster });
         }
-        // The list is from an earlier run.
+        // The list is from an earlier run. Its rank says whether it was signed.
         if Rank::from_wire(held.rank).is_some_and(|rank| rank > Rank::Unsigned) {
             return Err(RunError::Signed(router));
         }
@@ -204,6 +210,7 @@ fn identify_router(harness: &mut Harness, first: u64) -> Result<Report, RunError
 async fn prepare(harness: &mut Harness, case: Case) -> Result<(), CaseFailure> {
     harness.behaviour = harness::Behaviour::Proper;
     harness.answers.clear();
+    // From here on good lists are signed, for the rest of the run.
     if case.is_about_signatures() || (case == Case::DistantEpoch && harness.settings.identities.is_some()) {
         harness.add_cosigner()?;
     }

@@ -1,5 +1,7 @@
-//! Good and hostile lists, as bytes. They do not use the encoder of the product, because that cannot produce hostile
-//! ones.
+//! Good and hostile lists, as bytes. A good list is one that the router must accept, and a hostile list is one that it
+//! must refuse. They do not use the encoder of the product, because that cannot produce hostile ones.
+//!
+//! A `Draft` is the content of a list. Encoding it for the router's protocol, its `Dialect`, gives an `Offer`.
 
 use prost::Message as _;
 
@@ -32,20 +34,21 @@ const UNKNOWN_FIELD_KEY: [u8; 2] = [0xc2, 0x3e];
 pub(super) struct Draft {
     pub(super) cluster: [u8; 16],
     pub(super) epoch: u32,
-    /// 0 if absent.
+    /// The second number of the version. A router takes 0 for a list without a version.
     pub(super) index: u64,
     pub(super) term: u64,
     /// The id and the endpoints of each controller.
     pub(super) controllers: Vec<(u64, Vec<String>)>,
-    /// In ascending order.
+    /// The ids of removed controllers, in ascending order.
     pub(super) retired: Vec<u64>,
+    /// `None` if the list does not mention the service.
     pub(super) service: Option<DraftService>,
 }
 
 /// What a list says about the service [`SERVICE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DraftService {
-    /// This controller has its only address.
+    /// The service has one address, in the entry of the controller with this id.
     On(u64),
     Retired,
 }
@@ -55,6 +58,7 @@ pub(super) enum DraftService {
 pub(super) struct Offer {
     /// Description for the report.
     pub(super) what: &'static str,
+    /// The protocol version that the offer states for its bytes.
     encoding: u32,
     bytes: Vec<u8>,
     digest: Digest,
@@ -62,6 +66,7 @@ pub(super) struct Offer {
 }
 
 impl Offer {
+    /// An unsigned offer of these bytes, with their correct digest.
     fn sealed(what: &'static str, encoding: u32, bytes: Vec<u8>) -> Self {
         let digest = list_codec::digest_to_wire(list_codec::digest(&bytes));
         Self {
@@ -105,6 +110,7 @@ impl Draft {
     }
 
     fn bytes(&self, dialect: Dialect) -> Vec<u8> {
+        // A list of protocol 1 has only addresses and one number, which holds both the epoch and the index.
         if dialect != Dialect::Structured {
             let addresses = self
                 .controllers
@@ -181,7 +187,8 @@ impl Draft {
     }
 }
 
-/// The hostile offers of a case for a router that holds `good`. `before` is the list that it held earlier.
+/// The hostile offers of a case for a router that holds `good`; empty for a case that makes its own offers. `before` is
+/// the list that the router held earlier, which only `LateOldLeader` uses.
 pub(super) fn hostile(case: Case, good: &Draft, before: &Draft, dialect: Dialect) -> Vec<Offer> {
     let mut newer = good.newer();
     match case {
@@ -249,6 +256,7 @@ pub(super) fn hostile(case: Case, good: &Draft, before: &Draft, dialect: Dialect
     }
 }
 
+/// A valid newer list that is too large to arrive in time over a throttled connection.
 pub(super) fn large(good: &Draft, dialect: Dialect) -> Offer {
     padded("a message that never ends", &good.newer(), dialect, LARGE_LIST_BYTES)
 }

@@ -1,4 +1,10 @@
 //! Cases with several controllers: dead and mute members, and controllers that the router must not follow.
+//!
+//! A *member* is a controller in the list that the router holds, and an *outsider* is a controller that is not in it. A
+//! *dead* controller is a reserved port that refuses connections. A *mute* one accepts connections and sends nothing.
+//! The first controller is the router's *seed*, the address in its configuration.
+//!
+//! A fake controller runs until its value is dropped, which is why the cases keep bindings such as `_second`.
 
 use std::time::Duration;
 
@@ -81,7 +87,8 @@ impl Harness {
         (self.beats(inside) > 0).then_some((outside, inside))
     }
 
-    /// Gives the router a list with only the first controller.
+    /// Gives the router a list with only the first controller, through the second one, and then disconnects it from the
+    /// second.
     async fn move_to_seed(&mut self) -> Result<(), CaseFailure> {
         let good = self.draft(vec![self.listed(ControllerSlot::Seed, &self.endpoint)]);
         let given = self.offer_until_acked(ControllerSlot::Second, good).await;
@@ -109,7 +116,9 @@ impl Harness {
         Err(CaseFailure::Skipped(why.to_owned()))
     }
 
-    /// Makes one offer through the session `outside`. Returns `None` if that session ended before the router answered.
+    /// Makes one offer through the session `outside`, and fails if the router accepts it. The heartbeats of `inside`,
+    /// the session with the member, show which list the router holds afterwards. Returns `None` if `outside` ended
+    /// before the router answered.
     async fn judge_outsider_offer(
         &mut self,
         outsider: ControllerSlot,
@@ -198,6 +207,8 @@ impl Harness {
 
     /// While the router is connected to a controller without an id, the only member of its list starts to serve.
     pub(super) async fn anonymous_controller(&mut self) -> CaseResult {
+        // Over TLS the second controller needs a certificate. Without one, the case is skipped before it changes
+        // anything.
         if self.settings.security.store().is_some() {
             self.identities()?;
         }
@@ -230,6 +241,7 @@ impl Harness {
             self.listed(ControllerSlot::Seed, &self.endpoint),
             self.listed(ControllerSlot::Second, &at.endpoint),
         ];
+        // The kernel completes connections to this listener, but nothing reads from them.
         let _mute = at
             .listen()
             .map_err(|why| CaseFailure::Skipped(format!("another controller cannot listen: {why}")))?;
@@ -243,6 +255,7 @@ impl Harness {
         Ok(format!("{seen} beside a mute member"))
     }
 
+    /// The router accepts a valid list whose controllers are all dead, and must then return to its seed.
     pub(super) async fn dead_controllers(&mut self) -> CaseResult {
         let reserved = (0..DEAD).map(|_| self.reserve()).collect::<Result<Vec<_>, _>>()?;
         let first = self.id(ControllerSlot::Third) + 1;

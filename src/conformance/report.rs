@@ -9,6 +9,7 @@ pub enum Outcome {
     Fail,
     /// The case could not run.
     Skipped,
+    /// The case does not apply to the router's protocol or transport.
     NotApplicable,
 }
 
@@ -48,9 +49,11 @@ pub struct CaseReport {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
+    /// The id of the router. After `lie`, it holds the ids of all tested routers.
     pub router: String,
     /// The software version that the router reported.
     pub software: String,
+    /// The protocol of the router, in words.
     pub speaks: &'static str,
     /// The cases in the order in which they ran.
     pub findings: Vec<CaseReport>,

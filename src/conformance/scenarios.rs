@@ -1,4 +1,8 @@
 //! The cases step by step: what the fake controllers do, and what they expect of the router.
+//!
+//! The *good list* is the valid list that the router should hold, and a *hostile* list is one that it must refuse. A
+//! variable `before` that comes from `newest()` is a session number, by which a later session is recognized. The steps
+//! that cases share are in `steps.rs`.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -23,9 +27,12 @@ const SPEAKS_WITHIN: Duration = Duration::from_secs(3);
 /// Delay before a list is sent again to a full queue.
 const ROOM_AGAIN: Duration = Duration::from_millis(2);
 
+/// `Ok` means that the case passed, and says for the report what the router did.
 pub(super) type CaseResult = Result<String, CaseFailure>;
 
+/// Whether the router's outputs, which are its forwarders, files and commands, have the test service.
 enum ServiceInOutputs {
+    /// The router reports no outputs, so it cannot be judged.
     NoOutputs,
     Present,
     Absent,
@@ -71,7 +78,7 @@ impl Harness {
         }
     }
 
-    /// The list that the router should hold.
+    /// The list that the router should hold. Before the first good list, it drafts one without controllers.
     pub(super) fn good(&mut self) -> Draft {
         match &self.good {
             Some(good) => good.clone(),
@@ -79,6 +86,8 @@ impl Harness {
         }
     }
 
+    /// Offers the hostile lists of a case, and expects that the router refuses them and keeps the good list. `before`
+    /// is the list that the router held earlier, which matters only for `LateOldLeader`.
     async fn hostile_offers(&mut self, case: Case, before: &Draft) -> CaseResult {
         let good = self.good();
         let mut seen = Vec::new();
@@ -118,7 +127,8 @@ impl Harness {
         self.hostile_offers(Case::OlderAfterRestart, &before).await
     }
 
-    /// Whether the router has a session after `before` that is not from the start with this boot id.
+    /// Whether the router has a session after `before` from a new process. `boot_id` identifies the former process. For
+    /// a router that reports no boot id, any later session counts.
     fn has_restarted(&self, before: u64, boot_id: &[u8]) -> bool {
         let Some(number) = self.session_at(ControllerSlot::Seed) else {
             return false;
@@ -128,6 +138,7 @@ impl Harness {
     }
 
     /// What the router's heartbeats say about its outputs; `None` until they have applied the list with this index.
+    /// `provider` is the id of the controller whose entry has the service's address.
     fn service_in_outputs(&self, index: u64, provider: u64) -> Option<ServiceInOutputs> {
         let session = self.sessions.get(&self.session_at(ControllerSlot::Seed)?)?;
         let Some(outputs) = &session.outputs else {
@@ -143,8 +154,8 @@ impl Harness {
         }
     }
 
-    /// Offers a list with a service, then a list without it, and then a list that retires it. Only a router that
-    /// reports its outputs shows which services its data plane has.
+    /// Offers a list with a service, then a list without it, and then a list that retires it. The router's outputs must
+    /// keep the service until it is retired. A router that reports no outputs only has to acknowledge the lists.
     async fn missing_service(&mut self) -> CaseResult {
         let dead = self.reserve()?;
         let second = self.id(ControllerSlot::Second);
@@ -215,6 +226,7 @@ impl Harness {
         }
     }
 
+    /// Sends newer lists as fast as the session takes them, and expects that the router ends up with the newest.
     async fn endless_updates(&mut self) -> CaseResult {
         let session = self.wait_for_session().await?;
         let dialect = self.dialect();
@@ -238,6 +250,7 @@ impl Harness {
         self.last_index = self.last_index.max(newest.index);
         let index = newest.index;
         self.good = Some(newest);
+        // A router that uses `Watch` cannot answer, because that stream has one direction.
         if dialect != Dialect::Watch {
             let answered = match last_nonce {
                 Some(nonce) => self.wait_for_last_answer(session, nonce).await,
@@ -274,8 +287,11 @@ impl Harness {
         self.answers.len() as u64 + self.beats(session)
     }
 
-    /// A recovery starts a new epoch, whose number is its Unix time in seconds. Without signatures a router must accept
-    /// an epoch that is not too far ahead, and then the lists after it.
+    /// Offers a list whose epoch is eleven months ahead. A recovery starts a new epoch, whose number is its Unix time
+    /// in seconds.
+    ///
+    /// If good lists are signed, the offer has one signature, and the router must refuse it. Otherwise the router may
+    /// accept or refuse it. If it accepts, it must accept the next list of that epoch too.
     async fn distant_epoch(&mut self) -> CaseResult {
         let epoch = u32::try_from(unix_now() + DISTANT_EPOCH_S).unwrap_or(u32::MAX);
         let offer = Draft {
@@ -299,6 +315,8 @@ impl Harness {
         Ok(seen)
     }
 
+    /// Welcomes the router with a protocol that it did not offer, and sends it a list. The router must end that session
+    /// without acknowledging the list, and reconnect.
     async fn bad_welcome(&mut self) -> CaseResult {
         let session = self.wait_for_session().await?;
         let structured = self
@@ -330,6 +348,7 @@ impl Harness {
         Ok("it left that session and came back".to_owned())
     }
 
+    /// Sends nothing after the welcome, not even heartbeats. The router must end that session and reconnect.
     async fn silence(&mut self) -> CaseResult {
         self.wait_for_session().await?;
         let before = self.newest();
@@ -363,6 +382,7 @@ impl Harness {
             return Err(failed(format!("it stayed for {} s of {what}", within.as_secs())));
         }
         let after = began.elapsed().as_millis();
+        // After `half_messages`, other sessions may share the slow connection. After `silence`, this changes nothing.
         self.controller.throttle.release();
         self.expect_session_after(session).await?;
         Ok(format!("it left after {after} ms and came back"))

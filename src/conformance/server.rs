@@ -1,4 +1,6 @@
-//! Fake controllers: gRPC servers that pass on as events what routers do. Their owner decides what they send.
+//! Fake controllers: gRPC servers that pass on as events what routers do. Their *owner* is the code that receives these
+//! events, such as the harness of a conformance run. It decides what they send, through the `Connection` of each
+//! session.
 //!
 //! This is not the product's `RouterControl`. Real controllers serve it in `src/controller/routers/service.rs`.
 
@@ -102,9 +104,11 @@ impl Connection {
     }
 }
 
+/// What a router did. `session` is the number of its session, which is unique among the clones of one `Service`.
 #[derive(Debug)]
 pub enum Event {
-    /// A session began with a hello, or a router called `Watch`.
+    /// A session began with a hello, or a router called `Watch`. For `Watch`, the hello is made up and has only the
+    /// router's id.
     Opened {
         session: u64,
         slot: ControllerSlot,
@@ -113,7 +117,7 @@ pub enum Event {
     },
     /// A router sent a message.
     Message { session: u64, kind: Box<FromRouter> },
-    /// A router ended a session.
+    /// The router's stream ended or broke. A `Watch` stream also ends when the owner drops its `Connection`.
     Ended { session: u64, how: String },
 }
 
@@ -268,6 +272,7 @@ impl RouterControl for Service {
             .await
             .map_err(|_| Status::unavailable("it is over"))?;
         tokio::spawn(report_end_of_watch(session, closed.downgrade(), events));
+        // The sender in the event must be the last strong one, so that the owner can end the stream.
         drop(closed);
         Ok(Response::new(Box::pin(ReceiverStream::new(messages))))
     }

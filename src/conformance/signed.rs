@@ -1,5 +1,5 @@
 //! Cases about signatures. The router holds a list that two controllers signed, and is offered newer lists that are
-//! valid except for their signatures.
+//! valid except for their signatures. An *endorsement* is one controller's signature of a list.
 
 use super::case::{Case, Dialect};
 use super::harness::Harness;
@@ -91,6 +91,7 @@ impl Harness {
                 ..good.newer()
             }
             .offer(what, Dialect::Structured);
+            // In `MovedSignatures` the signatures are real, but were made for the held list instead of the offered one.
             let signed = if case == Case::MovedSignatures { &held } else { &offer };
             let endorsements = self.signatures(signed.bytes(), signed_by)?;
             seen.push(self.expect_refusal(&offer.endorsed(endorsements)).await?);

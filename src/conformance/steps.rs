@@ -1,5 +1,9 @@
 //! The steps that cases share: offer good and hostile lists, check which list the router holds, and wait until it
 //! reconnects.
+//!
+//! The *good list* is the valid list that the router should hold, and a *hostile* list is one that it must refuse.
+//! `Dialect::Structured` is protocol 2. A router of protocol 1 need not answer an offer and does not report which list
+//! it holds, so the steps check less for it.
 
 use std::time::Duration;
 
@@ -18,7 +22,7 @@ const INDEX_STEP: u64 = 10;
 const ANSWER_OPTIONAL_MAX: Duration = Duration::from_secs(1);
 /// Delay before a good list is offered again.
 const OFFER_AGAIN: Duration = Duration::from_millis(500);
-/// Number of heartbeats after which the last one was sent after the offer.
+/// Number of heartbeats to wait for after an offer, because the first one may have been sent before the offer arrived.
 const BEATS: u64 = 2;
 
 impl Harness {
@@ -38,7 +42,8 @@ impl Harness {
             .map_or(Dialect::Structured, |(_, session)| session.dialect)
     }
 
-    /// A list with a higher version than all before.
+    /// A list of these controllers, each with its id and endpoints. Each call advances `last_index`, so the list has a
+    /// higher version than the earlier drafts.
     pub(super) fn draft(&mut self, controllers: Vec<(u64, Vec<String>)>) -> Draft {
         self.last_index += INDEX_STEP;
         Draft {
@@ -65,7 +70,8 @@ impl Harness {
         self.offer_until_acked(ControllerSlot::Seed, good).await
     }
 
-    /// Offers a good list repeatedly until the router acknowledges it.
+    /// Offers a list through the controller `slot` until the router acknowledges it, and then makes it the good list,
+    /// `self.good`. Fails after the timeout.
     pub(super) async fn offer_until_acked(&mut self, slot: ControllerSlot, list: Draft) -> Result<String, CaseFailure> {
         let deadline = tokio::time::Instant::now() + self.settings.timeout;
         let mut last = "no session".to_owned();
@@ -87,6 +93,7 @@ impl Harness {
             };
             let said = self.offer_once(session, &offer, left).await;
             let Reply::Ack(version, same_content) = said else {
+                // A router that uses `Watch` cannot acknowledge, so an open session has to suffice.
                 if self.dialect() == Dialect::Watch && matches!(said, Reply::Nothing) {
                     self.good = Some(list);
                     return Ok("it was given a good list".to_owned());
@@ -161,7 +168,8 @@ impl Harness {
         }
     }
 
-    /// Offers a hostile list, which the router must refuse.
+    /// Offers a hostile list, which the router must not acknowledge. Ending the session counts as a refusal, and in
+    /// protocol 1 so does silence.
     pub(super) async fn expect_refusal(&mut self, offer: &Offer) -> Result<String, CaseFailure> {
         let session = self.wait_for_session().await?;
         let what = offer.what;
@@ -175,7 +183,8 @@ impl Harness {
         }
     }
 
-    /// Checks that the router still reports the good list, in its heartbeats and after a reconnect.
+    /// Checks that the router still reports the good list in its heartbeats. Then it disconnects the router, and checks
+    /// the hello of the next session too.
     pub(super) async fn expect_good_list_held(&mut self) -> Result<(), CaseFailure> {
         let session = self.wait_for_session().await?;
         if self.dialect() == Dialect::Structured {
@@ -224,6 +233,8 @@ impl Harness {
             .map_err(|why| failed(format!("its next hello says {why}")))
     }
 
+    /// Checks that the router reports the good list. The error says what it holds instead. A digest that is missing or
+    /// of another scheme is not compared.
     fn is_good(&self, held: Option<&HeldVersion>) -> Result<(), String> {
         let Some(good) = &self.good else { return Ok(()) };
         let Some(held) = held else {
@@ -250,10 +261,14 @@ impl Harness {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Reply {
-    /// An acknowledgement with this version, and whether the digest matches.
+    /// An acknowledgement with this epoch and index, and whether it has a digest that fits the offer. A digest of
+    /// another scheme cannot be compared, and counts as fitting.
     Ack(Option<(u32, u64)>, bool),
+    /// A refusal, with its reason.
     Nack(String),
+    /// The session ended without an answer, or did not take the offer.
     Ended(String),
+    /// No answer came in time.
     Nothing,
 }
 

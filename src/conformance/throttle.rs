@@ -19,12 +19,14 @@ const BYTE_INTERVAL: Duration = Duration::from_millis(20);
 /// Slows down all connections that exist at a given moment.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Throttle {
+    /// How many connections were accepted. They are numbered from 1.
     accepted: Arc<AtomicU64>,
-    /// Number of the newest slow connection; 0 if none is slow.
+    /// The connections up to this number are slow; 0 if none is slow.
     slow: Arc<AtomicU64>,
 }
 
 impl Throttle {
+    /// Makes the existing connections send one byte at a time. Later connections are not affected.
     pub(super) fn slow_down(&self) {
         self.slow
             .store(self.accepted.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -34,6 +36,7 @@ impl Throttle {
         self.slow.store(0, Ordering::Relaxed);
     }
 
+    /// Gives a new connection its number, and puts it under the control of this throttle.
     pub(super) fn accepted(&self, stream: Stream) -> ThrottledStream {
         let number = self.accepted.fetch_add(1, Ordering::Relaxed) + 1;
         ThrottledStream {

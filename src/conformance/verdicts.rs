@@ -1,4 +1,6 @@
-//! The case for verdicts: they can neither take an address away nor add one (P14).
+//! The case in which a controller sends false verdicts. A *verdict* is the controllers' decision on a server's health,
+//! and is sent apart from the list. Verdicts must neither add a server to a service nor remove one, which is promise
+//! P14 in `src/guide/promises.md`.
 
 use super::harness::Harness;
 use super::lists::{Draft, DraftService, SERVICE, SERVICE_ADDRESS};
@@ -13,7 +15,8 @@ const FOREIGN_ADDRESS: &str = "127.0.0.1:7";
 /// Number of heartbeats to wait for after a message, because the first heartbeat may have crossed it.
 const BEATS_AWAITED: u64 = 3;
 
-/// Verdicts that call the listed address failing, and pass addresses that are in no list.
+/// Verdicts that call the listed address failing, and pass addresses that are in no list. They also name one of those
+/// as the primary. `primary` says whether they claim that the service has a primary.
 fn lies(primary: bool) -> Kind {
     let verdict = |(address, passing): (&str, bool)| Verdict {
         address: address.to_owned(),
@@ -59,6 +62,8 @@ impl Harness {
             let of_service = report.addresses.iter().filter(|used| used.service == SERVICE);
             let addresses: Vec<_> = of_service.map(|used| used.address.as_str()).collect();
             match addresses[..] {
+                // A router without a forwarder for the service reports no address. A router that has dropped the listed
+                // address looks the same, and so passes too.
                 [] => {}
                 [SERVICE_ADDRESS] => seen = "it still forwards to the listed address, and to no other",
                 _ => return Err(failed("it forwards to an address that only a verdict names".to_owned())),

@@ -1,7 +1,10 @@
-//! Builds the response to `cluster status`, which shows the cluster as this controller sees it.
+//! Builds the response to `cluster status`, which shows the cluster as this controller sees it. The admin service calls
+//! it on the leader, or on another controller if that gets no response from a leader.
 //!
-//! The membership and the list come from the applied state. A member's health comes from its responses to Raft's own
-//! messages, because a process may respond on a member's port and still not take part.
+//! The membership and the list come from the applied state. Each member is also asked about itself, and its *answer*
+//! has its version, its number of sessions and its *conditions*, which are its lasting problems. Whether another member
+//! is up comes from its responses to Raft's own messages, because a process may answer on a member's port and still not
+//! take part. Only the leader sees those responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +33,8 @@ use pilothouse_rpc::view::Respondent;
 
 /// Longest wait of a new leader for the first responses of members that are up.
 const FIRST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
-/// A member that is silent for this many heartbeats, and refuses connections, has just ended.
+/// How many heartbeat intervals the leader waits for a Raft response of a member that gave no answer. After that, the
+/// member is shown as down.
 const SILENT_HEARTBEATS: u32 = 3;
 
 #[derive(Clone)]
@@ -43,9 +47,12 @@ pub(crate) struct ClusterStatus {
 struct MemberEvidence<'a> {
     /// When the request arrived.
     began: Instant,
+    /// This controller's role in the response, such as confirmed leader or follower, and the leader that it knows.
     view: &'a View,
     raft: &'a Status,
+    /// Each member's answer; `None` for a member that gave none.
     answers: &'a Answers,
+    /// The members that are rejected because they run on an outdated copy of their data.
     kept_out: &'a BTreeSet<ControllerId>,
 }
 
@@ -56,7 +63,9 @@ impl ClusterStatus {
 
     pub(crate) async fn response(&self) -> admin::StatusResponse {
         let began = Instant::now();
+        // `count_request` asks each member about itself, without listing its sessions.
         let (answers, view) = tokio::join!(self.sessions.ask_all(count_request()), View::of(&self.serving));
+        // The overview joins the services with what the members report about their servers.
         let overview = self.node().read(|state| Overview::of(state, &answers));
         let kept_out = self.kept_out();
         let raft = self
@@ -120,7 +129,8 @@ impl ClusterStatus {
         }
     }
 
-    /// The members that this controller rejects as outdated copies, unless their original process runs too.
+    /// The members that this controller rejects because they run on an outdated copy of their data. A member whose
+    /// original process runs beside the copy is not among them.
     fn kept_out(&self) -> BTreeSet<ControllerId> {
         let rejected = self.node().rejected_members().into_iter();
         rejected
@@ -238,6 +248,7 @@ fn renew_conditions(
     overview: &Overview,
     now_ms: u64,
 ) {
+    // The conditions of services are taken from all members, and the current ones are listed under this controller.
     let mut raised = Vec::new();
     for health in healths.values_mut() {
         raised.extend(
@@ -285,6 +296,7 @@ fn health_of_other(raft: &Status, id: ControllerId, answers: &Answers, began: In
     let answer = answers.get(&id).and_then(Option::as_ref);
     let applied_index = answer.map_or(0, |answer| answer.applied_index);
     let behind = raft.last_log.unwrap_or(0).saturating_sub(applied_index);
+    // A Raft response from before this request counts only if it is recent and the member has answered too.
     let live = contact.is_some_and(|at| at >= began || (answer.is_some() && at.elapsed() <= LIVE_WITHIN));
     let state = match (raft.leads(), answer) {
         (true, _) if live => MemberState::Up,
@@ -310,6 +322,8 @@ fn health_of_other(raft: &Status, id: ControllerId, answers: &Answers, began: In
 
 /// The conditions that a member reports, cut to their limits.
 fn conditions(answer: &SessionsResponse) -> Vec<ReportedEvent> {
+    // The round trip through an event record applies the limits. The instance, the source and the reporter are
+    // placeholders, because only `told`, the event itself, is kept.
     let reported = Conditions {
         instance: 0,
         events: answer.conditions.clone(),
@@ -320,6 +334,7 @@ fn conditions(answer: &SessionsResponse) -> Vec<ReportedEvent> {
         .collect()
 }
 
+/// Why the initial members have not formed their cluster yet; `None` if this controller knows no such reason.
 fn founding_obstacle(node: &Node) -> Option<admin::FoundingObstacle> {
     let obstacle = node.founding_obstacle()?;
     Some(admin::FoundingObstacle {

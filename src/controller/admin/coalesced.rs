@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-/// The longest wait for a response that another request is computing. A response that takes longer is waiting for a
-/// member, and such waits must not add up.
+/// The longest wait for a response that another request is computing. After that, a request computes its own. A status
+/// that takes longer is waiting for a member of the cluster, and such waits must not add up.
 const TURN_WITHIN: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
@@ -20,12 +20,15 @@ pub(crate) struct Coalesced<T> {
 }
 
 impl<T: Clone> Coalesced<T> {
+    /// Returns a response that was begun after this call. The future `response` runs only if no other call provides
+    /// one.
     pub(crate) async fn get(&self, response: impl Future<Output = T>) -> T {
         let earlier = self.arrived.fetch_add(1, Ordering::SeqCst);
         let Ok(mut last) = timeout(TURN_WITHIN, self.last.lock()).await else {
             return response.await;
         };
         let (covered, value) = &mut *last;
+        // The last response was begun before this request arrived, so this request computes the next one.
         if *covered <= earlier {
             let arrived = self.arrived.load(Ordering::SeqCst);
             *value = response.await;

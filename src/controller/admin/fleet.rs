@@ -1,5 +1,9 @@
 //! Lists and counts the routers of the cluster for operators. It joins the registrations and bans with the sessions of
 //! all controllers.
+//!
+//! Registrations and bans are in the replicated state. Sessions are not stored, so they are *gathered* from the
+//! controllers for a request. A router's *silence* is the time since a controller last heard from it. The `View` of a
+//! request says which controller responds and how current it is, and is only copied into the response.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -53,7 +57,7 @@ pub(crate) struct Fleet {
     sessions: Sessions,
     cache: Arc<PageCache>,
     searches: Arc<Semaphore>,
-    /// The last Raft term in which a drain was counted, and when that first happened.
+    /// The last Raft term in which the progress of a drain was counted, and when that first happened in that term.
     term_seen: Arc<Mutex<(u64, Instant)>>,
 }
 
@@ -69,6 +73,7 @@ impl Fleet {
 
     pub(crate) async fn page(&self, page: RouterPage, view: View) -> ListRoutersResponse {
         self.search(self.gather(&page.clone()), move |routers| {
+            // One router beyond the limit shows whether there is another page.
             let mut found: Vec<_> = match &page.only {
                 Some(only) => routers.router(only.as_str(), &page.filter).into_iter().collect(),
                 None => routers
@@ -89,6 +94,8 @@ impl Fleet {
         .await
     }
 
+    /// Counts the routers that match the filter. If the filter asks about a drain, it also counts how far the routers
+    /// have followed that drain.
     pub(crate) async fn summary(&self, filter: RouterFilter, view: View) -> RouterSummary {
         let request = SessionsRequest {
             drained: filter.drain.clone().unwrap_or_default().servers,
@@ -116,7 +123,8 @@ impl Fleet {
         .await
     }
 
-    /// When this controller first counted a drain in the current term.
+    /// When this controller first counted a drain in the current term. The first call in a term records the present
+    /// time. A member that the leader has never heard counts as gone since then.
     fn term_seen(&self) -> Instant {
         let term = self.sessions.serving.node().status().term;
         let (known_term, since) = &mut *self.term_seen.lock();
@@ -136,6 +144,8 @@ impl Fleet {
             return gathered.clone();
         }
         if let Some(until) = self.last_id_of_first_page(page) {
+            // Only the sessions up to that id are collected. They are of no use to later pages, and what the cache
+            // holds is older than this listing.
             *self.cache.lock() = None;
             let request = SessionsRequest {
                 until,
@@ -143,6 +153,7 @@ impl Fleet {
             };
             return Arc::new(self.sessions.gather_some(request).await);
         }
+        // An empty id asks for the sessions of all routers.
         let gathered = Arc::new(
             self.sessions
                 .gather(page.only.as_ref().map_or("", RouterId::as_str))
@@ -200,18 +211,23 @@ impl Fleet {
 
 /// A copy of everything that is known about the routers.
 struct AllRouters {
+    /// How far back the controllers together remember sessions. A longer silence may be known only as a lower bound.
     window: ContactWindow,
     /// Whether a router was left out only because the cluster cannot know for how long it has been silent.
     is_undecided: Cell<bool>,
     registered: RouterTable,
     banned: BTreeSet<RouterId>,
     gathered: Arc<ClusterSessions>,
+    /// The newest list that this controller offers to routers.
     published: Option<Arc<Publication>>,
+    /// The version of the newest applied list, which may still wait for its signatures.
     committed: Option<ListVersion>,
+    /// The rules by which a router's certificate is judged.
     policy: Policy,
 }
 
 impl AllRouters {
+    /// The ids of the controllers that did not report their sessions.
     fn unreachable(&self) -> Vec<u64> {
         self.gathered.unreachable.iter().map(|id| id.get()).collect()
     }
@@ -249,20 +265,24 @@ impl AllRouters {
         ids.filter_map(|id| self.router(id, filter))
     }
 
-    /// The router, if it is registered, banned or connected, and matches the filter.
+    /// The router, if it is registered, is banned or has a session, and matches the filter. It sets `is_undecided` if
+    /// the router might match with its real silence.
     fn router(&self, id: &str, filter: &RouterFilter) -> Option<RouterStatus> {
         let record = self.registered.get(id);
         let seen = self.gathered.routers.get(id);
         let banned = self.banned.contains(id);
         let live = seen.map(RouterPresence::live_sessions).unwrap_or_default();
         let is_connected = seen.is_some_and(RouterPresence::is_connected);
-        // A watch reports no list, so its router shows as disconnected. It must not be selected for that.
+        // A router that only uses the `Watch` stream reports no list, so its state shows as disconnected. A filter for
+        // absent routers must not select it.
         let wants_absent = filter.state == RouterState::Disconnected.as_str() || filter.silent_ms > 0;
         let exists = record.is_some() || banned || !live.is_empty();
         if !exists || (wants_absent && is_connected) {
             return None;
         }
         let silence = self.window.silence(last_seen(record.as_ref(), seen));
+        // A router with a session reports the expiry of its certificate itself. That does not help if it could not save
+        // the certificate, because a restart would leave it with the older one.
         let is_cared_for = !live.is_empty() && !seen.is_some_and(RouterPresence::has_unsaved_certificate);
         let router = RouterStatus {
             certificate: record
@@ -275,12 +295,15 @@ impl AllRouters {
         if matches(filter, &router, silence.ms) {
             return Some(router);
         }
+        // The real silence may be longer than the known one, so the filter is tried again with the longest possible.
         if silence.is_capped && !silence.is_stored && matches(filter, &router, u64::MAX) {
             self.is_undecided.set(true);
         }
         None
     }
 
+    /// The state of a router's certificate; `None` if no controller has noted one. With `is_connected`, a certificate
+    /// of a trusted issuer counts as valid whatever its noted expiry.
     fn certificate(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<RouterCertificate> {
         let (standing, returns_until_s) = self.policy.standing(record, is_connected)?;
         let known = record.notes.certificate?;
@@ -293,6 +316,7 @@ impl AllRouters {
         })
     }
 
+    /// Whether a router that reports `held` has the newest list.
     fn is_current(&self, held: &HeldVersion) -> bool {
         let Some(newest) = &self.published else { return false };
         let list = &newest.held().list;

@@ -1,4 +1,6 @@
-//! What operators call and see.
+//! What operators call and see: the admin gRPC service, the dashboard, and the code that carries out their requests.
+//! The background tasks that act for operators are here too, such as scheduled backups and the admission of invited
+//! controllers.
 
 pub(crate) mod backup;
 pub(crate) mod cluster_status;

@@ -1,4 +1,10 @@
-//! Keeps leadership, sessions, zones and services as operators have configured them. `domain::placement` has the rules.
+//! Keeps leadership, sessions, zones and services as operators have configured them. Every controller runs this task,
+//! and most of its work happens on the leader. `domain::placement` has the rules.
+//!
+//! A voter's configured *priority* says how much it is preferred as the leader, and a *handover* passes the leadership
+//! to another voter. A voter is *fit* if it has caught up, is not drained, and reports that it can lead. A *reign* is
+//! the time for which one controller leads. A leader is *walled in* if a majority of the voters cannot open a
+//! connection to it, although its own connections work.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -60,7 +66,8 @@ async fn count_reigns(changes: &MembershipChanges, reigns: &Mutex<Reigns>) {
     }
 }
 
-/// Reports the voter that keeps losing the leadership, and ends the report on the voter before it.
+/// Raises the condition `LeaderUnsteady` for the voter in `unsteady`, which comes with its number of short reigns in a
+/// row. `reported` remembers that voter, so that its condition ends when `unsteady` names another voter or none.
 fn report_unsteady(events: &Events, reported: &mut Option<ControllerId>, unsteady: Option<(ControllerId, u32)>) {
     let before = std::mem::replace(reported, unsteady.map(|(controller, _)| controller));
     if let Some(before) = before.filter(|before| Some(*before) != *reported) {
@@ -71,7 +78,8 @@ fn report_unsteady(events: &Events, reported: &mut Option<ControllerId>, unstead
     }
 }
 
-/// Asks all members, and lets them probe the servers that were in doubt in the last round.
+/// Asks all members about themselves and the servers that they check. They also probe again the servers that were in
+/// doubt in the last round, such as those for which a router contradicts the health check.
 async fn ask_members(sessions: &Sessions) -> Answers {
     let mut request = count_request();
     request.probe = sessions.applications.overview.lock().doubted();
@@ -82,7 +90,9 @@ fn overview_of(sessions: &Sessions, answers: &Answers) -> Overview {
     sessions.serving.node().read(|state| Overview::of(state, answers))
 }
 
-/// Without a leader, each voter reports the conditions of the services, because an outage is most likely then.
+/// One round on a controller that does not lead. While there is no leader, each voter reports the conditions of the
+/// services, which are their lasting problems, because an outage is most likely then. Otherwise a follower only keeps
+/// up the conditions that it has raised, until they end.
 async fn watch_as_follower(watch: &mut ServiceWatch, sessions: &Sessions, events: &Events) {
     let serving = &sessions.serving;
     let node = serving.node();
@@ -100,8 +110,9 @@ async fn watch_as_follower(watch: &mut ServiceWatch, sessions: &Sessions, events
     *sessions.applications.overview.lock() = if is_in_charge { overview } else { Overview::default() };
 }
 
-/// Runs once a second. The leader copies zones, services and notes into the log, and hands over to a better voter.
-/// `walled_in` holds the term in which this controller leads although a majority cannot dial it.
+/// Loops with a pause of a second. The leader copies zones, services and the members' observations of routers into the
+/// log, and hands over to a better voter. `walled_in` holds the term in which this controller leads although a majority
+/// cannot dial it.
 async fn place(
     changes: &MembershipChanges,
     steady: Duration,
@@ -127,9 +138,11 @@ async fn place(
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
         if sessions.serving.is_drained() {
+            // A drained controller asks its routers to move. `None` names no particular controller to move to.
             send_away(&sessions.publisher.sessions(), None);
         }
         let Some(me) = node.me().id.filter(|_| node.status().leads()) else {
+            // A controller that does not lead ends the conditions about handovers and held-back services.
             handover.reset();
             services.report(None);
             watch_as_follower(&mut applications, sessions, events).await;
@@ -137,6 +150,7 @@ async fn place(
         };
         let answers = ask_members(sessions).await;
         let overview = overview_of(sessions, &answers);
+        // This raises and ends the conditions of the services. `true` says that this controller is in charge of them.
         applications.look(&overview, true, events);
         *sessions.applications.overview.lock() = overview;
         copy_zones(changes, &answers, &mut zones_changed).await;
@@ -154,6 +168,7 @@ struct Handover<'a> {
     reigns: &'a Mutex<Reigns>,
     events: &'a Events,
     began: Instant,
+    /// Remembers since when each voter has been fit.
     preference: LeaderPreference,
     /// How many handovers have failed in a row.
     failures: u32,
@@ -171,6 +186,7 @@ impl Handover<'_> {
     async fn run_if_due(&mut self, me: ControllerId, answers: &Answers, is_walled_in: bool) {
         let sessions = &self.changes.sessions;
         let node = self.changes.leader.node();
+        // These are the voters that are live, caught up and not drained.
         let voters = &node.read(membership).voters() & &self.changes.leader.present();
         let fit = priorities_of_others(me, &voters, answers, is_walled_in);
         // A controller that has moved, or is behind a closed firewall, still reaches the others and can win an election,
@@ -178,6 +194,7 @@ impl Handover<'_> {
         let moved =
             (sessions.serving.has_moved() || is_walled_in) && tolerance(node, &node.read(membership), &voters) > 0;
         let drained = node.read(|state| state.drained.contains(&me));
+        // `None` says that this controller should not lead, so any fit voter may take over at once.
         let own_priority = (!moved && !drained).then_some(sessions.config.priority);
         let Some(to) = self.choose_successor(own_priority, &fit) else {
             return;
@@ -186,6 +203,7 @@ impl Handover<'_> {
         if is_walled_in && !accepts_forwarding(node, me, to).await {
             return;
         }
+        // No change of the membership may run during the handover. If one is running, the next round tries again.
         let Ok(_turn) = self.changes.turns.take_own() else {
             return;
         };
@@ -202,7 +220,8 @@ impl Handover<'_> {
         }
     }
 
-    /// Also reports a preferred voter that keeps losing the leadership.
+    /// Returns the voter that should take over now, if there is one. `fit` has the priority of each fit voter. It also
+    /// records since when they are fit, and reports a preferred voter that keeps losing the leadership.
     fn choose_successor(
         &mut self,
         own_priority: Option<u32>,
@@ -221,7 +240,8 @@ impl Handover<'_> {
     }
 }
 
-/// The priority of each other voter that reports itself as fit to lead.
+/// The priority of each other voter that reports itself as fit to lead. If there is none and this leader is walled in,
+/// all other `voters` count, with priority 0.
 fn priorities_of_others(
     me: ControllerId,
     voters: &BTreeSet<ControllerId>,
@@ -240,6 +260,7 @@ fn priorities_of_others(
     fit
 }
 
+/// Whether this controller can connect to the peer and admin ports of `to`, as it must once `to` leads.
 async fn accepts_forwarding(node: &Node, me: ControllerId, to: ControllerId) -> bool {
     match node.read(membership).member(to) {
         Some(successor) => dialing::check_as_leader(node, me, successor).await.is_ok(),
@@ -247,7 +268,8 @@ async fn accepts_forwarding(node: &Node, me: ControllerId, to: ControllerId) -> 
     }
 }
 
-/// Writes the configured zones into the membership, and so into the list.
+/// Writes the configured zones into the membership, and so into the list. `changed` remembers when each member's zone
+/// last changed, for the rate limit.
 async fn copy_zones(changes: &MembershipChanges, answers: &Answers, changed: &mut BTreeMap<ControllerId, Instant>) {
     let node = changes.leader.node();
     if node.read(|state| state.require_level(FeatureLevel::SIX)).is_err() {

@@ -1,5 +1,5 @@
-//! Copies of the state that operators are saving. A copy stays for a minute after its stream broke, so that the client
-//! can resume instead of starting again.
+//! Temporary copies of the replicated state, which operators are downloading as snapshots. A copy stays for a minute
+//! after its stream has ended, so that a client that lost its connection can resume instead of starting again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ type Name = [u8; 16];
 
 #[derive(Debug)]
 pub(super) struct Copies {
+    /// Has `COPIES_MAX` permits. Each copy holds one, which is its place, until the copy is removed.
     places: Arc<Semaphore>,
     kept: Mutex<BTreeMap<Name, StoredCopy>>,
 }

@@ -25,7 +25,8 @@ use pilothouse_raft::recovery::UNFINISHED;
 const AFTER_SAVE_MAX: Duration = Duration::from_secs(3_600);
 /// Longest time to write a snapshot before an operator is alerted.
 const SAVE_MAX: Duration = Duration::from_secs(1_800);
-/// Shortest and longest pause before a failed backup is repeated.
+/// Shortest and longest pause before a failed backup is repeated. The pause is also at most the interval of the
+/// backups.
 const AGAIN: Backoff = Backoff {
     base: Duration::from_secs(5),
     cap: Duration::from_secs(1_800),
@@ -54,6 +55,7 @@ pub(crate) async fn save_on_schedule(
         prefix,
     };
     let newest = files.newest().ok().flatten();
+    // With `after_save`, a snapshot counts as a backup only once that command has succeeded.
     if let Some(newest) = &newest
         && backup.after_save.is_none()
     {
@@ -62,7 +64,8 @@ pub(crate) async fn save_on_schedule(
     let mut wait = newest.as_ref().map_or(Duration::ZERO, |newest| {
         due_in(newest.at, SystemTime::now(), backup.every)
     });
-    // It is unknown whether `after_save` succeeded before the restart, so it runs again.
+    // `unsent` is a snapshot for which `after_save` still has to succeed. It is unknown whether the command succeeded
+    // before the restart, so it runs again at once.
     let mut unsent = if backup.after_save.is_some() { newest } else { None };
     if unsent.is_some() {
         wait = Duration::ZERO;
@@ -221,8 +224,8 @@ impl BackupFiles {
         Ok(Some(SavedSnapshot { file, at }))
     }
 
-    /// Keeps this snapshot and the newest others. Snapshots with a later time were saved before the clock was set back,
-    /// so they are removed first.
+    /// Removes all but `keep` backups, and keeps `new` and the newest before it. Snapshots with a later time than `new`
+    /// were saved before the clock was set back, so they are removed first.
     fn keep_with(&self, new: &Path, keep: usize) -> std::io::Result<()> {
         let mut all = self.all()?;
         all.sort_by_key(|file| (file.as_path() <= new, file.clone()));

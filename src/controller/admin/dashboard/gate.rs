@@ -1,5 +1,6 @@
 //! Decides who may use the dashboard. A browser presents its certificate for any page that asks it to, so the
-//! certificate alone does not show that the operator wants a request.
+//! certificate alone does not show that the operator wants a request. The gate therefore also checks the headers `Host`
+//! and `Origin`, and requires a token for *actions*, the requests that may change something.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ const NO_CERTIFICATE: &str = "<!doctype html><html lang=en><title>Pilothouse</ti
 
 pub(super) struct Gate {
     node: Node,
+    /// The accepted host names: the configured `dashboard_hosts`, this controller's advertised hosts, and `localhost`.
     hosts: Vec<String>,
     /// Actions must repeat this secret, which pages of other origins cannot read.
     token: String,
@@ -55,6 +57,7 @@ impl Gate {
         self.grant(Access::Admin, extensions).ok().map(|_| self.token.as_str())
     }
 
+    /// Checks that the caller has this access. The replicated state is read because it may ban the caller's identity.
     fn grant(&self, access: Access, extensions: &Extensions) -> Result<Access, Denial> {
         let caller = caller(extensions);
         let status = match caller.role() {
@@ -64,8 +67,8 @@ impl Gate {
         access::grant(access, &caller, status)
     }
 
-    /// Whether the `Host` header names this controller. The owner of any other name could point that name at this
-    /// controller, and then read the dashboard from a page of their own.
+    /// Whether the `Host` header is an IP address or a name of this controller. The owner of any other name could point
+    /// that name at this controller, and then read the dashboard from a page of their own.
     fn is_own_host(&self, host: &str) -> bool {
         host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             || self.hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
@@ -127,6 +130,7 @@ fn is_browser_without_certificate(request: &Request) -> bool {
     wants_page && caller(request.extensions()).is_stranger()
 }
 
+/// The middleware of every route of the dashboard. It checks the request, and adds security headers to the response.
 pub(super) async fn admit(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
     let mut response = match gate.check(&request) {
         Ok(()) => next.run(request).await,

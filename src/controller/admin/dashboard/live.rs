@@ -16,7 +16,9 @@ use crate::transport::tasks::Tasks;
 /// A value that is fetched again and again while a browser subscribes to it.
 #[derive(Clone)]
 pub(super) struct Feed {
+    /// The name of the server-sent event that carries the value.
     name: &'static str,
+    /// The newest JSON; `None` if no browser subscribed in the last round, so that a new one gets no outdated value.
     newest: watch::Sender<Option<Arc<str>>>,
 }
 
@@ -37,6 +39,7 @@ impl Feed {
         tasks.spawn_until_stop("dashboard", async move {
             loop {
                 let began = Instant::now();
+                // The channel counts as closed while it has no subscriber, and opens again with the next one.
                 let value = if newest.is_closed() {
                     None
                 } else {

@@ -1,5 +1,8 @@
 //! The dashboard and its JSON API. Its handlers call the admin service, so they can do nothing that the admin service
 //! cannot.
+//!
+//! They call it within this process, after `gate` has checked the caller's access. The *fleet* is the routers of the
+//! cluster.
 
 mod gate;
 mod live;
@@ -68,7 +71,9 @@ struct Dashboard {
     admin: AdminService,
     gate: Arc<Gate>,
     reports: Reports,
+    /// The cluster's status and the summary of the fleet, which all open pages share.
     feeds: [Feed; 2],
+    /// Each open stream of server-sent events holds one permit.
     streams: Arc<Semaphore>,
     stop: CancellationToken,
 }
@@ -119,6 +124,7 @@ pub(crate) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: C
         }))
 }
 
+/// Tells the page who the caller is. The token is needed for actions, and is `null` for a caller who may only view.
 async fn session(dashboard: Shared, extensions: Extensions) -> Json<Value> {
     let controller = &dashboard.admin.sessions.config.name;
     let token = dashboard.gate.token_for(&extensions);
@@ -198,6 +204,7 @@ async fn stream_events(dashboard: Shared, Query(filter): Query<EventFilter>) -> 
 
 const EVENTS_RETRY: Duration = Duration::from_secs(1);
 
+/// The one stream of an open page, which merges both feeds with the cluster's events.
 async fn stream_live_updates(dashboard: Shared) -> Result<Response, Problem> {
     // The rest of the page works without events, for example while this controller is no member yet.
     let subscriber = dashboard.0.clone();
@@ -219,12 +226,14 @@ fn as_event(page: EventsResponse) -> Event {
 }
 
 impl Dashboard {
+    /// The cluster's events that match the filter. With `follow`, the stream stays open for new events.
     async fn events(&self, filter: EventFilter, follow: bool) -> Result<BoxStream<'static, EventsResponse>, Problem> {
         let pages = self
             .admin
             .events(Request::new(EventsRequest { follow }))
             .await?
             .into_inner();
+        // `flat_map` drops the errors of the stream. `told` is the event as its source reported it.
         let filtered = pages.flat_map(stream::iter).map(move |mut page| {
             page.events.retain(|event| {
                 event
@@ -273,7 +282,8 @@ enum Verb {
     Undrain,
 }
 
-/// Responds with the plan, or with `null` if the action has none.
+/// Carries out an action, or only plans it for a dry run. Responds with the plan for a drain or an undrain, and for the
+/// dry run of a membership change. Otherwise it responds with `null`.
 async fn act(
     dashboard: Shared,
     extensions: Extensions,
@@ -317,6 +327,7 @@ async fn act(
     if dry_run {
         return Ok(Json(Some(dashboard.admin.plan_change(request).await?.into_inner())));
     }
+    // Reading the progress to its end waits for the change, and returns its error.
     dashboard
         .admin
         .change(request)

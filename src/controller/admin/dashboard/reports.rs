@@ -1,4 +1,7 @@
 //! What the dashboard shows of the cluster and of the fleet, and the list of problems that follows from both.
+//!
+//! The *fleet* is the routers of the cluster. A *count* is one summary of all routers, together with the report on what
+//! blocks an upgrade.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -64,6 +67,7 @@ impl Reports {
         Ok(described)
     }
 
+    /// Counts the routers anew, which also renews the count that `cluster_with_problems` uses.
     pub(super) async fn fleet(self) -> Result<Value, Status> {
         let count = self.count().await;
         let fleet = count.fleet.as_ref().map_err(Status::clone)?;
@@ -82,6 +86,7 @@ impl Reports {
         json!({ "id": id, "status": status, "lists": self.admin.sessions.publisher.history() })
     }
 
+    /// Counts the routers, and stores the result in `last`.
     async fn count(&self) -> Arc<Count> {
         let upgrade = self.admin.upgrade(Request::new(UpgradeRequest::default()));
         let (fleet, upgrade) = tokio::join!(self.routers(), upgrade);
@@ -100,6 +105,8 @@ impl Reports {
             .summarize_routers(Request::new(RouterFilter::default()))
             .await?
             .into_inner();
+        // The summary has no texts of problems, so one router with each of the most common conditions is fetched as an
+        // example. A failed request only leaves its example out.
         let questions = problems::routers::questions(&summary).into_iter();
         let answers = join_all(questions.map(|question| self.admin.list_routers(Request::new(question)))).await;
         let examples = answers

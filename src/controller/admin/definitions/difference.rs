@@ -1,5 +1,5 @@
-//! Lists what a change of a definition adds and removes, for the operator and the audit trail. The lines contain no
-//! secrets.
+//! Lists what a change of a definition, which is a stored service, adds and removes. The lines are for the operator and
+//! the audit trail, and contain no secrets.
 
 use sha2::{Digest as _, Sha256};
 
@@ -13,6 +13,7 @@ use pilothouse_domain::services::definitions::{Definition, Definitions};
 #[derive(PartialEq)]
 struct Line {
     shown: String,
+    /// The whole URL, whose query `shown` hides; empty for other lines. It is compared, but not printed.
     hidden: String,
 }
 
@@ -32,8 +33,9 @@ impl Line {
     }
 }
 
-/// Compares the checks that are in effect. So a first definition shows what it drops of `of_file`, the check in the
-/// controller's file.
+/// Returns a `-` line for each server or key that a change removes, and a `+` line for each that it adds. `of_file` is
+/// the service's check in this controller's configuration file. The checks in effect are compared, so a first stored
+/// check shows what it drops of `of_file`.
 pub(super) fn of_service(
     name: &ServiceName,
     before: &Definition,

@@ -1,5 +1,10 @@
 //! Changes the stored services, on the leader. A request is applied to a copy, reviewed, committed, and then published
 //! in the list. `domain::services::definitions` has the rules.
+//!
+//! A *definition* is a service that the cluster stores: its servers, its health check, and whether it has a primary. It
+//! takes precedence over the service of that name in the controllers' configuration files, here called *files*. Routers
+//! get the servers from the members' *records*, their entries in the membership. So a change is committed first as
+//! definitions, and then as records.
 
 mod difference;
 mod request;
@@ -43,8 +48,8 @@ pub(crate) fn read(state: &ClusterState) -> Result<DefineServiceResponse, AdminE
 /// Carries out a change of the definitions, or only reviews it for a dry run.
 pub(crate) async fn serve(changes: &MembershipChanges, request: Request) -> Result<DefineServiceResponse, AdminError> {
     let node = changes.leader.node();
-    // Two changes at once would each count on what the other takes away. Commands that wait repeat a dry run,
-    // which must not hold up the others.
+    // The turn lets one change run at a time, because two changes at once would each count on what the other takes
+    // away. A dry run takes no turn: commands that wait for a server repeat it, and must not hold up the others.
     let turn = if request.dry_run {
         None
     } else {
@@ -54,6 +59,7 @@ pub(crate) async fn serve(changes: &MembershipChanges, request: Request) -> Resu
     changes.leader.await_first_answers().await;
     node.read(|state| state.require_level(FeatureLevel::EIGHT))?;
     let before = node.read(|state| state.definitions.clone());
+    // This asks each member for the services in its file, and for the health of their servers.
     let survey = Survey::of(&changes.sessions).await;
     let next = request.edit.apply(&before, &survey.overview, node.clock_ms())?;
     node.read(|state| state.require_level(next.level()))?;
@@ -63,12 +69,15 @@ pub(crate) async fn serve(changes: &MembershipChanges, request: Request) -> Resu
         ..DefineServiceResponse::default()
     };
     let files = services::configured(&survey.answers);
+    // After `unset`, the servers in the files have to be listed again. The other edits publish no file, so the records
+    // keep what they have from files.
     let files_to_publish = match &request.edit {
         Edit::Unset(name) if response.changed => node.read(|state| after_unset(state, name, &files)),
         Edit::Unset(_) => files.clone(),
         _ => Configured::new(),
     };
     if response.changed {
+        // The records are built only to check that they stay within the size limits.
         next.records(&node.read(membership), &files_to_publish, None)
             .map_err(too_large)?;
     }
@@ -80,6 +89,7 @@ pub(crate) async fn serve(changes: &MembershipChanges, request: Request) -> Resu
         next: &next,
     };
     review.run(&mut response).await?;
+    // A dry run ends here.
     let Some(turn) = turn else { return Ok(response) };
     if response.changed {
         // Another controller may have led during the review.
@@ -94,9 +104,11 @@ pub(crate) async fn serve(changes: &MembershipChanges, request: Request) -> Resu
             let _ = timeout(ANNOUNCEMENT_TIMEOUT, until_announced(&changes.sessions, name)).await;
         }
     }
-    // This also runs without a change, because an earlier request may have ended between the two entries.
+    // This also runs without a change, because an earlier request may have committed its definitions and ended before
+    // it changed the records.
     services::publish(changes, &turn, &files_to_publish).await?;
-    // This comes last, so that routers get the new servers and never those of a file.
+    // A new definition lifts a retirement of its service, which is what `true` asks for. This comes last, so that
+    // routers get the new servers and never those of a file.
     if let Some(name) = request.edit.created(&before) {
         services::retire_in_turn(changes, &turn, name.clone(), true).await?;
     }
@@ -114,8 +126,8 @@ fn after_unset(state: &ClusterState, name: &ServiceName, files: &Configured) -> 
     all
 }
 
-/// Waits until all controllers tell their routers that the service has a primary. A router that got the addresses first
-/// would spread writes over them.
+/// Waits until the controllers tell their routers that the service has a primary. A router that got the addresses first
+/// would spread writes over them. A controller that does not respond, or reports no verdicts, is not waited for.
 async fn until_announced(sessions: &Sessions, name: &ServiceName) {
     loop {
         let answers = sessions.ask_all(count_request()).await;

@@ -1,5 +1,8 @@
 //! An operator's request to change a stored service. This file parses the request, describes it for the audit trail,
 //! and applies it to the definitions. It does no I/O.
+//!
+//! A *definition* is a service that the cluster stores. A service without one comes from the controllers' configuration
+//! files, and the `Overview` knows its servers. An *address* is a server.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -26,8 +29,12 @@ const SHOWN_CHARS_MAX: usize = 120;
 pub(crate) struct Request {
     pub(super) edit: Edit,
     pub(super) dry_run: bool,
+    /// Whether the operator wants the change even if it may take a working service down.
     pub(super) accepts_risk: bool,
+    /// Set when a command checks a drain again that is already in effect. The review then judges it as if the server
+    /// were still in service.
     pub(super) recheck: Option<Recheck>,
+    /// With `Undrain`, asks whether the server is ready for this purpose; `None` if the request names no known purpose.
     pub(super) ready_for: Option<ReadinessPolicy>,
 }
 
@@ -39,7 +46,8 @@ pub(super) enum Edit {
     Undrain(Address),
 }
 
-/// The parts of a definition that `set` replaces.
+/// The parts of a definition that `set` replaces. A part that is empty or `None` keeps its current value. `no_check`
+/// removes the stored check, and `no_backup` makes the stored backups regular servers.
 #[derive(Clone, Default)]
 pub(super) struct Given {
     addresses: Vec<Address>,
@@ -49,6 +57,7 @@ pub(super) struct Given {
     /// The addresses from which the caller has computed its new addresses. It is empty if the caller replaces all
     /// addresses.
     based_on: Vec<Address>,
+    /// The servers that become the primary only when the regular servers cannot. They are added to the addresses.
     backups: Vec<Address>,
     no_backup: bool,
 }
@@ -191,6 +200,7 @@ impl Given {
     fn apply_to(self, before: Definition) -> Result<Definition, AdminError> {
         let primary = self.primary.unwrap_or(before.primary);
         let mut addresses = self.merge_addresses(before.addresses);
+        // Given backups replace the stored ones, but with `based_on` they are added to them.
         let replaces_backups = self.no_backup || !primary || (!self.backups.is_empty() && self.based_on.is_empty());
         let mut backups = if replaces_backups {
             BTreeSet::new()
@@ -230,7 +240,7 @@ impl Given {
 }
 
 impl Edit {
-    /// The service that gets a new definition, which lifts its retirement.
+    /// The service that this edit defines, if `before` has no definition of it. The caller lifts its retirement.
     pub(super) fn created(&self, before: &Definitions) -> Option<&ServiceName> {
         match self {
             Self::Set(name, _) if !before.services.contains_key(name) => Some(name),
@@ -238,7 +248,7 @@ impl Edit {
         }
     }
 
-    /// Returns the definitions after this edit.
+    /// Returns the definitions after this edit. `now_ms` is stored as the start of a new drain.
     pub(super) fn apply(
         &self,
         before: &Definitions,
@@ -248,6 +258,7 @@ impl Edit {
         let mut next = before.clone();
         match self {
             Self::Set(name, given) => {
+                // A first definition starts from what the controllers' files say about the service.
                 let current = before
                     .services
                     .get(name)
@@ -269,6 +280,7 @@ impl Edit {
             Self::Undrain(address) if before.has_address(address) => {
                 next.drained.remove(address);
             }
+            // No definition has this address, so the call fails with the fitting explanation.
             Self::Undrain(address) => require_definitions(address, before, overview)?,
         }
         match next

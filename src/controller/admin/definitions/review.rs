@@ -1,4 +1,9 @@
-//! Tries a change on all controllers before it is stored, and refuses one that could take a working service down.
+//! Tries a change of the stored services before it is committed, and refuses one that could take a working service
+//! down. It runs on the leader, for dry runs too.
+//!
+//! In a *trial*, the controllers that respond connect to a server and run its health check, and the majority's result
+//! counts. A *situation* is what is known about the servers of one service. `risk` compares the situations before and
+//! after the change. *Files* are the controllers' configuration files, whose services a stored definition hides.
 
 use std::collections::BTreeSet;
 
@@ -21,10 +26,12 @@ use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::readiness::ReadinessFacts;
 
 pub(super) struct Review<'a> {
+    /// What the members have reported just before the change. It also runs the trials.
     pub(super) survey: &'a Survey<'a>,
     pub(super) asked: &'a Request,
     /// The services in the files of the members that respond.
     pub(super) files: &'a Configured,
+    /// The stored definitions without the change. `next` has them with the change.
     pub(super) before: &'a Definitions,
     pub(super) next: &'a Definitions,
 }
@@ -33,7 +40,8 @@ impl Review<'_> {
     /// Adds the differences, trials and warnings to the response.
     pub(super) async fn run(&self, response: &mut DefineServiceResponse) -> Result<(), AdminError> {
         match &self.asked.edit {
-            // These two cases also run without a change, because commands that wait for a server ask this way.
+            // These two cases also run if nothing changes, because commands that wait for a server repeat them as dry
+            // runs.
             Edit::Undrain(address) => self.undrain(address, response).await,
             Edit::Drain(address) if self.asked.recheck.is_some() => self.drain(address, response).await?,
             _ if !response.changed => {}
@@ -57,7 +65,7 @@ impl Review<'_> {
         Ok(())
     }
 
-    /// Tries each service that has this address.
+    /// Tries each stored service that has this address and is not retired, with the definition that is in effect now.
     async fn try_services(&self, address: &Address) -> Vec<(&ServiceName, TrialResult)> {
         let mut names: Vec<_> = self
             .next
@@ -72,10 +80,12 @@ impl Review<'_> {
 
     async fn drain(&self, address: &Address, response: &mut DefineServiceResponse) -> Result<(), AdminError> {
         for (name, tried) in self.try_services(address).await {
+            // With `recheck` the drain is already in effect, and is taken out of the situation to judge it again.
             let before = before_drain(tried.situation, self.asked.recheck, Drain::Address, |other| {
                 other == address
             });
             let after = before.draining(Drain::Address, |other| other == address);
+            // `false` says that the health check stays the same.
             if let Some(risk) = risk(&before, &after, false) {
                 self.refuse(name, &risk, &after, response)?;
             }
@@ -83,6 +93,8 @@ impl Review<'_> {
         Ok(())
     }
 
+    /// An undrain is not refused. This reports the trials, and whether the server is ready if the request asks for
+    /// that.
     async fn undrain(&self, address: &Address, response: &mut DefineServiceResponse) {
         let mut with_tcp_check = BTreeSet::new();
         for (name, tried) in self.try_services(address).await {
@@ -108,6 +120,7 @@ impl Review<'_> {
         }
     }
 
+    /// Reviews the removal of a definition, after which the servers in the files apply again.
     async fn unset(&self, name: &ServiceName, response: &mut DefineServiceResponse) -> Result<(), AdminError> {
         let of_files = Definition {
             addresses: self.addresses_in_files(name),
@@ -129,6 +142,8 @@ impl Review<'_> {
         self.define(name, of_files, response).await
     }
 
+    /// Tries the service as it is and as `definition` would make it, and fails if the change is a risk that the
+    /// operator has not accepted. For `unset`, `definition` has the servers of the files.
     async fn define(
         &self,
         name: &ServiceName,
@@ -150,6 +165,7 @@ impl Review<'_> {
                 "add --check, or --no-primary",
             ));
         }
+        // This is the service's check in this controller's own file, if it has one.
         let of_file = self
             .survey
             .sessions
@@ -162,6 +178,7 @@ impl Review<'_> {
         response.differences = difference::of_service(name, &current, &definition, of_file.as_ref());
         response.trials = tried.trials;
 
+        // The situation after the change is that of the trial, with the drains that will then apply.
         let mut after = tried.situation;
         after.has_primary = definition.primary;
         let has_new_check = current.check != definition.check;
@@ -239,6 +256,7 @@ impl Review<'_> {
             .flat_map(|service| &service.addresses)
         {
             let address = &listed.address;
+            // An address that several members list has no single controller to lose.
             let [id] = Vec::from_iter(&listed.members)[..] else {
                 continue;
             };
@@ -284,6 +302,7 @@ impl Review<'_> {
         self.survey.sessions.serving.node()
     }
 
+    /// The drained controller on whose host this server runs, if there is one.
     fn drained_host(&self, address: &Address) -> Option<ControllerId> {
         self.node()
             .read(|state| owner(address, &membership(state)).filter(|id| state.drained.contains(id)))
@@ -304,7 +323,8 @@ impl Review<'_> {
     }
 }
 
-/// A warning if the trial has found several addresses of one family for a name.
+/// A warning if the server's host name has several IP addresses of one family. It reads the last look-up of this
+/// process, so it has to run after the trial.
 fn several_servers(address: &Address) -> Option<String> {
     let ips = ServerName::of(address.endpoint())?.known();
     let ipv4 = ips.iter().filter(|ip| ip.is_ipv4()).count();

@@ -1,4 +1,6 @@
-//! Waits until a learner has caught up, and reports its progress.
+//! Waits until a learner has caught up with the leader's log, and reports its progress. It runs on the leader, if the
+//! operator has asked to wait. The *turn* is the lock that lets one change run at a time, and setting `turn` to `None`
+//! releases it.
 
 use super::{MembershipChange, Turn};
 use crate::cluster::leader::LIVE_WITHIN;
@@ -53,6 +55,8 @@ impl MembershipChange<'_> {
             if self.node().read(membership).member(id).is_none() {
                 return Err(Refusal::NotAMember { id }.into());
             }
+            // A learner makes progress by storing entries, or by receiving the bytes of a snapshot, which is the
+            // transfer.
             let transfer = self.node().links().transfers().to(id);
             let matched = raft
                 .members

@@ -1,5 +1,6 @@
-//! Adds the controllers that have used an invitation, and revokes the invitations that are no longer needed. Runs on the
-//! leader.
+//! Adds the controllers that have used an invitation, and revokes the invitations that are no longer needed. An
+//! *invitation* lets one new controller join, with a given id and peer address. The controller is added as a learner,
+//! and `promotion` may then make it a voter. Every controller runs the task, but it acts only on the leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,15 +46,18 @@ async fn admit(changes: &MembershipChanges) {
             let id = invitation.controller;
             let added = add(changes, invitation).await;
             let due = report_at.entry(id).or_insert(Some(Instant::now() + REPORTED_AFTER));
+            // `take_if` leaves `None` behind, so a lasting failure is reported once.
             let is_overdue = added.is_err() && due.take_if(|at| *at <= Instant::now()).is_some();
             if added.is_ok() || is_overdue {
                 if let Err(error) = &added {
                     tracing::warn!(%error, "cannot add an invited controller; trying until its invitation ends");
                 }
                 let peer = invitation.peer.clone();
+                // The audit trail gets the success, or the lasting failure.
                 promotion::record(changes, &RequestedChange::Add { peer }, &added).await;
             }
         }
+        // A spent invitation has expired or done its work, but the state still holds its secret.
         for id in node.read(|state| state.spent_invitations(now_ms)) {
             if let Err(error) = revoke_token(&changes.leader, id).await {
                 tracing::debug!(%error, "cannot revoke a spent invitation yet");
@@ -70,6 +74,7 @@ async fn add(changes: &MembershipChanges, invitation: &Invitation) -> Result<(),
             reason: format!("controller {} listens there", member.id),
         });
     }
+    // This fails while another change runs, and the next round tries again.
     let turn = changes.turns.take_own()?;
     changes.change_in_turn(&turn, Request::Add(member)).await?;
     services::publish_newcomer(changes, &turn, invitation.controller).await;

@@ -1,5 +1,9 @@
 //! Changes the membership, on the leader. It reads the state of the cluster, plans the change, runs its steps, and
 //! reports the progress. `domain::membership_change` decides what is allowed, and Raft executes the steps.
+//!
+//! The *turn* is the lock that lets one change run at a time. The `Origin` of a request is the operator who sent it,
+//! and the controller that forwarded it. A change *strands* a router if it leaves the router without a controller, or
+//! without a server of a service.
 
 mod catching_up;
 pub(crate) mod invited;
@@ -49,6 +53,7 @@ const COUNTS_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) struct MembershipChanges {
     pub(crate) leader: Leader,
     pub(crate) sessions: Sessions,
+    /// Collects the controllers' signatures of each list. Some steps have to wait for them.
     pub(crate) endorsing: Arc<ListSigner>,
     pub(crate) audit: Audit,
     pub(crate) turns: Turns,
@@ -56,8 +61,11 @@ pub(crate) struct MembershipChanges {
 }
 
 impl MembershipChanges {
-    /// Starts one change, on the leader. The change continues if the operator disconnects, because half a change is
-    /// worse than either end.
+    /// Starts one change in a task of its own, on the leader. The change continues if the operator disconnects, because
+    /// half a change is worse than either end.
+    ///
+    /// `requested` is the parsed form of `wire`, which holds the options and is sent on if leadership moves. `report`
+    /// gets the progress and the result.
     pub(crate) async fn start(
         &self,
         requested: RequestedChange,
@@ -65,9 +73,11 @@ impl MembershipChanges {
         origin: Origin,
         report: Report,
     ) -> Result<(), AdminError> {
-        // The holder of the turn may hand leadership over, and then the next term is the one to wait for.
+        // The term is read before the wait for the turn, because its holder may hand leadership over meanwhile. This
+        // change then goes to the leader of a later term.
         let term = self.leader.node().status().term;
         let Ok(turn) = self.turns.take().await else {
+            // The refusal is recorded in the audit trail too.
             return self
                 .audit
                 .run(origin, Action::of(&requested), async {
@@ -81,7 +91,8 @@ impl MembershipChanges {
         Ok(())
     }
 
-    /// The steps of a change, and what it does to the failure tolerance.
+    /// The steps of a change, and what it does to the failure tolerance. This is the dry run, which changes nothing.
+    /// `may_strand` says whether the operator accepts that routers may be stranded.
     pub(crate) async fn plan(
         &self,
         requested: RequestedChange,
@@ -89,11 +100,13 @@ impl MembershipChanges {
     ) -> Result<admin::ChangePlan, AdminError> {
         let change = MembershipChange {
             changes: self,
+            // The receiver is dropped at once, so progress goes only to the log.
             reporter: ProgressReporter(mpsc::channel(1).0),
             wait: false,
             voters_min: 0,
             may_strand,
         };
+        // To demote a learner that waits for its promotion is to cancel that promotion.
         if let RequestedChange::Change(Request::Demote(id)) = requested
             && let Some(plan) = promotion::plan_to_cancel(&self.leader, id)
         {
@@ -118,7 +131,8 @@ impl MembershipChanges {
         })
     }
 
-    /// Makes a change of one entry, without reporting any progress. The caller holds the turn.
+    /// Plans a change and runs its steps, for a caller that holds the turn. It skips the further checks of `prepare`,
+    /// sends no progress to an operator, and writes no audit entry.
     pub(crate) async fn change_in_turn(&self, _: &Turn, request: Request) -> Result<(), AdminError> {
         let change = MembershipChange {
             changes: self,
@@ -132,6 +146,7 @@ impl MembershipChanges {
         change.run_steps(plan).instrument(span).await.map(drop)
     }
 
+    /// The task of one change. `term` is the Raft term in which the request arrived.
     async fn run(
         self,
         turn: Turn,
@@ -233,7 +248,9 @@ impl MembershipChange<'_> {
         self.changes.leader.node()
     }
 
-    /// Carries the change out, and releases `turn` as soon as nothing is left to change.
+    /// Carries the change out. It releases the turn, by setting `turn` to `None`, while it waits for a learner or for a
+    /// new leader. If this controller loses the leadership before the change begins, the leader of a term after `term`
+    /// gets the change.
     async fn carry_out(
         &self,
         requested: RequestedChange,
@@ -241,6 +258,7 @@ impl MembershipChange<'_> {
         origin: &Origin,
         turn: &mut Option<Turn>,
     ) -> Result<End, AdminError> {
+        // To demote a learner that waits for its promotion is to cancel that promotion.
         if let RequestedChange::Change(Request::Demote(id)) = requested
             && promotion::cancel(&self.changes.leader, id).await?
         {
@@ -297,20 +315,22 @@ impl MembershipChange<'_> {
         }
         let action = Action::of(&requested);
         let (request, _) = self.prepare(requested).await?;
-        // A change has several steps, and this controller may not live to see the last.
+        // The start is recorded too, because a change has several steps, and this controller may not live to see the
+        // last.
         self.changes.audit.record(origin, action, "started".into()).await;
         if let Request::Remove(leaving) = request {
             for line in services::keep_drained(self.changes, leaving).await? {
                 self.reporter.report(line).await;
             }
         }
-        // No list may lack a stored address, or routers would forget their primary.
+        // The stored servers on the leaving host are first listed under the other members too. No list may lack them,
+        // or routers would forget their primary.
         if let Request::Remove(leaving) = request
             && let Some(records) = self.node().read(|state| services::before_removal(state, leaving))
         {
             self.run_steps(self.plan(&Request::SetServices(records))?).await?;
         }
-        // The change is planned again, because a member may have failed while this controller waited for its disk.
+        // The change is planned again, because a member may have failed while the entries above were written.
         let next = self.run_steps(self.plan(&request)?).await?;
         Ok((request, next))
     }
@@ -345,17 +365,22 @@ impl MembershipChange<'_> {
         if let Request::Remove(leaving) | Request::Demote(leaving) = request
             && let Some(after) = plan.memberships.last()
         {
+            // If the leader itself leaves, the remaining voters must be able to reach each other for an election.
             check_links(&self.changes.leader, after, leaving)?;
         }
         if let Request::Remove(id) = &request
             && !self.may_strand
         {
+            // Routers and services must be able to do without this member, and it must not have the only copy of a
+            // health check. Its host may be switched off, so its servers count as drained. The two `None`s say that no
+            // successor is named, and that this is no repeated check of a drain.
             check_reach(&self.changes.sessions, *id, Drain::Address, None, None).await?;
             keeps_checks(&self.changes.sessions, *id).await?;
         }
         Ok((request, plan))
     }
 
+    /// The last message of a successful change of `member`, with the new failure tolerance.
     async fn final_progress(&self, member: ControllerId) -> admin::ChangeProgress {
         // A voter that has just moved, or begun to vote, counts once it has responded.
         if self.node().read(membership).voters().contains(&member) {
@@ -377,6 +402,7 @@ impl MembershipChange<'_> {
         }
     }
 
+    /// Has `domain::membership_change` plan a request against the applied membership and the members that are live now.
     fn plan(&self, request: &Request) -> Result<Plan, AdminError> {
         let raft = self.node().status();
         let leader = raft.id.filter(|_| raft.leads()).ok_or(AdminError::NoLeader)?;
@@ -392,6 +418,7 @@ impl MembershipChange<'_> {
             .filter_map(|id| Some((*id, raft.lag_entries(*id)?)))
             .collect();
         let newest = self.changes.sessions.publisher.newest();
+        // The planner uses this to ask whether routers that hold the published list would accept a new one.
         let judge = |list: &pilothouse_domain::controller_list::ControllerList| {
             list_codec::judge(list, newest.as_deref().map(list_codec::Publication::held))
         };

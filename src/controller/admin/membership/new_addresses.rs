@@ -8,7 +8,11 @@ use pilothouse_domain::state::LogPosition;
 use pilothouse_ops::join_all;
 use pilothouse_raft::{ChangeError, Node};
 
-/// Executes a step. If it confirms addresses of this controller, one of the other live members must reach them too.
+/// Executes any step of a plan. `last` is the position of the last membership entry, and the result is that position
+/// after the step.
+///
+/// If the step confirms addresses of this controller, the other live members dial them too. The step fails if one of
+/// them cannot connect and none can. It succeeds if no other member responds.
 pub(super) async fn execute(node: &Node, step: &Step, last: LogPosition) -> Result<LogPosition, ChangeError> {
     let position = node.execute_step(step, last).await?;
     let raft = node.status();
@@ -18,7 +22,8 @@ pub(super) async fn execute(node: &Node, step: &Step, last: LogPosition) -> Resu
     if raft.id != Some(*id) {
         return Ok(position);
     }
-    // Each address is a group of its own, so all of them must accept a connection.
+    // `services` are the addresses of the controller's router and admin ports. `dialing::check` needs one connection
+    // for each group, so a group for each address makes it require all of them.
     let groups: Vec<_> = peer.iter().chain(services).map(std::slice::from_ref).collect();
     let others = raft.live(LIVE_WITHIN).filter(|other| other != id);
     let opinions = join_all(others.map(|other| dialing::check(node, other, *id, &groups))).await;

@@ -1,4 +1,7 @@
-//! Checks a controller that an operator wants to add.
+//! Checks a controller that is to be added, by an operator or through an invitation. It runs on the leader.
+//!
+//! A *blank* controller belongs to no cluster yet. Its *incarnation* is the random id of its data directory, by which
+//! it is recognized before it has a controller id.
 
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
@@ -14,8 +17,10 @@ const REJOIN_HINT: &str = "stop it, run `pilothouse controller reset` on its hos
                            `initial_members`, give it a certificate for the next free id (over TLS; `pilothouse cluster \
                            status` shows it), and start it again";
 
-/// The record of the blank controller at an address, with an id that was never used.
+/// Asks the controller at `peer` about itself, checks that it can join, and returns its entry for the membership. This
+/// changes nothing.
 pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, AdminError> {
+    // With `None`, the certificate may be that of any controller, because the id is not known yet.
     let record = node.identify(peer, None).await.map_err(|why| {
         not_addable(
             peer,
@@ -42,11 +47,13 @@ pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, A
             "set join = true in its configuration",
         ));
     }
+    // Its software must support the cluster's feature level and protocols.
     let build = record.announcement(record.id.unwrap_or_else(|| node.read(ClusterState::next_id)));
     let fits = node.read(|state| state.judge_build(&build));
     fits.map_err(|why| not_addable(peer, why.to_string(), &why.hint()))?;
     check_timing(node, &record)
         .map_err(|reason| not_addable(peer, reason, "give every controller the same [raft] settings"))?;
+    // The other members will use the addresses that it advertises, so each must lead to this same controller.
     for advertised in &record.peer {
         let responder = node.identify(advertised, record.id).await.map_err(|why| {
             let reason = format!("it advertises {advertised}, where no controller responds ({why})");
@@ -71,9 +78,9 @@ fn not_addable(peer: &Endpoint, reason: String, hint: &str) -> AdminError {
     }
 }
 
-/// Returns the id from an earlier attempt to add this controller, which failed after the controller had stored that id.
-/// The controller may even have entries of a leader that could not commit, and Raft overwrites those. A former member
-/// cannot return, because its id is used.
+/// Returns the id from an earlier attempt to add this controller, which failed after the controller had stored that id;
+/// `None` for a blank controller. The controller may even have entries of a leader that could not commit, and Raft
+/// overwrites those. Fails for a controller of another cluster or epoch, and for a former member, whose id is used.
 fn taken_before(node: &Node, record: &PeerRecord) -> Result<Option<ControllerId>, String> {
     let Some((cluster, epoch)) = record.cluster else {
         return Ok(None);

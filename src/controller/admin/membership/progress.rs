@@ -10,9 +10,11 @@ use pilothouse_raft::ChangeError;
 use pilothouse_rpc::client;
 use pilothouse_rpc::errors::AdminError;
 
+/// The sending end of the operator's stream of progress.
 pub(super) type Report = mpsc::Sender<Result<admin::ChangeProgress, AdminError>>;
 
-/// Reports progress to the operator. The change continues if the operator disconnects.
+/// Reports progress to the operator and to the log. Errors of sending are ignored, because the change continues if the
+/// operator disconnects.
 #[derive(Clone)]
 pub(super) struct ProgressReporter(pub(super) Report);
 

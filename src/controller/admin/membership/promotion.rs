@@ -1,5 +1,9 @@
 //! Promotes invited learners, but only if the cluster then survives at least the failures that it survived before. This
 //! runs on the leader.
+//!
+//! An *invited learner* has joined with an invitation that asks for its promotion. It is *fit* if it is not drained,
+//! has enough free disk space, and can connect to the live voters and they to it. Learners are promoted so that the
+//! number of voters becomes odd: one learner if it is even, and two together if it is odd.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,8 +49,10 @@ enum Obstacle {
 /// Runs until the controller stops.
 pub(super) async fn promote_invited_learners(changes: &MembershipChanges, events: &Events) {
     let node = changes.leader.node();
+    // These are the voters as last seen, and since when they are unchanged.
     let mut voters = BTreeSet::new();
     let mut since = Instant::now();
+    // These are the learners that the last round found unfit. Each has the condition `PromotionWaits`.
     let mut waiting = BTreeMap::new();
     loop {
         tokio::time::sleep(if waiting.is_empty() { CHECK_EVERY } else { AGAIN_AFTER }).await;
@@ -70,7 +76,8 @@ pub(super) async fn promote_invited_learners(changes: &MembershipChanges, events
     }
 }
 
-/// Promotes the invited learners that are fit, and returns those that are unfit.
+/// Examines the invited learners that have caught up, and promotes one or two of the fit ones if that leaves an odd
+/// number of voters. Returns the unfit ones.
 async fn promote(changes: &MembershipChanges, voters: &BTreeSet<ControllerId>) -> BTreeMap<ControllerId, Obstacle> {
     let node = changes.leader.node();
     let raft = node.status();
@@ -79,10 +86,12 @@ async fn promote(changes: &MembershipChanges, voters: &BTreeSet<ControllerId>) -
     learners.retain(|id| raft.caught_up(LIVE_WITHIN).any(|near| near == *id));
     let mut fit = Vec::new();
     let mut unfit = BTreeMap::new();
+    // Too few learners have caught up for an odd number of voters, so none is examined.
     if promoted(voters.len(), &learners).is_empty() {
         return unfit;
     }
     let live = raft.live(LIVE_WITHIN).filter(|id| voters.contains(id));
+    // A learner is examined against the live voters, and against the fit learners that may be promoted with it.
     let mut fellows: Vec<_> = live.filter_map(|id| members.member(id)).collect();
     for learner in learners.iter().filter_map(|id| members.member(*id)) {
         match examine(node, learner, &fellows).await {
@@ -134,6 +143,7 @@ async fn examine(node: &Node, learner: &Member, fellows: &[&Member]) -> Result<(
     try_join_all(pairs.map(async |(from, to)| dialing::check(node, from.id, to.id, &[&to.peer]).await)).await?;
     for at in &learner.peer {
         if let Ok(record) = node.identify(at, Some(learner.id)).await {
+            // `false` says that no shortage was found before, so the limit for a new shortage applies.
             let shortage = disk_space::shortage(false, record.free_bytes.map(|free| (learner.id, free)));
             return match shortage {
                 Some(short) => Err(Obstacle::NoRoom(short.free_mib)),
@@ -160,7 +170,7 @@ pub(super) fn plan_to_cancel(leader: &Leader, id: ControllerId) -> Option<Change
     })
 }
 
-/// Ends a learner's wait for its promotion. Returns whether the learner was waiting.
+/// Ends a learner's wait for its promotion by revoking its invitation. Returns whether the learner was waiting.
 pub(super) async fn cancel(leader: &Leader, id: ControllerId) -> Result<bool, AdminError> {
     match pending_invitation(leader, id) {
         Some(invitation) => revoke_token(leader, invitation).await.map(|_| true),

@@ -1,5 +1,10 @@
 //! Writes the members' configured services, and which members are drained, into the membership and so into the list.
 //! Runs on the leader. `domain::services` has the rules.
+//!
+//! A member's *record* holds the servers that the list shows under that member. They come from two sources.
+//! *Configured* services are in the member's configuration file, and *stored* services, or definitions, are in the
+//! replicated state and take precedence. A *retired* service is one that an operator has ended. The *turn* is the lock
+//! that lets one change of the membership run at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +42,7 @@ const CHANGES: Rate = Rate {
 /// Longest wait for the configuration of a member that has just joined.
 const NEWCOMER_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// This and the next two constants are hints of the condition `ServicesHeldBack`.
 const LAST_ADDRESS: &str = "the old addresses stay in the list: add the service to [services] again and reload that \
                             controller, or end it with `pilothouse cluster services retire NAME`";
 const BELOW_LEVEL: &str = "run `pilothouse cluster upgrade finalize` once all controllers are upgraded";
@@ -47,6 +53,7 @@ const TOO_LARGE: &str = "shorten [services] of the controllers, or the stored se
 pub(crate) struct ServiceCopier {
     events: Events,
     began: Instant,
+    /// Each member's use of the rate limit `CHANGES`. Its clock counts from `began`.
     changes: BTreeMap<ControllerId, Bucket>,
 }
 
@@ -59,7 +66,8 @@ impl ServiceCopier {
         }
     }
 
-    /// Publishes the services that the members have reported, and raises a condition if it holds any back.
+    /// Publishes the services that the members have reported, and raises a condition if it holds any back. `placement`
+    /// calls it about once a second. `answers` has `None` for a member that did not respond.
     pub(crate) async fn copy(
         &mut self,
         changes: &MembershipChanges,
@@ -76,11 +84,14 @@ impl ServiceCopier {
             return;
         }
         let current = node.read(ClusterState::services);
+        // `None` says that no member is leaving. `held_back` names the services that keep their last address although
+        // the files have lost it.
         let records = node.read(|state| state.definitions.records(&membership(state), &configured, None));
         let (next, held_back) = records.clone().unwrap_or_else(|_| (current.clone(), BTreeSet::new()));
         let now_ms = millis(self.began.elapsed());
         self.changes.retain(|id, _| answers.contains_key(id));
-        // A member's rate limit is charged only once its change is published.
+        // A member that has exceeded its rate limit is left out, and so keeps its record for now. The limit is charged
+        // on a copy, which counts only once the change is published.
         let mut charged = self.changes.clone();
         configured.retain(|id, _| {
             next.of(*id) == current.of(*id) || charged.entry(*id).or_default().take(CHANGES, now_ms).is_ok()
@@ -119,12 +130,13 @@ impl ServiceCopier {
     }
 }
 
+/// Whether the cluster's feature level allows services, not whether there are any.
 fn has_services(state: &ClusterState) -> bool {
     state.require_level(FeatureLevel::SEVEN).is_ok()
 }
 
-/// Returns the services that the membership should have. Files that do not fit beside the stored definitions are
-/// ignored.
+/// Returns the services that the membership should have. If any file does not fit beside the stored definitions, all of
+/// `configured` is ignored. If the definitions do not fit even then, the records stay as they are.
 pub(crate) fn wanted(state: &ClusterState, configured: &Configured) -> Services {
     let membership = membership(state);
     let records = state.definitions.records(&membership, configured, None);
@@ -134,7 +146,8 @@ pub(crate) fn wanted(state: &ClusterState, configured: &Configured) -> Services 
         .with_drained(state.drained.clone())
 }
 
-/// Turns the drain of a member that leaves into drains of its stored addresses. Returns a line for each.
+/// If the member `leaving` is drained, this drains the stored addresses on its host, so that they stay drained after
+/// its removal. A service's last address is left out. Returns a line for the operator about each new drain.
 pub(super) async fn keep_drained(
     changes: &MembershipChanges,
     leaving: ControllerId,
@@ -164,12 +177,14 @@ pub(super) fn before_removal(state: &ClusterState, leaving: ControllerId) -> Opt
     Some(next).filter(|next| *next != state.services())
 }
 
+/// The services in the configuration file of each member that has responded.
 pub(crate) fn configured(answers: &BTreeMap<ControllerId, Option<SessionsResponse>>) -> Configured {
     let answered = answers.iter().filter_map(|(id, answer)| Some((*id, answer.as_ref()?)));
     answered.map(|(id, answer)| (id, from_wire(&answer.services))).collect()
 }
 
-/// Brings the membership up to date with these configurations and with the drained members, if the level allows it.
+/// Brings the membership up to date with these configurations, the stored definitions and the drained members, if the
+/// feature level allows it. A member that is missing from `configured` keeps what it has from its file.
 pub(crate) async fn publish(
     changes: &MembershipChanges,
     turn: &Turn,
@@ -228,6 +243,7 @@ pub(crate) async fn retire(
     retire_in_turn(changes, &turn, name, lift).await
 }
 
+/// Works like `retire`, for a caller that holds the turn and has confirmed the leadership.
 pub(crate) async fn retire_in_turn(
     changes: &MembershipChanges,
     turn: &Turn,

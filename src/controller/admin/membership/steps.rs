@@ -1,4 +1,5 @@
-//! Runs the steps of a planned change of membership, one after the other.
+//! Runs the steps of a planned change of membership, one after the other, on the leader. A list is *endorsed* once the
+//! controllers have signed it. A member that leaves cannot sign afterwards, so some steps first wait for that.
 
 use std::time::Duration;
 
@@ -26,11 +27,14 @@ const BOTH_MUST_SIGN: &str = "both voters must sign this change, and one does no
 impl MembershipChange<'_> {
     /// Runs the steps of a plan. If the first step hands leadership over, returns the new leader, which does the rest.
     pub(super) async fn run_steps(&self, plan: Plan) -> Result<Option<ControllerId>, AdminError> {
+        // This is the log position of the last membership entry. A step fails if there is a newer one, and returns the
+        // position for the next step.
         let mut precondition = plan.precondition;
         let absent = self.absent(&plan);
         for step in &plan.steps {
             let what = describe(step, absent);
             self.reporter.report(what.clone()).await;
+            // No step of this plan has written a membership entry yet.
             let is_unchanged = precondition == plan.precondition;
             match step {
                 Step::HandOver { to } => {
@@ -75,9 +79,10 @@ impl MembershipChange<'_> {
         Ok(None)
     }
 
-    /// Returns the step that must succeed before a change from two voters to one. That change commits without the
-    /// leaving voter, but its list needs that voter's signature. An unchanged membership needs both voters, and so
-    /// shows first that the leaving voter can still write and sign.
+    /// Returns the step that must succeed before a change from two voters to one; `None` for other steps, or if lists
+    /// are not signed. That change commits without the leaving voter, but its list needs that voter's signature. The
+    /// trial commits the same two voters again, which needs both, and so shows that the leaving voter can still write
+    /// and sign.
     fn trial_before(&self, step: &Step) -> Option<Step> {
         let voters = self.node().read(membership).voters();
         let leaves_one = matches!(step, Step::SetVoters(next) if next.len() == 1);
@@ -88,7 +93,10 @@ impl MembershipChange<'_> {
     async fn execute(&self, step: &Step, precondition: LogPosition) -> Result<LogPosition, ChangeError> {
         let deadline = Instant::now() + MOVED_WITHIN;
         loop {
+            // The loop has no pause of its own. The step itself retries for a while if the leader cannot reach an
+            // address, but not if only the other members cannot reach the leader's.
             let result = new_addresses::execute(self.node(), step, precondition).await;
+            // The channel of the reporter is closed once the operator has disconnected.
             let operator_waits = self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
             match result {
                 Err(ChangeError::Unconfirmed { id, at, reason }) if operator_waits && self.node().status().leads() => {
@@ -101,7 +109,7 @@ impl MembershipChange<'_> {
         }
     }
 
-    /// The leaving controller if it does not respond, so that waiting for it would be in vain.
+    /// The controller that the plan removes, if it does not respond, so that waiting for it would be in vain.
     pub(super) fn absent(&self, plan: &Plan) -> Option<ControllerId> {
         plan.steps.iter().find_map(|step| match step {
             Step::RemoveLearner(id) if !self.responds(*id) => Some(*id),
@@ -114,7 +122,8 @@ impl MembershipChange<'_> {
     }
 }
 
-/// If the leadership is lost before anything has changed, the next leader can make the whole change.
+/// The error for a failed step. If the leadership is lost before anything has changed, it is `NoLeader`, on which
+/// `carry_out` passes the whole change to the next leader.
 fn step_error(step: &str, is_unchanged: bool, why: &ChangeError) -> AdminError {
     match why {
         ChangeError::NotLeader { .. } if is_unchanged => AdminError::NoLeader,
@@ -122,8 +131,8 @@ fn step_error(step: &str, is_unchanged: bool, why: &ChangeError) -> AdminError {
     }
 }
 
-/// Whether the signatures of the current list cannot be collected any more after this step. Routers need them to follow
-/// a cluster that shrinks to one voter.
+/// Whether the current list must be signed and saved before this step, because its signatures cannot be collected
+/// afterwards. Routers need them to follow a cluster that shrinks to one voter.
 fn needs_saved_list(step: &Step) -> bool {
     matches!(step, Step::RemoveLearner(_)) || matches!(step, Step::SetVoters(voters) if voters.len() == 1)
 }

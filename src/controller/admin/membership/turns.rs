@@ -1,4 +1,8 @@
-//! Lets one change of the membership or of the feature level run at a time.
+//! Lets one change of the membership, of the stored services or of the feature level run at a time. The right to make a
+//! change is the *turn*.
+//!
+//! The leader's *own* changes are those that it makes without an operator, such as copying a zone or promoting an
+//! invited learner. They are short, so an operator's change waits for them instead of failing with `ChangeInProgress`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +11,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use pilothouse_rpc::errors::AdminError;
 
-/// Longest wait of an operator for a change that the leader makes by itself, which is one log entry.
+/// Longest wait of an operator for the end of a short change.
 const OWN_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Clones share the turn.
@@ -26,9 +30,10 @@ pub(crate) struct Turn {
 }
 
 impl Turns {
-    /// Takes the turn for an operator, who waits for a change of the leader itself, but not for that of another
-    /// operator.
+    /// Takes the turn for an operator's change that may last long. It waits for a short change, but fails at once
+    /// during another long one.
     pub(crate) async fn take(&self) -> Result<Turn, AdminError> {
+        // This lock is held only until the function returns, so later callers do not wait for this change.
         let _after_own = tokio::time::timeout(OWN_CHANGE_TIMEOUT, self.own.lock()).await;
         self.try_take(None)
     }

@@ -45,6 +45,7 @@ pub(super) fn ban_admin(admin: &AdminId, lift: bool) -> Action {
 
 pub(super) fn create_token(request: &CreateTokenRequest) -> Action {
     let subject = match request.uses {
+        // A token for one identity has no number of uses. Only a token for a prefix of router ids has one.
         0 => format!("{} {}", request.role, request.id),
         uses => format!("{uses} routers {}*", request.prefix),
     };

@@ -1,8 +1,13 @@
-//! The gRPC service for operators. Every controller accepts their requests. The leader serves them, and the other
-//! controllers forward them to its admin port. A read is answered from here if the leader does not respond.
+//! The gRPC service for operators. Every controller accepts their requests. The leader serves most of them, and the
+//! other controllers forward those to its admin port. A read is answered from here if the leader does not respond.
 //!
 //! Most handlers define two closures. `there` makes the same call on another controller, and `here` serves it on this
-//! one. A function of `routing` then runs one of them.
+//! one. A function of `routing` then runs one of them: `on_leader` serves a request on the leader, `decide` also
+//! records it in the audit trail, and `on_controller` serves it on the controller that it names. `read` returns the
+//! leader's response, or `None` if this controller has to respond. `read_with_view` then runs `here` with a *view*,
+//! which says how current the response is.
+//!
+//! `hops` is how often a request was forwarded. Its `origin` also names the operator, for the audit trail.
 
 mod actions;
 mod progress;
@@ -73,8 +78,10 @@ type Messages<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 pub(crate) struct AdminService {
     pub(crate) leader: Leader,
     pub(crate) status: ClusterStatus,
+    /// Lets concurrent requests for the status share one response.
     pub(crate) statuses: Arc<Coalesced<StatusResponse>>,
     pub(crate) sessions: Sessions,
+    /// Lists and counts the routers.
     pub(crate) fleet: Fleet,
     pub(crate) inspector: Inspector,
     pub(crate) events: ClusterEvents,
@@ -130,6 +137,7 @@ impl Admin for AdminService {
 
     async fn transfer(&self, request: Request<TransferRequest>) -> Result<Response<TransferResponse>, Status> {
         let origin = origin(&request);
+        // The id 0 becomes `None`, which lets the leader choose its successor.
         let to = ControllerId::new(request.into_inner().to);
         let action = actions::transfer(to);
         let there = move |mut leader: AdminClient| async move { leader.transfer(to).await };
@@ -332,10 +340,12 @@ impl Admin for AdminService {
             // Two drains at once would each count on the other's controller.
             let turn = service.membership.turns.take().await?;
             let plan = maintenance::drain(&service.leader, &service.sessions, id, request).await?;
+            // This puts the drain into the list. The empty map says that no configuration file is published with it.
             services::publish(&service.membership, &turn, &[].into()).await?;
             Ok(plan)
         };
         let there = move |mut leader: AdminClient| async move { leader.drain(request).await };
+        // A dry run is left out of the audit trail.
         Ok(Response::new(if request.dry_run {
             let here = || drain(self.clone()).boxed();
             self.on_leader(&origin, |_, leader| there(leader).boxed(), here).await?
@@ -365,12 +375,14 @@ impl Admin for AdminService {
         let request = request.into_inner();
         let asked = definitions::Request::parse(request.clone())?;
         let there = move |mut leader: AdminClient| async move { leader.define_service(request).await };
+        // A request without a change only reads the definitions.
         let Some(asked) = asked else {
             let of_leader = self.read(origin.hops, SHOW_WITHIN, there).await?;
             return Ok(Response::new(
                 of_leader.map_or_else(|| self.leader.node().read(definitions::read), Ok)?,
             ));
         };
+        // A dry run has no action, and is left out of the audit trail.
         let action = asked.action();
         let here = || {
             let changes = self.membership.clone();
