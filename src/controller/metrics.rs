@@ -49,6 +49,7 @@ impl Metrics {
             .set(gauged(saved.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()));
     }
 
+    /// Time since the backup that `backed_up` has recorded; `None` while it has recorded none.
     pub(super) fn backup_age(&self) -> Option<Duration> {
         let saved_s = self.backed_up.get().unsigned_abs();
         (saved_s > 0).then(|| since_1970().saturating_sub(Duration::from_secs(saved_s)))
@@ -119,7 +120,7 @@ impl Metrics {
         self.level_newest.set(newest.get().into());
     }
 
-    /// Resets what only a leader reports.
+    /// Sets `level_newest` back to 0, because only a leader reports it.
     pub(super) fn reset_newest_level(&self) {
         self.level_newest.set(0);
     }

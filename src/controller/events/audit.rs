@@ -1,5 +1,8 @@
-//! The audit trail. Every change that an operator requests is on the disk of the controller that decided it, with its
-//! outcome, before the response is sent.
+//! The audit trail. The controller that decides an operator's change records it, with its outcome, on its own disk. The
+//! response waits for that write, for at most `WRITTEN_WITHIN`.
+//!
+//! `Audit::record` adds an entry to the `EventFeed` in memory. The task `Audit::write_entries` copies the entries from
+//! there to the files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +35,7 @@ const WRITES: Rate = Rate {
     burst: 16,
     every_ms: 20,
 };
-/// Time after which an appended entry moves to the file with all entries.
+/// Time after which appended entries move to the file with all entries.
 const REWRITE_AFTER: Duration = Duration::from_secs(5);
 
 /// What an operator asked for.
@@ -100,9 +103,11 @@ struct Entries {
     files: Mutex<AuditFiles>,
     /// Identifies the entries of this start of the process, together with their numbers.
     instance: u64,
+    /// The number of the next entry.
     numbers: AtomicU64,
-    /// How many entries were kept, and how many of them are on disk.
+    /// How many entries this process has added to the feed.
     kept: watch::Sender<u64>,
+    /// For how many of those entries a write has ended, even if it has failed.
     written: watch::Sender<u64>,
 }
 
@@ -133,6 +138,7 @@ impl Audit {
         let began = Instant::now();
         while kept.changed().await.is_ok() {
             let rewrite_at = Instant::now() + REWRITE_AFTER;
+            // The outer loop has consumed the change. Marking it again lets the inner loop append the entry at once.
             kept.mark_changed();
             while Instant::now() < rewrite_at && timeout_at(rewrite_at, kept.changed()).await.is_ok() {
                 while let Err(too_soon) = writes.take(WRITES, millis(began.elapsed())) {
@@ -143,6 +149,7 @@ impl Audit {
                 self.write(AuditFiles::append).await;
                 self.entries.written.send_replace(until);
             }
+            // After a failed rewrite, another round starts even without a new entry.
             if !self.rewrite().await {
                 kept.mark_changed();
             }
@@ -161,7 +168,8 @@ impl Audit {
         blocking(move || write(&mut entries.files.lock(), &feed, me)).await
     }
 
-    /// Records an operator's action with its outcome, and returns once the entry is on disk.
+    /// Records an operator's action with its outcome. Returns once the write of the entry has ended, or after
+    /// `WRITTEN_WITHIN`.
     pub(crate) async fn record(&self, origin: &Origin, action: Action, outcome: String) {
         let message = format!("{} asked to {}: {outcome}", origin.operator, action.words);
         self.record_as(message, origin, action, outcome).await;
@@ -169,6 +177,7 @@ impl Audit {
 
     /// As [`Self::record`], with a message of its own for an action that no operator has asked for.
     pub(crate) async fn record_as(&self, message: String, origin: &Origin, action: Action, outcome: String) {
+        // `through` is the controller that received the request from the operator.
         let through = origin
             .through
             .or(self.node.me().id)
@@ -204,6 +213,7 @@ impl Audit {
             facts: facts.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
         };
         self.feed.keep(Section::Audit, record.bounded());
+        // Raising the count wakes `write_entries`. This entry is covered once `written` has reached the new count.
         let mut until = 0;
         self.entries.kept.send_modify(|kept| {
             *kept += 1;

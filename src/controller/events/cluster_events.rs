@@ -1,5 +1,8 @@
 //! Events of the whole cluster: those of this controller, of its routers, and of every other member. They are collected
-//! on request and never enter the log.
+//! on request and never enter the Raft log.
+//!
+//! A *follower* here is not a Raft follower, but an operator's request that streams events. A *viewer* is an operator
+//! whose certificate has the read-only role `viewer`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -34,13 +37,13 @@ const PAGES_MAX: usize = 20;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Longest interval between two messages to a following operator; a longer silence means a fault.
 const SEND_EVERY: Duration = Duration::from_secs(10);
-/// Most operators that follow events on one controller at a time. For each of them, every member is asked once a
-/// second.
+/// Most requests for events that one controller serves at a time, with or without `follow`. For each request with
+/// `follow`, every member is asked once a second.
 const FOLLOWERS_MAX: usize = 16;
 /// Most requests with which one viewer follows events at a time.
 const FOLLOWERS_PER_VIEWER_MAX: usize = 4;
 
-/// The position up to which each controller was read.
+/// The last page from each controller, without its events. The page says up to which position that controller was read.
 type Cursors = BTreeMap<ControllerId, EventsResponse>;
 
 /// Collects the events of all controllers. Clones share the limit of followers.
@@ -73,7 +76,8 @@ impl ClusterEvents {
         self.serving.node()
     }
 
-    /// The next page of events after the positions in the request.
+    /// The next page of this controller's events. The request has two positions: `own_after` among the events that this
+    /// process has raised, and `reported_after` among those in the `EventFeed`.
     pub(crate) fn after(&self, request: &EventsRequest) -> EventsResponse {
         let instance = self.own.instance();
         // Positions that are unset, or belong to an earlier process, start from the beginning.
@@ -114,8 +118,8 @@ impl ClusterEvents {
         }
     }
 
-    /// Collects the events after the cursors from every member, in order of time. Lists the members that do not
-    /// respond.
+    /// Collects one page from every member, sorts the events by time, and moves the cursors past them. The result also
+    /// lists the members that do not respond.
     async fn gather_events(&self, cursors: &mut Cursors) -> admin::EventsResponse {
         let me = self.node().me().id;
         let ids = self.node().read(members);
@@ -160,6 +164,7 @@ impl ClusterEvents {
     async fn stream(&self, follow: bool, operator: mpsc::Sender<admin::EventsResponse>) {
         let mut cursors = Cursors::new();
         let mut pages = 0;
+        // The members that the last message named as not responding; `None` before the first message.
         let mut not_asked = None;
         let mut sent = Instant::now();
         loop {
@@ -187,7 +192,7 @@ impl ClusterEvents {
         }
     }
 
-    /// Counts a request of a viewer until the result is dropped.
+    /// Counts a request of a viewer until the result is dropped. Fails if the viewer has reached its limit.
     fn admit(&self, viewer: &AdminId) -> Result<Arc<AdminId>, AdminError> {
         let place = Arc::new(viewer.clone());
         let mut viewers = self.viewers.lock();
@@ -231,6 +236,7 @@ impl ClusterEvents {
         let (operator, events) = mpsc::channel(1);
         self.tasks.spawn_until_stop("events", async move {
             cluster_events.stream(follow, operator).await;
+            // The task owns these two, so that the request counts towards both limits until its stream ends.
             drop((turn, viewer));
         });
         Ok(events)

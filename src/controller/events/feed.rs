@@ -31,7 +31,8 @@ const ROUTERS_PACED_MAX: usize = 4_096;
 #[derive(Debug, Default)]
 pub(crate) struct SavedEvents {
     pub(crate) archive: Archive,
-    /// Members that this controller had reported as down or behind.
+    /// The conditions that were active when the last process ended, and that this process continues to watch: members
+    /// that are down or behind, lost routers, and routers whose certificates end.
     pub(crate) members: Vec<EventRecord>,
 }
 
@@ -42,11 +43,12 @@ const ROUTER: &str = "router ";
 #[derive(Debug)]
 pub(crate) struct EventFeed {
     kept: Mutex<FeedState>,
+    /// Wakes the task that saves the events, after a router's report was accepted.
     reported: Notify,
     /// Held while the events are saved.
     pub(super) saving: Mutex<()>,
     began: Instant,
-    /// One for each Alertmanager.
+    /// The senders of alerts, one for each Alertmanager.
     alerts: Vec<AlertSource>,
 }
 
@@ -105,6 +107,8 @@ impl EventFeed {
             return None;
         }
         for event in events {
+            // `add` returns `false` for an event that is known already, so a repeated report is not passed to the
+            // alerts again.
             if kept.archive.add(Section::Reported, event.clone()) {
                 self.alerts.iter().for_each(|alerts| alerts.report(event.clone()));
             }
@@ -127,10 +131,12 @@ impl EventFeed {
     }
 }
 
+/// The text that names this router in `EventRecord::source`.
 pub(crate) fn source_of(router: &RouterId) -> String {
     format!("{ROUTER}{router}")
 }
 
+/// The router that an event's source names; `None` if the source is not a router.
 pub(crate) fn router_of(source: &str) -> Option<RouterId> {
     RouterId::new(source.strip_prefix(ROUTER)?).ok()
 }

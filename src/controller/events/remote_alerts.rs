@@ -1,6 +1,9 @@
-//! Tracks where the routers are on whose behalf this controller sends alerts. A router that has a session on another
-//! controller is left to that one, so that the two do not contradict each other for long. For a router without a
-//! session, this controller keeps the alerts for a while.
+//! Finds out which controller should send a router's alerts.
+//!
+//! A controller sends alerts to Alertmanager for the conditions that its routers report. Once such a router has a
+//! session only with another controller, this controller leaves the alerts to that one, so that the two do not
+//! contradict each other for long. If the router has no session at all, this controller keeps the alerts for a while.
+//! This file only locates the routers, and `AlertSource` acts on their locations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +38,7 @@ pub(crate) async fn locate_routers(node: Node, sessions: Sessions, feed: Arc<Eve
 /// Runs one round. Other members are asked only about routers without a session here.
 async fn locate(node: &Node, sessions: &Sessions, alerts: &AlertSource, round: usize) {
     let mut missing = Vec::new();
+    // The sources are the routers for which this controller keeps conditions.
     for source in alerts.sources() {
         match router_of(&source) {
             Some(router) if sessions.publisher().has_session(&router) => {

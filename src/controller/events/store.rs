@@ -1,5 +1,8 @@
 //! Saves events and the audit trail in the data directory. A controller starts even without these files, and only audit
 //! entries wait for the disk.
+//!
+//! A *condition* is a problem that lasts. It has one record for its start and another for its end. An *arrival number*
+//! counts the records in the order in which they entered this process's `Archive`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,12 +23,12 @@ use pilothouse_raft::Node;
 use pilothouse_rpc::convert::events::{kept, to_admin};
 use pilothouse_storage::{AppendFile, SideFile};
 
-/// Most reported events that are saved; these are the newest.
+/// Most events of routers that are saved; these are the newest.
 const REPORTED_SAVED_MAX: usize = 256;
 /// Time between two writes of the events.
 const SAVE_EVERY: Duration = Duration::from_secs(5);
 /// If a condition was active when the process ended, the next process records its end. That record gets the number of
-/// the start plus this offset.
+/// the record that started the condition, plus this offset.
 const UNSEEN_END: u64 = 1 << 32;
 
 /// Limits how often failed writes are logged.
@@ -51,7 +54,8 @@ impl Files {
         }
     }
 
-    /// Reads the files. Blocks on the disk.
+    /// Reads the files, and ends most conditions that the last process left active: see `end_conditions`. Blocks on the
+    /// disk.
     pub(crate) fn load(&self) -> SavedEvents {
         let (reported, mut earlier): (Vec<_>, Vec<_>) = read(&self.events)
             .into_iter()
@@ -90,7 +94,7 @@ impl AuditFiles {
         let newest = decode(self.newest.path(), self.newest.load());
         if !newest.is_empty() {
             entries.extend(newest);
-            // An older build may have run since they were appended.
+            // An older build, which knows only `all`, may have added later entries there since these were appended.
             entries.sort_by_key(|entry| entry.at);
         }
         entries
@@ -151,8 +155,9 @@ fn decode(path: &Path, payload: io::Result<Vec<u8>>) -> Vec<EventRecord> {
         .collect()
 }
 
-/// Ends the conditions that were active when the process ended; one that persists starts again. Returns those that this
-/// controller continues to watch instead: members that were down or behind, and routers that were missing.
+/// Appends to `earlier` an end for the conditions that were active when the process ended. If such a problem persists,
+/// this process raises it again. Some conditions of the cluster get no end and are returned, because this controller
+/// continues to watch them: members that are down or behind, lost routers, and routers whose certificates end.
 fn end_conditions(earlier: &mut Vec<EventRecord>, now: Duration) -> Vec<EventRecord> {
     let mut lasting: BTreeMap<(String, String, String), EventRecord> = BTreeMap::new();
     for record in earlier.iter() {
@@ -181,7 +186,7 @@ fn end_conditions(earlier: &mut Vec<EventRecord>, now: Duration) -> Vec<EventRec
     watched
 }
 
-/// The member that a condition of the cluster concerns, and whether it is down rather than behind.
+/// The member that a record reports as down (`true`) or as behind (`false`); `None` for any other record.
 pub(crate) fn member_of(record: &EventRecord) -> Option<(ControllerId, bool)> {
     let down = record.code == Kind::MemberDown.as_str();
     let (_, id) = record.facts.iter().find(|(name, _)| name == "controller")?;
@@ -217,6 +222,7 @@ fn warn_unsaved(path: &Path, error: &io::Error) {
 #[derive(Clone)]
 pub(crate) struct EventSaver {
     pub(crate) node: Node,
+    /// The events that this process has raised.
     pub(crate) own: Events,
     pub(crate) feed: Arc<EventFeed>,
     pub(crate) file: SideFile,
@@ -255,6 +261,8 @@ impl EventSaver {
                 Vec::from_iter(reported.cloned()),
             )
         });
+        // The events of this process are the earlier events of the next process. Passing both through an archive limits
+        // their number.
         let mut kept = Archive::default();
         for record in earlier.into_iter().chain(own) {
             kept.add(Section::Earlier, record);

@@ -34,6 +34,7 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) struct AddressCheck {
     serving: Serving,
     security: Security,
+    /// The problem that the last two rounds have both found, if any.
     found: Arc<Mutex<Option<Finding>>>,
 }
 
@@ -85,6 +86,8 @@ impl AddressCheck {
                 Some(_) => AGAIN_AFTER,
             };
             before = found;
+            // This is the pause between two rounds, which a change of this controller's addresses ends early. An error
+            // means that the node has stopped.
             if let Ok(Err(_)) = tokio::time::timeout(pause, self.until_readdressed(tried)).await {
                 return;
             }
@@ -147,7 +150,8 @@ impl AddressCheck {
         }
     }
 
-    /// Whether an address leads to this controller. Without TLS, only the peer port reveals its identity.
+    /// Whether an address leads to this controller. Without TLS, only the peer port reveals its identity, so on the
+    /// other ports any listener counts.
     async fn leads_here(&self, me: ControllerId, port: &str, address: &Endpoint) -> bool {
         if port == "peer" {
             let record = self.node().identify(address, Some(me)).await;
@@ -162,6 +166,9 @@ impl AddressCheck {
     }
 }
 
+/// Returns the gravest problem of the addresses. That is an address in the membership that neither leads here nor is
+/// configured. Next comes a configured address that the membership lacks, and last a configured address that does not
+/// lead here.
 fn judge(me: ControllerId, ports: &[PortAddresses]) -> Option<Finding> {
     let moved: Vec<_> = ports
         .iter()

@@ -1,5 +1,6 @@
-//! Detects whether the same cluster also runs in another epoch. After a recovery or a restore the former members may
-//! return, or two operators may have recovered two of them.
+//! Detects whether the same cluster also runs in another epoch. The *epoch* is the first number of a list's version,
+//! and changes when an operator recovers the cluster after a disaster. After a recovery or a restore the former members
+//! may return, or two operators may have recovered two of them.
 //!
 //! The two clusters never merge, and each router follows one of them. So each reports that the other exists, and an
 //! operator decides.
@@ -52,6 +53,8 @@ pub(crate) async fn look_for_other_epochs(node: Node, data_dir: PathBuf, found: 
     }
 }
 
+/// Asks at each peer address of a member, until a response shows another epoch. `is_former` says that the member is
+/// from before the last recovery, and `own` is this controller's cluster and epoch.
 async fn ask(node: &Node, member: &Member, is_former: bool, own: (ClusterId, Epoch)) -> Option<Finding> {
     for at in &member.peer {
         let answer = node.identify(at, Some(member.id)).await;

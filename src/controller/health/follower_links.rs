@@ -39,10 +39,12 @@ pub(crate) async fn report_broken_links(leader: Leader, events: Events) {
     loop {
         let term = node.status().term;
         failing.record(try_links(node).await);
+        // The failure tolerance, also that in `costs_all_tolerance` below, takes the links that are stored here into
+        // account.
         node.links()
             .set_broken(failing.broken().map(|(pair, _)| *pair).collect());
         conditions.replace(failing.events(costs_all_tolerance(&leader)), &events);
-        // While a failure is not confirmed yet, the next round follows after the short interval alone.
+        // The long pause is skipped while a failure is not confirmed yet, and an election ends it early.
         if failing.broken().count() == failing.0.len() {
             let _ = timeout(ROUND_INTERVAL, node.await_term_after(term)).await;
         }
@@ -78,7 +80,8 @@ impl FailingLinks {
             let Unreached::Failed { from, to, .. } = attempt else {
                 continue;
             };
-            // A voter that has just stopped is not a broken link.
+            // If `to` did not respond when it was asked to dial the others, it may just have stopped. That is not a
+            // broken link.
             if round
                 .iter()
                 .any(|other| matches!(other, Unreached::Unknown(silent) if silent == to))
@@ -96,6 +99,7 @@ impl FailingLinks {
         self.0.iter().filter(|(_, failure)| failure.rounds >= FAILED_ROUNDS_MIN)
     }
 
+    /// The conditions of the broken links. `urgent` says that these links leave the cluster no failure tolerance.
     fn events(&self, urgent: bool) -> Vec<Event> {
         let mut events = Vec::new();
         for (&[one, other], failure) in self.broken() {

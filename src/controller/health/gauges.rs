@@ -106,6 +106,7 @@ impl Source {
         self.sessions.serving.leader().leader
     }
 
+    /// The failure tolerance; `None` unless this controller leads.
     fn tolerance(&self) -> Option<f64> {
         let leads = self.node().status().leads();
         leads.then(|| tolerance(self.node(), &self.node().read(membership), &self.leader.present()).into())
@@ -150,12 +151,15 @@ impl Source {
         Reading::series(counts)
     }
 
+    /// One value for each service in the overview. `admin::placement` refreshes the overview on the leader, and on each
+    /// voter while there is no leader. On other controllers it is empty.
     fn by_service(&self, value: fn(&Service) -> u64) -> Reading {
         let overview = self.sessions.applications.overview.lock();
         let services = overview.services.iter();
         Reading::series(services.map(|service| ([&service.name], value(service))))
     }
 
+    /// One value for each server of each service in the same overview.
     fn by_address(&self, value: fn(&ListedServer) -> u64) -> Reading {
         let mut series = Vec::new();
         for service in &self.sessions.applications.overview.lock().services {

@@ -1,4 +1,5 @@
-//! What this controller reports about itself: its readiness, and the response to `Inspect`. It needs no leader.
+//! What this controller reports about itself: its readiness, and the response to the admin call `Inspect`. It needs no
+//! leader. It also passes an operator's request for a diagnosis on to a router with a session here.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +39,8 @@ pub(crate) struct Inspector {
     security: Security,
     config: Arc<ControllerConfig>,
     pub(crate) registry: Arc<Registry>,
-    /// Held while addresses are probed, so that viewers cannot use up the connections that other members allow this
-    /// controller.
+    /// Held while addresses are probed, so that operators with the read-only role `viewer` cannot use up the
+    /// connections that other members allow this controller.
     probing: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -94,11 +95,15 @@ impl Inspector {
                 })
                 .collect(),
             clock_s: pilothouse_tls::store::unix_now(),
+            // The anchors are the CA certificates that this host trusts. This is the number of their signed statement,
+            // or 0 without one.
             anchors: credentials.as_ref().map_or(0, |own| own.anchors_number()),
             trusted: credentials
                 .as_ref()
                 .map(|own| own.trusted().to_vec())
                 .unwrap_or_default(),
+            // A list has a bridge after the cluster has shrunk to one voter. The bridge is the earlier lists that
+            // routers may need before they accept that voter's list.
             has_shrunk: self
                 .publisher
                 .newest()
@@ -149,6 +154,8 @@ impl Inspector {
         }
     }
 
+    /// Asks a router, over its session here, which addresses of controllers it knows, and how its attempts at them
+    /// went.
     pub(crate) async fn diagnose(&self, router: &RouterId) -> Result<Diagnosis, AdminError> {
         let failed = |reason: &str| AdminError::NotAsked {
             whom: format!("router {router}"),
@@ -163,6 +170,8 @@ impl Inspector {
     }
 }
 
+/// An outcome as a message. An empty `failure` means success, and the controller 0 means that no member's address was
+/// probed.
 fn probe(name: String, outcome: Result<(), String>) -> Probe {
     Probe {
         name,

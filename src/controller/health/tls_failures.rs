@@ -1,4 +1,5 @@
-//! Tells a member whose TLS fails from a member that has stopped. Raft hears from neither.
+//! Reports members with which TLS fails. To Raft, such a member looks like a member that has stopped, so this task
+//! makes a handshake of its own with each missing member.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,6 +36,7 @@ fn missing_members(serving: &Serving) -> Vec<Member> {
     if is_following || serving.is_removed() {
         return Vec::new();
     }
+    // `live` yields nothing on a controller that does not lead, so all other members count as missing there.
     let live: BTreeSet<_> = raft.live(LIVE_WITHIN).chain(raft.id).collect();
     let members = serving.node().read(membership);
     members
@@ -44,6 +46,8 @@ fn missing_members(serving: &Serving) -> Vec<Member> {
         .collect()
 }
 
+/// The condition of a member, if one side refuses the handshake at one of its peer addresses. A member that does not
+/// respond has no such condition.
 async fn failure_of(member: &Member, security: &Security) -> Option<Event> {
     let refusals = join_all(member.peer.iter().map(|address| security.refusal_at(address))).await;
     Some(Event::MemberTlsFailed {

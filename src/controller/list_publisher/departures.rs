@@ -1,5 +1,8 @@
 //! The last sessions of routers that have left this controller. They show when a router was last heard, and which
 //! controllers it could reach.
+//!
+//! The end of a router's last watch is kept here too, as a session without content. `ListPublisher::subscribe` removes
+//! a router's entry when the router opens a session again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,6 +18,7 @@ const DEPARTURES_MAX: usize = 20_000;
 pub(super) struct Departures {
     /// For each router, when its last session ended, and that session.
     pub(super) sessions: BTreeMap<RouterId, (Instant, Arc<LiveSession>)>,
+    /// No session that ended after this time was dropped for lack of room.
     complete_since: Instant,
 }
 

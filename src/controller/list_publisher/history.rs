@@ -11,7 +11,7 @@ use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::since_1970;
 
 const LISTS_KEPT_MAX: usize = 12;
-/// The upper ends of the steps in which acknowledgements are counted.
+/// The upper bounds of the buckets in which acknowledgements are counted by their delay.
 const SPREAD_STEPS_MS: [u64; 7] = [10, 30, 100, 300, 1_000, 3_000, u64::MAX];
 
 /// A list, as the HTTP API shows it.
@@ -24,14 +24,17 @@ pub(crate) struct CommittedList {
     voters: BTreeSet<ControllerId>,
     /// What it changes about the services; empty for the first list since the start.
     pub(crate) changes: String,
+    /// Its services with their servers, to compare them with those of the next list. It is emptied when that list
+    /// arrives.
     #[serde(skip)]
     catalog: Catalog,
     /// When this process applied it, in milliseconds since 1970.
     at_ms: u64,
-    /// Time from then to the last acknowledgement so far.
+    /// Time from then to the last acknowledgement so far; `None` before the first.
     pub(crate) converged_ms: Option<u64>,
-    /// For each step, its end and the acknowledgements within it.
+    /// For each bucket of `SPREAD_STEPS_MS`, its upper bound and the number of acknowledgements in it.
     spread: [(u64, u32); SPREAD_STEPS_MS.len()],
+    /// The same moment as `at_ms`, on the monotonic clock.
     #[serde(skip)]
     pub(crate) at: Instant,
     /// Since when no controller has left the list, as far as this process knows.
@@ -44,6 +47,7 @@ pub(crate) struct CommittedList {
 pub(super) struct History(pub(super) VecDeque<CommittedList>);
 
 impl History {
+    /// Adds a list that this controller has just applied, unless it is no newer than the newest one here.
     pub(super) fn committed(&mut self, list: &ControllerList) {
         if self.0.front().is_some_and(|newest| newest.version >= list.version()) {
             return;

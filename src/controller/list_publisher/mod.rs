@@ -3,6 +3,11 @@
 //! There is one published list. Before it is published, it is checked as a router would check it, in every encoding, on
 //! the exact bytes that are sent. Sessions are woken when it changes, and take whichever list is then the latest. This
 //! module knows neither gRPC nor where the lists come from. `sessions` keeps track of who is subscribed.
+//!
+//! A *session* is a router's two-way stream, in which the router answers each list. A *watch* is a stream on which a
+//! client only receives lists. *Endorsements* are the controllers' signatures on a list, and its *rank* says how well
+//! it is signed: too little, by a sole voter, or by a majority. A *farewell* is the reason with which the controller
+//! ends a session.
 
 mod departures;
 mod history;
@@ -31,13 +36,15 @@ use pilothouse_tls::endorsement::Endorsement;
 
 /// Most watches of one router on one controller. One is enough, but a router that reconnects briefly has two.
 pub const WATCHES_PER_ROUTER_MAX: usize = 4;
-/// Most superseded sessions of one router that have not ended yet. They last only if the router does not read.
+/// Most sessions of one router that a newer session or process has superseded, and that have not ended yet. They last
+/// only if the router does not read.
 pub const LEAVING_PER_ROUTER_MAX: usize = 2;
 /// Time after which a router at that limit may try again.
 const LEAVING_RETRY_MS: u64 = 1_000;
 /// Most sessions and watchers of one controller: below the usual limit of 20,000 file descriptors.
 pub const SESSIONS_MAX: usize = 16_000;
-/// Time by which each session lengthens the spread of farewells of a draining controller.
+/// When many sessions must end, their ends are spread over this time for each session, so that the routers do not all
+/// reconnect at once.
 pub(crate) const FAREWELL_SPREAD_PER_SESSION: Duration = Duration::from_micros(500);
 /// Default for the longest spread of farewells; with it, a stop takes at most 8 s.
 pub const FAREWELL_SPREAD: Duration = Duration::from_millis(1_500);
@@ -82,6 +89,7 @@ impl ListPublisher {
     /// at a time.
     pub fn publish(&self, list: &ControllerList, endorsements: &[Endorsement]) -> bool {
         let last = self.published.borrow().clone();
+        // This is the last list as a router holds it. The new list is checked against it.
         let held = last.as_deref().map(Publication::held);
         if last.as_ref().is_some_and(|last| last.says(list, endorsements)) {
             self.events.resolve(Kind::PublicationWithheld, &Subject::Itself);
@@ -89,6 +97,7 @@ impl ListPublisher {
         }
         let _span = tracing::debug_span!("list", version = %list.version()).entered();
         let publication = match self.codec.prepare(list, held, endorsements) {
+            // If the cluster has shrunk to one voter, `after` attaches the earlier lists that routers may need first.
             Ok(publication) => publication.after(last.as_ref()),
             Err(refusal) => {
                 self.report_withheld(list, &refusal);
@@ -164,7 +173,8 @@ impl ListPublisher {
         self.history.lock().0.iter().cloned().collect()
     }
 
-    /// Must be called after a router has reported the list that it holds; otherwise [`Self::ahead`] may miss it.
+    /// Sets the flag without which [`Self::ahead`] skips its search, if this session's router may be ahead. It must be
+    /// called after a router has reported the list that it holds.
     pub(crate) fn reported(&self, session: &LiveSession) {
         let newest = self.newest().map(|newest| newest.held().held_version());
         let is_ahead = |held: HeldVersion| newest.is_none_or(|newest| held.is_ahead_of(&newest));
@@ -173,7 +183,8 @@ impl ListPublisher {
         }
     }
 
-    /// How many routers hold a newer list than the committed one, and the newest version among them.
+    /// How many routers with a session here are ahead, and the newest version among them. Such a router would reject
+    /// the published list as too old: it holds a newer list than the committed one, or a list of a higher rank.
     #[must_use]
     pub fn ahead(&self) -> (usize, Option<ListVersion>) {
         let Some(newest) = self.newest() else { return (0, None) };
@@ -185,6 +196,7 @@ impl ListPublisher {
         }
         let held = occupancy.sessions.values().filter_map(|live| live.held());
         let mut ahead: Vec<_> = held.filter(|held| held.is_ahead_of(&newest)).collect();
+        // If no router is ahead, later calls skip the search until `publish` or `reported` sets the flag again.
         occupancy.may_be_ahead = !ahead.is_empty();
         // A committed list may wait for its signatures here, while other controllers have published it already.
         ahead.retain(|held| held.version <= newest.version || Some(held.version) > committed);
@@ -204,7 +216,8 @@ impl ListPublisher {
             .count() as u64
     }
 
-    /// Counts and reports a list that a router rejected.
+    /// Counts and reports a list that a router rejected. `late` says that a newer list had just overtaken the offer, so
+    /// that the operator need not act.
     pub fn refused_by_router(&self, router: &RouterId, reason: &str, message: &str, late: bool) {
         self.metrics.refused_by_router(reason);
         self.events.raise(Event::RouterRefused {

@@ -1,5 +1,10 @@
 //! Keeps track of the sessions and watches that follow the published list: it admits them up to a limit, finds them by
 //! their router, and ends them.
+//!
+//! A *session* is a router's two-way stream, and a *watch* is a stream on which a client only receives lists. A router
+//! has at most one current session on a controller. A session is *superseded* when its router opens another one here,
+//! or has registered from a later start of its process. A session that `subscribe` has replaced, or that
+//! `subscribe_outdated` has admitted, counts as *leaving* until its `Subscription` is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,14 +25,18 @@ use pilothouse_rpc::session::{Farewell, LiveSession};
 /// The sessions and watches of this controller.
 #[derive(Debug, Default)]
 pub(super) struct Occupancy {
+    /// The current session of each router.
     pub(super) sessions: BTreeMap<RouterId, Arc<LiveSession>>,
     /// The number of superseded sessions that have not ended yet. They count towards the limit too.
     pub(super) leaving: usize,
     pub(super) leaving_by_router: BTreeMap<RouterId, usize>,
+    /// The number of open watches.
     pub(super) watchers: usize,
     /// Watches per router, for watchers whose router is known.
     pub(super) watches: BTreeMap<RouterId, usize>,
+    /// The last sessions of routers that have left.
     pub(super) departures: Departures,
+    /// The router ids that two hosts may be using.
     pub(super) twins: Twins,
     /// Whether a router may hold a newer list than the published one. Every status request asks, and looking at 10,000
     /// sessions takes milliseconds.
@@ -60,7 +69,8 @@ impl Occupancy {
     }
 }
 
-/// Asks routers to use another controller, at a pace that it can take. Returns over how long the requests are spread.
+/// Asks routers to use another controller, at a pace that it can take. They try `to` first, or any controller if it is
+/// `None`. Returns over how long the requests are spread.
 pub(crate) fn send_away(sessions: &[Arc<LiveSession>], to: Option<ControllerId>) -> Duration {
     let spread = FAREWELL_SPREAD_PER_SESSION.saturating_mul(u32::try_from(sessions.len()).unwrap_or(u32::MAX));
     for session in sessions {
@@ -88,9 +98,11 @@ impl ListPublisher {
             self.update_counts(&occupancy);
             older
         };
+        // The router has stated its list in its hello, and that list may be ahead of the published one.
         self.reported(&session);
         if let Some(older) = older {
             let is_other_process = older.boot != session.boot || session.boot.is_none();
+            // `end` tells the session to end, and returns `false` if it was ending already.
             if older.end(Farewell::Superseded) && is_other_process {
                 self.events.raise(Event::SessionSuperseded {
                     router: router.to_string(),
@@ -156,6 +168,7 @@ impl ListPublisher {
         }
     }
 
+    /// Fails if the publisher is closing or full.
     fn check_room(&self, occupancy: &Occupancy) -> Result<(), NotServing> {
         self.check_open()?;
         if occupancy.taken() >= SESSIONS_MAX {
@@ -256,8 +269,8 @@ impl ListPublisher {
         }
     }
 
-    /// Ends the sessions gradually and accepts no new one. Returns over how long their ends are spread: at most
-    /// `longest`.
+    /// Ends the sessions gradually and accepts no new one, because the controller stops. Returns over how long their
+    /// ends are spread: at most `longest`.
     pub fn drain(&self, longest: Duration) -> Duration {
         let sessions = u32::try_from(self.occupancy.lock().taken()).unwrap_or(u32::MAX);
         let spread = FAREWELL_SPREAD_PER_SESSION.saturating_mul(sessions).min(longest);

@@ -1,4 +1,5 @@
-//! Counts one session or watch towards the publisher's limit for as long as it lasts.
+//! Counts one session or watch towards the publisher's limit for as long as it lasts. A *watch* is a stream on which a
+//! client only receives lists.
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
@@ -47,7 +48,8 @@ impl Drop for Subscription {
                 {
                     *watches.get_mut() -= 1;
                     if *watches.get() == 0 {
-                        // The end of a router's last watch is remembered like the end of a session.
+                        // The end of a router's last watch is remembered like the end of a session. The placeholder
+                        // records the router and the present time as its last contact.
                         let (router, _) = watches.remove_entry();
                         let ended = LiveSession::new(router, None, "", ProtocolVersion::FLAT, None);
                         occupancy.departures.add(ended.into(), Instant::now());
@@ -60,6 +62,7 @@ impl Drop for Subscription {
                     occupancy.sessions.remove(&session.router);
                     occupancy.departures.add(session.clone(), Instant::now());
                 } else {
+                    // This session was superseded, so it counted as leaving, and not as the router's session.
                     occupancy.remove_leaving(&session.router);
                 }
             }

@@ -1,4 +1,5 @@
-//! Finds router ids that two hosts use: a process that a later one has superseded keeps opening sessions.
+//! Finds *twins*: router ids that two hosts use. When a router registers from a new start of its process, the earlier
+//! process is superseded. If that earlier process keeps opening sessions, it still runs somewhere.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,6 +16,7 @@ const TWINS_MAX: usize = 64;
 pub(super) struct Twins(BTreeMap<RouterId, (bool, Instant)>);
 
 impl Twins {
+    /// Records that a superseded process of this router has opened a session.
     pub(super) fn note(&mut self, router: &RouterId, now: Instant) {
         let is_known = self.0.contains_key(router);
         if is_known || self.0.len() < TWINS_MAX {
@@ -22,8 +24,8 @@ impl Twins {
         }
     }
 
-    /// The ids for which that has happened repeatedly. A single such session can be the last one of a process that is
-    /// being replaced.
+    /// Forgets the expired ids, and returns those whose superseded process has opened a session repeatedly. A single
+    /// such session can be the last one of a process that is being replaced.
     pub(super) fn found(&mut self, now: Instant) -> Vec<RouterId> {
         self.0.retain(|_, (_, last)| now < *last + FORGOTTEN_AFTER);
         let repeated = self.0.iter().filter(|(_, (is_repeated, _))| *is_repeated);

@@ -1,7 +1,8 @@
 //! Ends the sessions of banned routers.
 //!
-//! Bans are replicated, so each controller ends its own sessions as soon as it has applied a ban. Connections may
-//! outlive a session; the ports close them, and follow the same changes.
+//! Bans are replicated, so each controller ends its own sessions as soon as it has applied a ban. A router's connection
+//! may outlive its session. The ports close such connections themselves, and follow `Node::access_changes` as this file
+//! does.
 
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::ids::RouterId;

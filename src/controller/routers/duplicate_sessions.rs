@@ -29,7 +29,8 @@ pub(crate) async fn end_duplicates(node: Node, publisher: Arc<ListPublisher>) {
     }
 }
 
-/// Whether a session's router has registered from a later start of its process.
+/// Whether a session's router has registered from a later start of its process. Each start has a random boot id, and
+/// the router's record keeps the ids of starts that were superseded. A session without a boot id is not outdated.
 pub(crate) fn is_outdated(state: &ClusterState, session: &LiveSession) -> bool {
     let record = state.routers.get(&session.router);
     session
@@ -47,6 +48,7 @@ fn end_outdated(node: &Node, publisher: &ListPublisher, sessions: &[Arc<LiveSess
                 .cloned()
                 .collect()
         });
+        // `ListPublisher::outdated` ends the session, and raises an event.
         outdated.iter().for_each(|session| publisher.outdated(session));
     }
 }

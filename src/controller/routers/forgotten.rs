@@ -1,5 +1,5 @@
-//! Ends the session of a router when its record is deleted. A router registers only when it opens a session, so a
-//! forgotten router that still runs would otherwise stay unregistered.
+//! Ends the session of a router when its record is deleted, as by `pilothouse routers forget`. A router registers only
+//! when it opens a session, so a forgotten router that still runs would otherwise stay unregistered.
 //!
 //! A missing record alone ends no session: a router may never register, or the cluster may be unable to write.
 
@@ -29,7 +29,8 @@ pub(crate) async fn end_forgotten_sessions(node: Node, publisher: Arc<ListPublis
             Err(RecvError::Closed) => return,
         };
         if let Some(session) = session {
-            // One command can forget a whole fleet, which must not reconnect at once.
+            // One command can forget a whole fleet, which must not reconnect at once. So each session lengthens the
+            // period within which it ends. `to: None` lets the router choose its next controller.
             let now = Instant::now();
             spread_until = spread_until.max(now) + FAREWELL_SPREAD_PER_SESSION;
             session.end(Farewell::Move {

@@ -1,5 +1,9 @@
 //! What routers call: registration, sessions, watches and enrolment. This file has the state that those calls share,
 //! and [`service`] answers them.
+//!
+//! In *enrolment*, a router exchanges a token for a certificate. *Registration* stores its id, version and labels in
+//! the cluster. A *session* is the two-way stream that brings it lists and the results of health checks. A *watch*
+//! brings only lists, for simple clients and old routers.
 
 pub(crate) mod bans;
 pub(crate) mod duplicate_sessions;
@@ -61,18 +65,21 @@ pub(super) struct Routers {
     pub(super) serving: Serving,
     pub(super) registrar: Registrar,
     pub(super) publisher: Arc<ListPublisher>,
+    /// Receives the events and conditions that routers report.
     pub(super) feed: Arc<EventFeed>,
     pub(super) rate_limits: Arc<RateLimits>,
     pub(super) metrics: Metrics,
     pub(super) tasks: Tasks,
     pub(super) traces: Traces,
     pub(super) certificates: Certificates,
+    /// The health checks of the services, and the sums of what routers report about the servers.
     pub(super) applications: Arc<Applications>,
     pub(super) timeouts: SessionTimeouts,
 }
 
 impl Routers {
-    /// The identity of this controller and the protocols of the cluster.
+    /// The identity of this controller and the protocols of the cluster. Fails while this controller does not serve
+    /// routers.
     pub(super) fn info(&self) -> Result<ServingInfo, NotServing> {
         let (cluster, me) = self.serving.check()?;
         let protocols = self.serving.node().read(ClusterState::protocols);
@@ -88,7 +95,8 @@ impl Routers {
         })
     }
 
-    /// Adds a session until the subscription is dropped, and ends an older session of the same router.
+    /// Adds a session until the subscription is dropped, and ends an older session of the same router. If the router
+    /// has registered from a later start of its process, the new session is the one that is told to end.
     pub(super) fn subscribe(&self, session: Arc<LiveSession>) -> Result<Subscription, NotServing> {
         let node = self.serving.node();
         self.serving.check()?;

@@ -77,6 +77,7 @@ async fn register(routers: Arc<Routers>, caller: Caller, request: RegisterReques
     Ok(registration::answer(registered, cluster))
 }
 
+/// Checks that the caller may register this router here, and counts the attempt against the router's rate limit.
 fn admit_registration(routers: &Routers, caller: &Caller, registration: &Registration) -> Result<(), Status> {
     if !caller.may_speak_for_router(&registration.router) {
         return Err(wrong_identity(caller, &format!("router {}", registration.router)));
@@ -94,10 +95,12 @@ fn admit_registration(routers: &Routers, caller: &Caller, registration: &Registr
     Ok(())
 }
 
-/// A watch that has been admitted.
+/// A watch that has been admitted. A watch streams the lists to a client, which sends no answers.
 struct Watch {
+    /// `None` if neither the request nor the caller's certificate names a router.
     router: Option<RouterId>,
     protocol: ProtocolVersion,
+    /// Counts the watch towards the publisher's limits until it is dropped.
     _subscription: Subscription,
 }
 
@@ -138,6 +141,7 @@ impl Watch {
     async fn run(self, routers: Arc<Routers>, mut replies: Replies) {
         let mut lists = routers.publisher.published();
         let mut nonce = 0;
+        // This lets the first round send the current list without waiting for a change.
         lists.mark_changed();
         let mut ended = std::pin::pin!(self.ended(&routers));
         loop {

@@ -1,8 +1,9 @@
 //! Sends OpenTelemetry traces of routers that start. A trace shows the registration on its way through follower, leader
 //! and log, and then the router's first list.
 //!
-//! The id of a trace is the router's boot id, which every controller sees anyway. So no context travels in messages,
-//! also not in the batches that mix many routers, and all controllers sample the same routers.
+//! The id of a trace is the router's boot id: the random id of this start of its process, which every controller sees
+//! anyway. So no context travels in messages, also not in the batches that mix many routers, and all controllers sample
+//! the same routers.
 
 use std::time::Duration;
 
@@ -34,14 +35,16 @@ pub(crate) struct Parent {
     spans: mpsc::Sender<Value>,
     trace: u128,
     router: RouterId,
-    /// 0 at the top of the trace.
+    /// The id of the span at this place; 0 at the top of the trace.
     id: u64,
 }
 
 /// An operation. It ends when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Span {
+    /// The span's own place, under which its children begin.
     pub(crate) place: Parent,
+    /// The id of the parent span; 0 if there is none.
     parent: u64,
     name: &'static str,
     began: Duration,
@@ -68,7 +71,9 @@ impl Traces {
         })
     }
 
-    /// The place of the span `register` of the controller that the router called. The leader derives the same one.
+    /// The place of the span `register` of the controller that the router called, whose id `called` returns. The span's
+    /// id is made of that id and the registration's sequence number, so the leader derives the same place. Returns
+    /// `None` if the router is not sampled, or if `called` returns `None`.
     pub(crate) fn of_registration(
         &self,
         registration: &Registration,

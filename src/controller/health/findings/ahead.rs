@@ -1,4 +1,5 @@
-//! Finds routers that hold newer lists than the cluster has committed.
+//! Finds routers that are *ahead*: they would reject this controller's list as too old. Such a router holds a newer
+//! list than the cluster has committed, or an older list with a higher rank of signatures, which routers prefer.
 
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,7 @@ const OUTRANKED_FOR: Duration = Duration::from_secs(2);
 pub(super) struct Ahead(Option<Instant>);
 
 impl Ahead {
+    /// Returns a finding once routers have been ahead for long enough. Also sets the gauge of such routers.
     pub(super) fn look(&mut self, publisher: &ListPublisher, metrics: &Metrics) -> Option<Finding> {
         let (routers, highest) = publisher.ahead();
         metrics.routers_ahead(routers);
@@ -27,6 +29,7 @@ impl Ahead {
         };
         let since = *self.0.get_or_insert_with(Instant::now);
         let list = &newest.held().list;
+        // Routers with an older version are ahead by their signatures, which a sole voter cannot match.
         if list.sole_voter().is_some() && highest < list.version() {
             return (since.elapsed() >= OUTRANKED_FOR).then_some(Finding::SecondVoterNeeded { routers });
         }

@@ -1,5 +1,9 @@
 //! Searches all registered routers for those that are lost, those that cannot return, and those to mark as gone.
 //! Nothing here does I/O.
+//!
+//! A router is *lost* if no search has found it connected for `Patience::router_lost`. It *cannot return* if its
+//! certificate no longer lets it connect. A *mark* is the time since which a router is gone, which the leader stores in
+//! the router's replicated record. `FleetWatch` in `routers.rs` builds a `Census` for each search.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -18,14 +22,18 @@ use pilothouse_rpc::fleet::EXAMPLES;
 /// Most routers that one search marks. The next search finds the others.
 const MARKS_PER_SEARCH_MAX: usize = 64 * 1024;
 
+/// The input of one search.
 pub(super) struct Census {
     pub(super) registered: RouterTable,
+    /// The open and ended sessions, and the watches, that the members have just reported.
     pub(super) gathered: ClusterSessions,
+    /// How far those reports reach into the past.
     pub(super) window: ContactWindow,
-    /// The routers that this search or a recent one has found connected.
+    /// The routers that this search or a recent one has found connected, each with the time of the last such search.
     pub(super) connected: Arc<HashMap<String, Duration>>,
     /// A router that first registered after this time may still be opening its first session.
     pub(super) settled_ms: u64,
+    /// The rules that say whether a router can still connect with its certificate, or renew it.
     pub(super) policy: Policy,
 }
 
@@ -37,7 +45,8 @@ pub(super) struct Lost {
 }
 
 impl Census {
-    /// The routers whose stored time of departure is missing or wrong, each with the right time.
+    /// The routers whose mark is missing or wrong, each with the right time in milliseconds since 1970. The time 0
+    /// clears the mark.
     pub(super) fn marks(&self) -> Vec<(RouterId, u64)> {
         let marks = self.registered.iter().filter_map(|record| {
             let since_ms = self.window.next_mark(self.last_seen(&record))?;
@@ -59,7 +68,8 @@ impl Census {
             routers += 1;
             record.router.hash(&mut ids);
             let known = self.last_seen(&record);
-            // A remembered contact orders the losses even while the cluster cannot vouch for it.
+            // A router without a trusted mark is ordered by the last message that a controller remembers, and comes
+            // last if there is none.
             let remembered_ms = known.heard_ms.unwrap_or(u64::MAX);
             let silence = self.window.silence(known);
             let silent_ms = if silence.is_stored { silence.ms } else { remembered_ms };
@@ -77,6 +87,8 @@ impl Census {
     /// The routers that cannot connect with the certificates on their disks, or soon cannot.
     pub(super) fn ending(&self) -> Option<Finding> {
         let (routers, examples) = count_routers_that(&self.registered, |record| {
+            // A router that has its newest certificate only in memory would lose it in a restart, so it is judged as if
+            // it were disconnected.
             let is_unsaved = self.seen(record).is_some_and(RouterPresence::has_unsaved_certificate);
             let standing = self.policy.standing(record, self.is_connected(record) && !is_unsaved);
             !matches!(standing, None | Some((Standing::Valid | Standing::Renewable, _)))
@@ -86,7 +98,8 @@ impl Census {
 
     fn last_seen(&self, record: &RouterRecord<'_>) -> LastSeen {
         let mut known = last_seen(Some(record), self.seen(record));
-        // Controllers do not remember the end of a watch, so an earlier search may be the only witness.
+        // A controller forgets its ended sessions and watches when it restarts, so an earlier search may be the only
+        // witness. The router then counts as heard just now.
         if self.is_connected(record) && known.heard_ms.is_none() {
             known.heard_ms = Some(0);
         }

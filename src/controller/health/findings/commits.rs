@@ -22,7 +22,7 @@ impl Commits {
     pub(super) fn look(&mut self, serving: &Serving, now: Duration) -> Option<Finding> {
         let raft = serving.node().status();
         let next = raft.committed.map_or(0, |at| at.index + 1);
-        // A lost majority has a condition of its own.
+        // `serving.leader()` names no leader once this leader has lost its majority, which is a condition of its own.
         let is_waiting = raft.leads() && serving.leader().leader.is_some() && raft.last_log >= Some(next);
         self.is_stalled(is_waiting.then_some(next), now)
             .then_some(Finding::WritesStalled)

@@ -23,6 +23,7 @@ impl Room {
     pub(super) fn look(&mut self, node: &Node) -> Option<Finding> {
         let controller = node.me().id?;
         let free = node.free_bytes()?;
+        // The warning ends at a higher threshold than it starts, so it depends on the last result.
         self.low = disk_space::is_low(self.low, free);
         self.low.then_some(Finding::DiskLow {
             controller,
@@ -31,6 +32,8 @@ impl Room {
     }
 }
 
+/// Finds a file of the log that was deleted or replaced under this process, or that has come back since. Without such a
+/// file, it judges how long syncs take.
 pub(super) fn findings(node: &Node) -> Vec<Finding> {
     if let Some((controller, path)) = node.me().id.zip(node.lost_file()) {
         if node.have_files_returned() {

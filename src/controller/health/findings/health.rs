@@ -25,8 +25,10 @@ use pilothouse_raft::{Node, Status};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct HealthSample {
     up: bool,
-    /// This member is down, and one more failure would stop all changes.
+    /// The member is a voter, and outages have used up the cluster's failure tolerance: one more failure would stop all
+    /// changes. This counts only while the member is not `up`.
     urgent: bool,
+    /// The member lacks many log entries, or is receiving a snapshot.
     behind: bool,
     /// The member is receiving a snapshot.
     receives: bool,
@@ -36,8 +38,10 @@ struct HealthSample {
 #[derive(Debug, Default)]
 struct MemberDebounces {
     down: Debounce,
+    /// As in the last sample in which the member was down.
     urgent: bool,
     behind: Debounce,
+    /// As in the last sample in which the member was up, but behind.
     receives: bool,
 }
 
@@ -104,13 +108,15 @@ impl Health {
     pub(super) async fn look(&mut self, serving: &Serving, now: Duration, patience: &Patience) -> Vec<Finding> {
         let node = serving.node();
         let raft = node.status();
-        // A leader that is cut off cannot tell which of the others are down.
+        // `serving.leader()` names no leader once this leader is cut off from its majority. It then cannot tell which
+        // of the others are down, so its findings stay as they are.
         if raft.leads() && serving.leader().leader.is_none() {
             return self.findings();
         }
         let seen = if raft.leads() {
             see_members(node, &raft)
         } else {
+            // A controller that does not lead watches only the members that it has reported.
             self.0.retain(|id, watched| watched.finding(*id).is_some());
             ask_after(node, &self.0).await
         };
@@ -130,8 +136,8 @@ impl Health {
     }
 }
 
-/// The other members, as this leader sees them. A rejected member counts as up, because it has a finding of its
-/// own.
+/// The other members, as this leader sees them. A member whose messages are rejected, as when it runs on an older copy
+/// of its data, counts as up, because `members.rs` reports it.
 fn see_members(node: &Node, raft: &Status) -> Vec<(ControllerId, HealthSample)> {
     let kept_out: BTreeSet<_> = node
         .rejected_members()

@@ -26,11 +26,13 @@ impl Leadership {
         now: Duration,
         patience: &Patience,
     ) -> Option<Finding> {
-        // The others may well have a leader, and the advice to start controllers would be dangerous.
+        // This controller has lost a file of its log, and takes no part in Raft. The others may well have a leader, and
+        // the finding's advice to start controllers would be dangerous.
         if serving.node().lost_file().is_some() {
             return None;
         }
         let me = serving.node().me();
+        // A controller that belongs to no cluster, or was removed, needs no leader.
         let by = me.id.filter(|_| me.cluster.is_some() && !serving.is_removed())?;
         // A leader names itself as the leader only while a majority responds to it.
         let missing = serving.leader().leader.is_none();
@@ -39,6 +41,7 @@ impl Leadership {
             ends_after: Duration::ZERO,
         };
         let was_reported = self.missing.lasts();
+        // `look` records this observation, and returns whether the leader has been missing for long enough.
         if !self.missing.look(missing, now, delays) {
             return None;
         }

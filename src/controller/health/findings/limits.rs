@@ -24,6 +24,7 @@ const LOG_GARBAGE_BYTES_MAX: u64 = 2 * PINNED_BYTES_MAX;
 /// A name, the number in use, its limit, and the remedy.
 pub(crate) type Usage = (&'static str, u64, u64, &'static str);
 
+/// The use of the cluster's limits, and of this controller's own. The gauges show these numbers too.
 pub(crate) fn usage(sessions: &Sessions) -> Vec<Usage> {
     cluster_usage(sessions).into_iter().chain(own_usage(sessions)).collect()
 }
@@ -110,6 +111,7 @@ pub(super) struct NearLimits(BTreeSet<&'static str>);
 impl NearLimits {
     pub(super) fn look(&mut self, sessions: &Sessions) -> Vec<Finding> {
         let mut near = usage(sessions);
+        // A limit that was near at the last check stays near down to a lower percentage.
         near.retain(|(what, used, limit, _)| is_near_limit(self.0.contains(what), *used, *limit));
         self.0 = near.iter().map(|(what, ..)| *what).collect();
         near.into_iter()

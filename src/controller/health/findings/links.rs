@@ -1,4 +1,7 @@
 //! Finds links that are too slow for the configured timing, and members that run with another timing.
+//!
+//! A *link* is this controller's connection to another member. The *timing* is Raft's heartbeat interval and election
+//! timeouts, from which the longest allowed round trip follows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,12 +29,14 @@ pub(super) struct SlowLinks(BTreeMap<ControllerId, SlowLink>);
 #[derive(Default)]
 struct SlowLink {
     debounce: Debounce,
+    /// The typical round trip at the last check at which the link was slow.
     last_slow_ms: u64,
 }
 
 impl SlowLinks {
     pub(super) fn look(&mut self, node: &Node, now: Duration) -> Vec<Finding> {
         let members = node.read(members);
+        // The other members' timings are known as they announce them, so this controller's is compared in that form.
         let own = node.settings().timing().announced();
         let mut round_trips = node.links().round_trips();
         round_trips.retain(|link| members.contains(&link.member));
@@ -40,7 +45,8 @@ impl SlowLinks {
         judge(own, &self.lasting(round_trips, own.round_trip_ms_max(), now), &timings)
     }
 
-    /// The last slow round trip of each link that has been slow for a while.
+    /// Records the `measured` round trips. Returns the last slow round trip of each link that has been slow for a
+    /// while.
     fn lasting(&mut self, mut measured: Vec<RoundTrip>, allowed_ms: u64, now: Duration) -> Vec<RoundTrip> {
         // A member that no longer answers is not slow.
         self.0

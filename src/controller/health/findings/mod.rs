@@ -1,7 +1,11 @@
 //! Finds conditions by checking this controller's disk, its clock, its links, its leader and the other members.
 //!
-//! Each submodule returns what it finds now. A condition that is no longer found is resolved. Changes in the cluster
-//! that do not last are reported as events on the way.
+//! A *condition* is a problem that lasts, and is reported when it starts and when it ends. A `Finding` says that a
+//! condition is present now. These checks are not the health checks of servers, which are in `services::checks`.
+//!
+//! Once a second, `Checks::run_regularly` calls the submodules, mostly through a method `look` that also updates the
+//! submodule's state. Their parameter `now` is the time since that loop began. A condition that is no longer found is
+//! resolved. The loop also raises some events that do not last, such as the publication of a list.
 
 mod ahead;
 mod census;
@@ -46,7 +50,7 @@ pub struct Patience {
     pub member_down: Duration,
     /// For a member that lags far behind.
     pub member_behind: Duration,
-    /// How long a member must be healthy before its condition ends, and before its priority counts.
+    /// How long a member must be healthy before its condition ends, and before its priority for leadership counts.
     pub steady: Duration,
     /// For a router without a session. It is longer than a restart of its host usually takes.
     pub router_lost: Duration,
@@ -75,6 +79,7 @@ pub(crate) struct Checks {
     /// What this controller had reported about members and routers before it restarted.
     pub(crate) reported: Vec<EventRecord>,
     pub(crate) patience: Patience,
+    /// The new routers that the registrar has noted since the last check.
     pub(crate) arrivals: Arrivals,
 }
 
@@ -118,6 +123,7 @@ impl Checks {
             if let Some(backup) = &self.sessions.config.backup
                 && node.me().cluster.is_some()
             {
+                // While no backup is known, the age counts from the start of this loop.
                 found.extend(limits::overdue_backup(
                     self.metrics.backup_age().unwrap_or(now),
                     backup.every,
@@ -149,9 +155,11 @@ impl Checks {
         found.extend(clocks::look(node));
         found.extend(members::histories(node));
         found.extend(self.addresses.finding());
+        // Twins are router ids that two hosts use at the same time.
         let twins = self.sessions.publisher().twins().into_iter().map(String::from);
         found.extend(twins.map(|router| Finding::RouterTwice { router }));
-        // The members reject a removed controller too, which must not look like another epoch or a stranger.
+        // The members reject a removed controller too. That must not look as if they ran in another epoch, or as if
+        // controllers without this cluster's data were at their addresses.
         if !self.serving.is_removed() {
             found.extend(self.other_epochs.findings());
             found.extend(members::strangers(node));

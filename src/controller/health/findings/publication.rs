@@ -1,4 +1,5 @@
-//! Reports whether the connected routers of the whole cluster have acknowledged the published list.
+//! Reports whether the routers of the whole cluster have acknowledged the published list, and what a list has changed
+//! about the services. The numbers count sessions, of which a router usually has two.
 
 use std::time::Duration;
 
@@ -18,12 +19,15 @@ const ACKNOWLEDGED_WITHIN: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(super) struct LastPublication {
     version: Option<ListVersion>,
+    /// When a check first saw this version.
     since: Duration,
+    /// Whether this version needs no further event from this controller.
     reported: bool,
 }
 
 impl LastPublication {
-    /// Reports each new list once, on the leader. The first list that is published after a start is not new.
+    /// Reports each new list once, on the leader: when all sessions have acknowledged it, or after
+    /// `ACKNOWLEDGED_WITHIN`. The first list that is published after a start is not new.
     pub(super) async fn look(&mut self, node: &Node, publisher: &ListPublisher, events: &Events, now: Duration) {
         let Some(version) = publisher.newest().map(|newest| newest.held().list.version()) else {
             return;
@@ -37,7 +41,8 @@ impl LastPublication {
         let late = now.saturating_sub(self.since) >= ACKNOWLEDGED_WITHIN;
         let leads = node.status().leads();
         if self.reported || !leads {
-            // A controller that leads later has nothing to add.
+            // Once the list is late, its leader has had the time to report it. If this controller leads afterwards, it
+            // does not repeat that report.
             self.reported = self.reported || late;
             return;
         }
@@ -70,8 +75,9 @@ impl LastPublication {
     }
 }
 
-/// Returns the number of connected routers of all controllers, how many of them hold the list with this index, and
-/// whether every controller has responded. A controller that is silent for a moment still has its routers.
+/// Returns the number of sessions on the controllers that respond, in how many of them the router holds the list with
+/// this index or a newer one, and whether every member has responded. A controller that is silent for a moment still
+/// has its sessions, which the first two numbers then lack.
 async fn count_holders(node: &Node, publisher: &ListPublisher, index: u64) -> (u64, u64, bool) {
     let raft = node.status();
     let others = raft.live(LIVE_WITHIN).filter(|id| Some(*id) != raft.id);

@@ -1,5 +1,10 @@
 //! Reports new routers, lost ones, those whose certificates end, and a fleet that is too large for the loss of a
 //! controller. However many routers are affected, each of these is one event.
+//!
+//! A registered router is *lost* if it has had neither a session nor a watch for the `patience`, which is
+//! `Patience::router_lost`. A *search* asks the members which routers are connected, and compares that with the
+//! registered routers (`census.rs`). On the leader, a search also writes *marks* to the Raft log: since when a router
+//! is gone, or that it is back.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +30,8 @@ use pilothouse_raft::Node;
 /// How many searches run within the time after which a router counts as lost.
 const CHECKS_PER_PATIENCE: u32 = 3;
 
-/// The first router that registered since the last check, and the number of others. Clones share them.
+/// The first new router that registered since the last check, and the number of others. The registrar adds them on the
+/// leader. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Arrivals(Arc<Mutex<Option<(RouterId, u64)>>>);
 
@@ -48,16 +54,17 @@ impl Arrivals {
 /// The leader watches the fleet. A former leader continues until its findings end, so that they are not resolved early.
 #[derive(Debug, Default)]
 pub(super) struct FleetWatch {
-    /// When the first search ran.
+    /// When the first search ran; `None` while this controller does not watch the fleet.
     since: Option<Duration>,
     /// When the next search is due.
     next: Duration,
     /// When each router was last found connected. A router is dropped from here once it counts as lost.
     connected: Arc<HashMap<String, Duration>>,
-    /// The findings about single routers, which stay until a search can judge them.
+    /// The findings about lost routers and about certificates that end. They stay until a search can judge them.
     of_routers: Vec<Finding>,
     /// The hash of the ids of the lost routers.
     lost_ids: u64,
+    /// The finding that the other controllers could not take all sessions after the loss of one.
     of_capacity: Option<Finding>,
     /// The task that stores since when routers are gone, or that they are back. It runs apart, so that a slow log
     /// delays no other check.
@@ -73,6 +80,8 @@ impl FleetWatch {
         }
     }
 
+    /// Runs a search if one is due, and returns the current findings. Followers call this too, because each controller
+    /// notes which members its own routers know.
     pub(super) async fn look(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Vec<Finding> {
         let serving = &sessions.serving;
         let is_due = now >= self.next && serving.leader().leader.is_some();
@@ -81,6 +90,7 @@ impl FleetWatch {
             note_known_members(sessions);
         }
         let has_findings = !self.of_routers.is_empty() || self.of_capacity.is_some();
+        // A controller that has no reason to watch forgets what it has seen. A new leader searches at once.
         if serving.is_removed() || (!serving.node().status().leads() && !has_findings) {
             *self = Self {
                 next: self.next,
@@ -101,6 +111,7 @@ impl FleetWatch {
         connected.retain(|_, at| now < *at + patience);
         let node = sessions.serving.node();
         let is_idle = self.marking.as_ref().is_none_or(|task| task.is_finished());
+        // The records of routers have no marks below feature level 9.
         let takes_marks = node.read(|state| state.require_level(FeatureLevel::NINE)).is_ok();
         let census = Census {
             registered: node.read(|state| state.routers.clone()),
@@ -111,6 +122,8 @@ impl FleetWatch {
             policy: sessions.certificates.policy(),
         };
         let may_mark = takes_marks && is_idle && node.status().leads();
+        // A router counts as lost only after the searches have missed it for the whole patience, so the first searches
+        // leave the findings as they are.
         let may_judge = now >= *self.since.get_or_insert(now) + patience;
         // The search runs off the worker threads, because there may be a million routers.
         let search = tokio::task::spawn_blocking(move || {
@@ -152,12 +165,14 @@ async fn write_marks(node: Node, marks: Vec<(RouterId, u64)>) {
     }
 }
 
-/// Notes which of its own routers have heard of the newest member, so that a removal can name those that have not.
+/// Notes that the routers which hold the committed list, and have a session here, know the newest member. The leader
+/// later writes these notes to the log, so that a removal can name the routers that do not know that member.
 fn note_known_members(sessions: &Sessions) {
     let committed = sessions.serving.committed();
     let newest = sessions.serving.node().read(ClusterState::newest_controller);
     for session in sessions.publisher.sessions() {
         if session.held().is_some_and(|held| Some(held.version) == committed) {
+            // `None` and `Unknown` leave the notes on the router's certificate and on its renewals as they are.
             let notes = RouterNotes::new(None, Upkeep::Unknown, newest);
             sessions.certificates.notes.observe(&session.router, notes);
         }

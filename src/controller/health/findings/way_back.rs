@@ -25,6 +25,7 @@ const FOREIGN_REFUSAL_COUNTS_FOR: Duration = Duration::from_secs(60);
 pub(super) struct WayBack {
     next_search: Duration,
     dependence: Dependence,
+    /// The result of the last search, which the checks between two searches repeat.
     found: Vec<Finding>,
 }
 
@@ -67,6 +68,7 @@ fn routers_without_another(publisher: &ListPublisher) -> Reach {
     routers
 }
 
+/// The other members that respond, serve routers, and are not drained.
 async fn others_in_service(sessions: &Sessions) -> BTreeSet<ControllerId> {
     let drained = sessions.serving.node().read(|state| state.drained.clone());
     let mut serving = BTreeSet::new();
@@ -87,6 +89,8 @@ struct Dependence {
 }
 
 impl Dependence {
+    /// Updates both times. Returns a finding if routers have had only this controller for `DEPENDENT_AFTER`, while
+    /// another controller has been `serving` for as long.
     fn judge(
         &mut self,
         me: ControllerId,
@@ -94,6 +98,7 @@ impl Dependence {
         serving: &BTreeSet<ControllerId>,
         now: Duration,
     ) -> Option<Finding> {
+        // `strands` says whether the router would have no serving controller left without this one.
         let at_risk = routers.keys().filter(|router| strands(&routers[*router], me, serving));
         let dependent = long_lasting(&mut self.routers, at_risk, now);
         let unreached = long_lasting(&mut self.serving, serving.iter(), now);
@@ -130,6 +135,7 @@ fn long_lasting<'a, K: Ord + Clone + 'a>(
 /// Finds routers of another cluster. Such a router leaves right after it has refused the list, so only ended sessions
 /// count.
 fn foreign_routers(publisher: &ListPublisher, cluster: ClusterId) -> Option<Finding> {
+    // The empty id asks for the ended sessions of all routers.
     let (ended, _) = publisher.departures("");
     let mut routers = Vec::new();
     for session in ended {
@@ -137,6 +143,7 @@ fn foreign_routers(publisher: &ListPublisher, cluster: ClusterId) -> Option<Find
         if !has_refused || session.silence() > FOREIGN_REFUSAL_COUNTS_FOR {
             continue;
         }
+        // A router that has come back, and now holds a list of this cluster, no longer counts.
         let held_now = publisher.session_of(&session.router).and_then(|open| open.held());
         if held_now.is_none_or(|held| held.cluster != cluster) {
             routers.push(session.router.clone());

@@ -1,5 +1,8 @@
-//! Creates invitations for new controllers. When an invited host asks, it gets the opener, with which it decrypts the
-//! keys in its invitation. `membership::invited` then adds it to the cluster.
+//! Creates invitations for new controllers, and lets the invited hosts use them.
+//!
+//! An invitation file has the keys of the new controller in encrypted form. The *opener* is the secret that decrypts
+//! them. The cluster stores the opener, and releases it to the one host that redeems the invitation.
+//! `admin::membership::invited` then adds that host to the cluster.
 
 use std::time::Duration;
 
@@ -84,18 +87,22 @@ impl Enroller {
         }
     }
 
-    /// Binds an invitation to the host that asks, if this controller reaches it at the invited address.
+    /// Binds an invitation to the host that asks, if this controller reaches it at the invited address, and returns the
+    /// opener.
     pub(super) async fn open_invitation(&self, request: AcceptRequest) -> Result<AcceptResponse, EnrolmentError> {
         self.serving.check()?;
         let unknown = || EnrolmentError::Refused(TokenRefusal::Unknown);
         let id = TokenId::from_slice(&request.token_id).ok_or_else(unknown)?;
         let invitation = self.node().read(|state| state.invitations.get(&id).cloned());
+        // Each attempt counts as a failure at first. `invitation_did_not_fail` below takes that back after a success.
         let admitted = self.rate_limits.enrolment(id, invitation.is_some());
         admitted.map_err(|why| EnrolmentError::TooOften {
             what: "too many attempts have failed",
             retry_after_ms: why.retry_after_ms,
         })?;
         let invitation = invitation.ok_or_else(unknown)?;
+        // An invitation is redeemed like a router's token. The controller's id stands for the router's id, and the hash
+        // of the host's random number stands for the hash of the key.
         let redemption = Redemption {
             id,
             secret_sha256: Sha256::digest(&request.secret).into(),
@@ -116,6 +123,9 @@ impl Enroller {
         })
     }
 
+    /// Checks the invitation and the host, and has the leader bind the two. `anchors` numbers the set of trusted CA
+    /// certificates in the invitation file, and is `None` if the host's build does not send it. An invitation with an
+    /// older set than this controller's is rejected.
     async fn redeem_invitation(
         &self,
         invitation: &Invitation,

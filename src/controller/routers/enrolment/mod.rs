@@ -4,6 +4,10 @@
 //! An invalid token, or one that the same key has redeemed before, costs no log entry: the leader checks it first,
 //! after a read barrier. Repeating a request is safe, because a redeemed token stays valid for its key. `tls` defines
 //! what a certificate contains.
+//!
+//! To *redeem* a token is to bind it to the key of a request, in the Raft log. The *issuer* is the CA certificate and
+//! key that sign the certificates of routers. A *lapsed* certificate has expired, or comes from an issuer that was
+//! replaced. It is good for nothing but its own renewal.
 
 mod invitations;
 mod tokens;
@@ -70,6 +74,7 @@ pub(crate) struct Enroller {
     pub(crate) leader: Leader,
     pub(crate) serving: Serving,
     pub(crate) publisher: Arc<ListPublisher>,
+    /// The issuer that signs certificates, and the trust anchors that routers get. A controller may lack either.
     pub(crate) authority: EnrolmentAuthority,
     pub(crate) certificates: Certificates,
     pub(crate) rate_limits: Arc<RateLimits>,
@@ -120,6 +125,8 @@ impl Enrolment for Enroller {
             }
             Err(error) => {
                 self.metrics.enrolment(error.code());
+                // `reports_refusal` takes from a rate limit, so that a host that keeps retrying does not displace other
+                // events.
                 if !matches!(error, EnrolmentError::Refused(_)) || self.rate_limits.reports_refusal(token, &router) {
                     self.report_failure(router, error);
                 }
@@ -128,6 +135,7 @@ impl Enrolment for Enroller {
         Ok(Response::new(answer?))
     }
 
+    /// Serves an invited controller, not a router: see `invitations.rs`.
     async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<AcceptResponse>, Status> {
         Ok(Response::new(self.open_invitation(request.into_inner()).await?))
     }
@@ -142,6 +150,8 @@ impl Enrolment for Enroller {
         };
         let request = check_size(request.into_inner().request)?;
         let answer = self.renewed(&router, lapsed, &request);
+        // An audit entry costs a write to the disk. So a refusal gets one only within a rate limit, from which
+        // `audits_refused_renewal` takes, and not for a lapsed certificate.
         if answer.is_ok() || (lapsed.is_none() && self.rate_limits.audits_refused_renewal(&router)) {
             let subject = format!("router {router}");
             let action = Action::new("renew_certificate", &subject, "renew its certificate");
@@ -181,7 +191,8 @@ impl Enroller {
             return Err(NotServing::NotReady.into());
         }
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
-        // This comes first, so that a discarded disk does not use up the renewals of its successor.
+        // This comes before the rate limit, so that a host with an old certificate of this router, as from a discarded
+        // disk, does not use up the renewals of the router itself.
         if let Some(lapsed) = lapsed {
             let key = issuer.key_sha256(request).map_err(invalid_request)?;
             let policy = self.certificates.policy();
@@ -193,6 +204,7 @@ impl Enroller {
                 what: "this router had its certificate renewed too often",
                 retry_after_ms: why.retry_after_ms,
             })?;
+        // The hash is not needed here. The call rejects a request that is malformed, or not signed with its own key.
         issuer.key_sha256(request).map_err(invalid_request)?;
         let start = self.certified_from(router);
         let certificate = issuer
@@ -213,10 +225,12 @@ impl Enroller {
             request,
         } = application;
         let secret_sha256 = Sha256::digest(secret.bytes()).into();
+        // This is `None` if this controller does not know the token, and `Some(false)` if the secret is wrong.
         let has_secret = self
             .node()
             .read(|state| Some(state.tokens.get(&token)?.has_secret(&secret_sha256)));
-        // Many hosts may share a token, so the refusals of one must not use up the attempts of the others.
+        // Only an attempt that may be a guess counts against the rate limit. Many hosts may share a token, so the
+        // refusals of one must not use up the attempts of the others.
         if has_secret != Some(true) {
             let is_known = has_secret.is_some();
             self.rate_limits
@@ -301,14 +315,14 @@ impl Enroller {
         }
     }
 
-    /// Redeems a token here, or forwards it to the leader. `None` means that no leader has decided; the token may have
-    /// been redeemed all the same.
+    /// Redeems a token here, or forwards it to the leader. `hops` is how often it has been forwarded so far. `None`
+    /// means that no leader has decided; the token may have been redeemed all the same.
     pub(crate) async fn redeem(&self, redemption: &Redemption, hops: u32) -> Option<Judgement> {
         match self.leader.locate() {
             Location::Here => self.redeem_here(redemption).await,
             Location::At(leader) if hops < REDEMPTION_HOPS_MAX => tokio::select! {
                 judgement = peers::redeem_token(self.node(), leader, redemption, hops + 1, REDEMPTION_WITHIN) => judgement,
-                // The old leader may hang.
+                // Another leader is known now, and the old one may hang. `None` lets the caller try again.
                 () = self.leader.moved_from(Some(leader)) => None,
             },
             _ => None,
@@ -322,6 +336,7 @@ impl Enroller {
             .node()
             .read(|state| state.judge_redemption(redemption, state.time_ms.max(clock_ms)))
         {
+            // Only a first redemption needs a log entry.
             Ok(RedemptionKind::First) => {}
             judged => return Some(judged),
         }

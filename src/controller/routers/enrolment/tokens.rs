@@ -1,4 +1,6 @@
-//! Creates and lists join tokens.
+//! Creates and lists join tokens: the secrets that a router exchanges for its certificate. A token is for one router
+//! id, or is *shared* by a number of routers whose ids begin with a prefix. A token that invites a controller is stored
+//! as an invitation instead (`invitations.rs`).
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -28,6 +30,7 @@ impl Enroller {
             reason: why.to_string(),
         };
         let role: RoleKind = request.role.parse().map_err(|why| invalid("the role", &why))?;
+        // `None` means a token for one id, and a number means a shared token.
         let uses = NonZeroU32::new(request.uses);
         let subject = RouterId::new(if uses.is_some() { request.prefix } else { request.id })
             .map_err(|why| invalid("the id", &why))?;
@@ -54,6 +57,7 @@ impl Enroller {
         let (subject, expires_ms) = match request.invite.filter(|_| role == RoleKind::Controller) {
             Some(asked) => {
                 let (controller, expires_ms) = self.invite(id, secret_sha256, &asked, request.ttl_ms).await?;
+                // The token of an invitation names the new controller's id in the place of a router's id.
                 (RouterId::new(controller.to_string()).unwrap_or(subject), expires_ms)
             }
             None => (subject, decisions::write_token(&self.leader, token).await?),

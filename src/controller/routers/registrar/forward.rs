@@ -1,5 +1,8 @@
-//! Forwards registrations to the leader. All waiting registrations share one call, because a call costs the leader more
-//! than a registration does.
+//! Forwards registrations to the leader. Waiting registrations share a call, unless they are large, because a call
+//! costs the leader more than a registration does.
+//!
+//! Dropping a `RegistrationToForward` closes its `answer`. `Registrar::register` takes that as no decision, and repeats
+//! the registration until its deadline.
 
 use std::sync::Arc;
 
@@ -18,14 +21,16 @@ use pilothouse_raft::Node;
 
 /// Largest registration that shares a call, so that a full call has half the size of the largest message.
 const SHARED_BYTES_MAX: usize = peers::RELAY_MESSAGE_BYTES_MAX / 2 / FORWARDED_MAX;
-/// Most calls at the same time. While they run, the next one fills.
+/// Most batches in flight at the same time. While they run, the next one fills.
 const CALLS_MAX: usize = 2;
 
 /// A registration whose router called this controller, and waits for the leader's decision.
 pub(super) struct RegistrationToForward {
     pub(super) registration: Arc<Registration>,
     pub(super) answer: oneshot::Sender<Decision>,
+    /// An upper bound of its encoded size.
     pub(super) bytes: usize,
+    /// Reserves those bytes in the registrar's queues until it is dropped.
     pub(super) _place: OwnedSemaphorePermit,
 }
 
@@ -33,6 +38,7 @@ pub(super) struct RegistrationToForward {
 pub(super) async fn run(locator: Leader, mut queue: mpsc::Receiver<RegistrationToForward>) {
     let mut batch = Vec::<RegistrationToForward>::new();
     let mut calls = FuturesUnordered::new();
+    // The leader to which the running `calls` go.
     let mut leader = None;
     loop {
         tokio::select! {
@@ -48,6 +54,7 @@ pub(super) async fn run(locator: Leader, mut queue: mpsc::Receiver<RegistrationT
                 let (large, shared) = batch.drain(..).partition::<Vec<_>, _>(|waiting| waiting.bytes > SHARED_BYTES_MAX);
                 // If no other controller leads, the registrations are dropped, and their callers repeat them.
                 if let Location::At(current) = locator.locate() {
+                    // The calls to a former leader are cancelled, and their registrations are repeated.
                     if leader != Some(current) {
                         leader = Some(current);
                         calls.clear();
@@ -98,6 +105,7 @@ async fn settle(node: &Node, leader: ControllerId, waiting: RegistrationToForwar
     let decided = match effect {
         Some(effect) => Some(Ok(effect)),
         None => {
+            // The 1 is the number of hops: this is the registration's first.
             let alone = Box::pin(peers::register(node, leader, &registration, 1, REGISTRATION_WITHIN));
             decision(alone.await)
         }

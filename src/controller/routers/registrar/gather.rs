@@ -3,6 +3,9 @@
 //! Only one batch is written at a time, while the next one fills. So batches grow with the load, a single registration
 //! waits for no others, and nothing is in flight when a registration is judged. A second batch in flight only makes them
 //! smaller, which is slower.
+//!
+//! To *judge* a registration is to ask the replicated state, without changing it, whether the registration is new, an
+//! update, unchanged or refused. Only the first two need a log entry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,9 +44,11 @@ const BARRIER_WITHIN: Duration = Duration::from_secs(2);
 pub(super) struct QueuedRegistration {
     pub(super) registration: Arc<Registration>,
     pub(super) answer: oneshot::Sender<BatchOutcome>,
-    /// Its size as a message, which counts against the bytes of the queue.
+    /// An upper bound of its size as a message, which counts against the bytes of the queue.
     pub(super) bytes: usize,
+    /// The span of its time on the leader; `None` unless the router's start is traced.
     pub(super) span: Option<Span>,
+    /// Reserves its bytes in the registrar's queues until it is dropped.
     pub(super) _place: OwnedSemaphorePermit,
 }
 
@@ -67,6 +72,7 @@ pub(super) async fn run(
     arrivals: Arrivals,
     mut queue: mpsc::Receiver<QueuedRegistration>,
 ) {
+    // A registration that did not fit into the last batch, and begins the next one.
     let mut left_over = None;
     let mut may_grow = false;
     while let Some(first) = next(&mut left_over, &mut queue).await {
@@ -74,6 +80,8 @@ pub(super) async fn run(
         // registration.
         tokio::task::yield_now().await;
         if may_grow && queue.len() + 1 < REGISTRATIONS_PER_ENTRY_MAX {
+            // This task runs on Raft's runtime, where yielding does not let the calls run. So it waits for a task that
+            // only yields on the runtime of the calls, which gives them a turn to queue their registrations.
             let _ = tokio::time::timeout(CALLS_READ_WITHIN, calls.spawn(tokio::task::yield_now())).await;
         }
         let mut batch = vec![first];
@@ -155,7 +163,8 @@ fn judge(
     (changing, others)
 }
 
-/// Writes the registrations as one entry, and answers all of them. Returns whether the entry was committed and applied.
+/// Writes the registrations as one entry, and answers all of them. Returns whether an entry was committed and applied,
+/// which is `false` for an empty batch.
 async fn write(node: &Node, metrics: &Metrics, arrivals: &Arrivals, batch: Vec<QueuedRegistration>) -> bool {
     if batch.is_empty() {
         return false;

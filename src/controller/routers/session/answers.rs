@@ -1,4 +1,8 @@
 //! Handles what a router sends in its session: its answers to offers, its heartbeats, and its events.
+//!
+//! An *offer* is a list that was sent to the router. The router answers it with an `Ack` or a `Nack` that repeats the
+//! offer's nonce. `LiveSession::hear` updates what is known about the router, and also records the time of its last
+//! message. So `hear(|_| {})` keeps the session from being closed as silent.
 
 use super::decisions::session_span;
 use super::offers::AnswerMatch;
@@ -18,6 +22,7 @@ use pilothouse_rpc::status::refusal;
 use tonic::Code;
 
 impl Session {
+    /// Handles an accepted list: records which list the router holds now, and how long the list took to reach it.
     pub(super) fn acknowledged(&mut self, ack: &Ack) {
         let cluster = self.cluster;
         let digest = ack
@@ -76,7 +81,8 @@ impl Session {
         let _span = session_span(&self.live.router).entered();
         tracing::debug!(code = reason, reason = message, "the router refused the offer");
         self.live.hear(|facts| facts.last_refusal.clone_from(&reason));
-        // Only a list that is too old can be late, so the flag is ignored for other reasons.
+        // `late` says that a newer list had just overtaken the offer. Only a list that is too old can be late, so the
+        // flag is ignored for other reasons.
         let late = nack.late && reason.parse() == Ok(RefusalKind::Stale);
         self.service
             .publisher
@@ -93,6 +99,9 @@ impl Session {
         if let Some(report) = heartbeat.forwarding.take() {
             self.service.applications.report(&self.live, report);
         }
+        // The upkeep says whether the router renews its certificate and its trusted CA certificates (its anchors) by
+        // itself. Only such a router states `anchors`. A change is noted for the router's replicated record, where
+        // `None` and 0 leave the other notes as they are.
         let upkeep = heartbeat.anchors.map_or(Upkeep::Manual, Upkeep::Follows);
         if self.upkeep.is_some_and(|known| known != upkeep) {
             self.upkeep = Some(upkeep);
@@ -112,14 +121,17 @@ impl Session {
         }
     }
 
+    /// Records the answer, if it belongs to the latest offer.
     pub(super) fn answered(&mut self, nonce: u64, answer: Answer) {
+        // Dropping the span ends it.
         self.first_list = None;
         if let Some(sent) = self.sent.as_mut().filter(|sent| sent.nonce == nonce) {
             sent.answer = answer;
         }
     }
 
-    /// Whether the router's heartbeat shows that it did not get the newest list.
+    /// Whether the newest list should be offered again, because the router's heartbeat shows that the router lacks it,
+    /// or holds it with too low a rank of signatures. After an offer, this is `false` for a while.
     pub(super) fn missed(&self, newest: &Publication) -> bool {
         let Some(sent) = &self.sent else { return true };
         let encoded: &Encoded = newest.encoding(self.live.protocol);
@@ -142,6 +154,8 @@ impl Session {
             return true;
         };
         let same_content = held.digest.and_then(|digest| digest.same_content(&encoded.digest));
+        // A list with a bridge is a sole voter's, and inherits its rank from the earlier lists in that bridge. A router
+        // that has not held those lists ranks it as `Single`, which another offer would not change.
         let reachable_rank = if newest.bridge().is_empty() {
             newest.held().rank
         } else {

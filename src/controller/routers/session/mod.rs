@@ -1,7 +1,12 @@
-//! Serves the session of one router.
+//! Serves the session of one router: the two-way stream that brings it lists and *verdicts*, which are the controllers'
+//! decisions on the health of servers.
 //!
 //! Sessions do not wait for each other, and only the newest list waits to be sent. So a router that does not read delays no
 //! other one, and when it reads again it gets the newest list instead of a queue of old ones.
+//!
+//! An *offer* is a list that was sent, which the router answers with an `Ack` or a `Nack`. A list's *rank* says how
+//! well it is signed. After the cluster has shrunk to one voter, a list has a *bridge*: the earlier lists that a router
+//! may need before it accepts that voter's list.
 
 mod answers;
 mod decisions;
@@ -98,6 +103,8 @@ pub(crate) async fn run(
         // Over plain text there is no certificate to look after.
         upkeep: caller.role().map(|_| Upkeep::Unknown),
     };
+    // The sums of what routers report about services depend on the set of sessions, so they are counted again now, and
+    // after this session has ended.
     session.service.applications.count_again(&session.live);
     let served = session.serve(&mut incoming).await;
     session.log_end(&served);
@@ -167,9 +174,12 @@ enum Beat {
 struct Session {
     service: Arc<Routers>,
     cluster: ClusterId,
+    /// The state that other tasks share: what the router has reported, and what they request of this session.
     live: Arc<LiveSession>,
     replies: Replies,
+    /// `None` before the first offer.
     sent: Option<SentOffer>,
+    /// The offers that the router has not answered yet.
     offers: Offers,
     /// The span of the router's trace that ends when the router has answered its first offer.
     first_list: Option<Box<Span>>,
@@ -188,6 +198,7 @@ impl Session {
         let began = Instant::now();
         let mut messages = Bucket::default();
         let mut throttled = false;
+        // When this session last answered a heartbeat of the router.
         let mut answered = began;
         // The verdicts go before the list, so that a new router sends no write to a replica.
         self.send_verdicts().await?;
@@ -268,15 +279,16 @@ impl Session {
         send(&mut self.replies, kind, &self.service)
     }
 
-    /// Whether the newest published list was already sent. A list is published again when it gets more signatures.
+    /// Whether the newest published list was already sent with its present rank, and not refused. A list is published
+    /// again when it gets more signatures.
     fn is_offered(&self, newest: &Publication) -> bool {
         let Some(sent) = &self.sent else { return false };
         let same = sent.digest == newest.encoding(self.live.protocol).digest;
         same && sent.rank >= newest.held().rank && sent.answer != Answer::Nack
     }
 
-    /// Sends the newest list, unless the router holds a newer one than this controller knows. If the router does not
-    /// hold the preceding lists that it needs to accept the newest one, these are sent first.
+    /// Sends the newest list, after those lists of its bridge that the router needs. A router whose own list seems to
+    /// be ahead gets no offer, unless it might adopt the list all the same, and has not just been sent it.
     async fn offer(&mut self, newest: &Publication) -> Result<(), StreamEnded> {
         let held = self.live.held();
         if let Some(held) = held.filter(|held| held.is_ahead_of(&newest.held().held_version())) {
@@ -306,6 +318,8 @@ impl Session {
         self.send_list(newest).await
     }
 
+    /// Does what other tasks have requested. A change of the verdicts wakes the session without a flag in `requests`,
+    /// so each call looks for new verdicts.
     async fn serve_requests(&mut self, requests: Requests) -> Result<(), StreamEnded> {
         self.send_verdicts().await?;
         if let Some(newest) = self.service.publisher.newest() {
@@ -335,6 +349,8 @@ impl Session {
         self.send_list_as(list, false).await
     }
 
+    /// Sends a list, and records it as the latest offer. With `reset_trust`, an operator asks the router to adopt the
+    /// list whatever it holds.
     async fn send_list_as(&mut self, list: &Publication, reset_trust: bool) -> Result<(), StreamEnded> {
         self.log_offer(list, reset_trust);
         let encoded = list.encoding(self.live.protocol);
@@ -368,7 +384,9 @@ impl Session {
     fn beat(&mut self, why: Beat) -> impl Future<Output = Result<(), StreamEnded>> {
         if self.paced {
             self.intervals = SessionIntervals::of(self.service.publisher.occupied(), self.service.timeouts.heartbeat);
-            // A router restarts its interval at each change. If every heartbeat brought one, it might never send.
+            // `aligned` shortens the interval a little, so that the heartbeats of many routers arrive together. Only an
+            // answer does that, because a router restarts its interval at each change. If every heartbeat brought a
+            // change, the router might never send.
             if why == Beat::Answer {
                 self.intervals = self.intervals.aligned(since_1970());
             }
@@ -379,6 +397,8 @@ impl Session {
         let diagnose = why == Beat::Diagnose;
         let mut heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals, diagnose);
         if let Kind::Heartbeat(heartbeat) = &mut heartbeat {
+            // The upkeep tells the router the time, and which trust anchors and which issuer are current, so that it
+            // knows when to fetch or renew certificates.
             heartbeat.upkeep = self.service.certificates.upkeep();
         }
         self.send(heartbeat)
@@ -400,9 +420,11 @@ impl Session {
                 self.send(why).await?;
                 return Err(SessionEnded(None));
             }
-            // A newer router may send a message that this build does not know. It can be ignored.
+            // A newer router may send a message that this build does not know. `hear` only records that the router is
+            // not silent.
             None => self.live.hear(|_| {}),
         }
+        // The message may have changed which list the router holds, and that list may be ahead of the published one.
         self.service.publisher.reported(&self.live);
         Ok(())
     }

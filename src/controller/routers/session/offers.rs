@@ -1,4 +1,5 @@
-//! Tracks which offered lists of a session the router has not answered yet.
+//! Tracks which offered lists of a session the router has not answered yet. Each offer has a *nonce*, which counts from
+//! 1 within the session, and which the router repeats in its answer.
 
 use std::collections::VecDeque;
 
@@ -11,7 +12,7 @@ pub(super) const UNANSWERED_MAX: usize = 64;
 pub(super) struct Offers {
     /// The nonce of the latest offer.
     last: u64,
-    /// Highest nonce for which no answer is expected any more.
+    /// The highest nonce that was dropped from `unanswered` for lack of room; 0 if there is none.
     forgotten: u64,
     unanswered: VecDeque<(u64, ListVersion)>,
 }
@@ -40,7 +41,8 @@ impl Offers {
         self.last
     }
 
-    /// Matches an answer with its offer. Each offer has only one answer.
+    /// Matches an answer with its offer, and removes that offer from `unanswered`, because each offer has only one
+    /// answer.
     pub(super) fn answer(&mut self, nonce: u64) -> AnswerMatch {
         match self.unanswered.iter().position(|(waiting, _)| *waiting == nonce) {
             Some(position) => self

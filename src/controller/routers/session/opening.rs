@@ -1,4 +1,5 @@
-//! Decides on the first message of a session whether it is accepted.
+//! Decides on the first message of a session, the router's `Hello`, whether the session is accepted. The caller then
+//! sends the `Welcome` or the refusal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,11 +27,12 @@ use pilothouse_rpc::status::refusal;
 pub(super) struct Opened {
     pub(super) cluster: ClusterId,
     pub(super) live: Arc<LiveSession>,
+    /// Keeps the session among the publisher's sessions until it is dropped.
     pub(super) subscription: Subscription,
     pub(super) intervals: SessionIntervals,
     /// Whether the router supports changes of the heartbeat interval during the session.
     pub(super) paced: bool,
-    /// Whether the router understands the verdicts of checks.
+    /// Whether the router understands verdicts: the controllers' decisions on the health of servers.
     pub(super) has_verdicts: bool,
     pub(super) welcome: Kind,
 }
@@ -113,13 +115,15 @@ fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened
         ..
     } = opening;
     let live = Arc::new(LiveSession::new(router, boot, &software_version, agreed.protocol, held));
+    // `hear` updates the facts about the router. Its outputs are what passes the list on, such as forwarders and
+    // rendered files.
     live.hear(|facts| {
         facts.outputs = outputs;
         facts.zone = zone;
     });
     let has_verdicts = agreed.capabilities.contains(verdicts::CAPABILITY);
-    // The router's first report follows. Until then it gets an empty one, so that it does not count as too old to
-    // report.
+    // A router that has outputs and understands verdicts will report what its forwarders observe. Until then it gets an
+    // empty report, because a missing report would mean that its build is too old to send one.
     live.hear(|facts| facts.forwarding = (has_verdicts && facts.outputs.is_some()).then(Arc::default));
     let subscription = service.subscribe(live.clone()).map_err(convert::not_serving)?;
     let intervals = SessionIntervals::of(service.publisher.occupied(), service.timeouts.heartbeat);

@@ -1,4 +1,5 @@
-//! Tracks which verdicts of health checks have been sent to the router of a session.
+//! Tracks which verdicts have been sent to the router of a session. A *verdict* is the controllers' decision on a
+//! server's health. The `Checker` numbers the whole set of verdicts, and raises that number at each change.
 
 use crate::services::checks::Checker;
 use pilothouse_proto::router::Verdicts;
@@ -15,8 +16,8 @@ impl SentVerdicts {
         if is_capable { Self::Number(0) } else { Self::Never }
     }
 
-    /// The verdicts to send, if they have changed. The first ones are sent even if there are no checks, because they
-    /// tell a router that a service no longer has a primary.
+    /// Returns the verdicts if they have changed, and records them as sent. The first ones are sent even if there are
+    /// no checks, because they tell a router that a service no longer has a primary.
     pub(super) fn next(&mut self, checker: &Checker) -> Option<Verdicts> {
         let Self::Number(sent) = self else { return None };
         let (number, verdicts) = checker.verdicts_after(*sent)?;

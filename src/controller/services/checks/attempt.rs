@@ -1,4 +1,7 @@
 //! Runs a check once: an HTTP request, a probe of a port, or a command.
+//!
+//! An attempt ends with a `Response`: a result, or `Silence` if nothing came back. `monitor.rs` repeats the attempts,
+//! and turns them into this controller's result for a server.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
@@ -41,7 +44,7 @@ impl Attempts {
         }
     }
 
-    /// Loads what the check needs on this host.
+    /// Loads what the check needs on this host. A check without TLS settings gets the default connector.
     ///
     /// # Errors
     /// What is missing, for the operator.
@@ -85,6 +88,8 @@ impl Attempts {
     }
 
     /// Makes one attempt. An HTTP or TCP check ends after `within`, and a command ends at the timeout of the check.
+    /// After a rejection by a command, or by the HTTP check of a primary, a probe of the server's port takes further
+    /// time.
     pub(super) async fn ask(&self, address: &Address, within: Duration) -> Response {
         let response = match &self.check.method {
             Method::Http { url, .. } => self.get(url, address, within).await,

@@ -41,6 +41,7 @@ pub(super) async fn run(line: &str, service: &ServiceName, address: &Address, wi
     .map(str::to_owned);
     let names = ["SERVICE_NAME", "SERVICE_ADDRESS", "SERVICE_HOST", "SERVICE_PORT"];
     let variables: Vec<_> = names.into_iter().zip(values.iter().map(OsStr::new)).collect();
+    // The command keeps its turn until it ends or `STARTING_TIMEOUT` has passed. After that, it runs on without a turn.
     let turn = STARTING.acquire().await;
     let mut running = pin!(run_contained(line, within, &variables));
     let early = timeout(STARTING_TIMEOUT, &mut running).await;
@@ -62,7 +63,8 @@ pub(super) async fn run(line: &str, service: &ServiceName, address: &Address, wi
     }
 }
 
-/// The end of a command's output on one line, without anything that looks like a secret.
+/// The end of a command's output on one line, after a colon, or nothing if there is no output. Whatever looks like a
+/// secret in the command `line` or in the environment is hidden.
 fn end_of(output: &str, line: &str) -> String {
     let mut output = output.trim().to_owned();
     for secret in possible_secrets(line) {
@@ -83,6 +85,7 @@ fn possible_secrets(line: &str) -> Vec<String> {
         .split([' ', '\t', '\n', '=', '"', '\'', '&', ';'])
         .filter(|word| !word.is_empty())
         .collect();
+    // A secret may follow a marked word, `-a` or `-u`, be the password in `user:password@host`, or be attached to `-p`.
     let announced = words
         .windows(2)
         .filter(|pair| has_secret_mark(pair[0]) || ["-a", "-u"].contains(&pair[0]))

@@ -1,4 +1,8 @@
 //! Keeps a monitor for each checked address and a reporter for each member, and publishes the decisions.
+//!
+//! A *monitor* is the task that checks one server, and a *reporter* is the task that exchanges this controller's report
+//! of its results with one other member. The *scope* says which servers are checked, and which controllers have a vote.
+//! The decisions reach the routers as a `View`: the verdict on each server, and the primary of each service.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,8 +46,13 @@ struct Deciding {
     monitors: BTreeMap<Key, Monitor>,
     probes: ProbeTasks,
     reporters: BTreeMap<ControllerId, AbortOnDropHandle<()>>,
+    /// The report that the reporters were last given.
     reported: Option<Report>,
+    /// The sequence number of that report. It starts at a random number, so that the other members can tell a restart
+    /// from an overtaken report.
     sequence: u64,
+    /// Since when this controller's result for a server has differed from the decision, or its check could not run, by
+    /// `Checker::now_ms`.
     dissenting_since_ms: BTreeMap<Key, u64>,
 }
 
@@ -70,6 +79,7 @@ pub(crate) async fn run_checks(checker: Arc<Checker>, publisher: Arc<ListPublish
         deciding.scope = list
             .map(|list| scope_of(&list.held().list, &definitions))
             .unwrap_or_default();
+        // `checks` reads these definitions, and combines them with the configured checks.
         *checker.definitions.lock() = definitions.clone();
         deciding.checks = checker.checks();
         deciding.start_tasks();
@@ -128,6 +138,8 @@ fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
         .filter(|(name, _)| !list.services().retired().contains(name))
     {
         let addresses = scope.services.entry(name.clone()).or_default();
+        // The stored addresses come first, in their stored order, because that is the order of preference for a
+        // primary.
         addresses.retain(|listed| !definition.addresses.contains(listed));
         addresses.splice(..0, definition.addresses.iter().cloned());
         scope.backups.insert(name.clone(), definition.backups.clone());
@@ -165,6 +177,7 @@ impl Deciding {
         self.checker.sequences.lock().retain(|id, _| others.contains(id));
         self.reporters.retain(|id, _| others.contains(id));
         for id in others {
+            // This future does nothing unless it is spawned, so a member that has a reporter keeps it.
             let reporting = self.checker.clone().report_to(self.node.clone(), id);
             self.reporters
                 .entry(id)
@@ -174,11 +187,14 @@ impl Deciding {
 
     /// Adds this controller's results to those of the others, decides, and publishes its report and the verdicts.
     fn decide(&mut self) {
+        // The scope has no voters until a list is published.
         let Some(own_id) = self.node.me().id.filter(|_| !self.scope.voters.is_empty()) else {
             return;
         };
         self.scope.may_be_outdated = !follows_the_log(&self.node);
         let mut own_report = self.own_results();
+        // A server whose name has left DNS may still pass at its last IP address. `fail_denied` can fail it in the
+        // report.
         let names = UnresolvedNames::of(&self.scope);
         names.fail_denied(&mut own_report, &self.scope);
         *self.checker.unresolved.lock() = names.lasting(&self.scope);
@@ -191,6 +207,8 @@ impl Deciding {
         aggregator.decide(&self.scope, now_ms);
         own_report.primaries = aggregator.primaries();
         *checker.dissent.lock() = self.dissent(&own_report, &aggregator, now_ms);
+        // A voter sends its report if any service is checked. A learner sends its report only while no voter with a
+        // recent report has the check of such a service.
         let mut checked = own_report.services.keys().chain(aggregator.decisions().keys());
         let is_needed = checked
             .any(|name| self.scope.voters.contains(&own_id) || aggregator.needs_learners(name, &self.scope, now_ms));
@@ -204,6 +222,7 @@ impl Deciding {
         checker
             .is_needed
             .send_if_modified(|before| std::mem::replace(before, is_needed) != is_needed);
+        // A new view wakes the sessions. The first view, after number 0, is published even if it is empty.
         let (number, before) = checker.view.borrow().clone();
         if let Some(view) = aggregator.view().filter(|view| number == 0 || *view != before) {
             self.log_changes(&before, &view, &aggregator);
@@ -225,7 +244,7 @@ impl Deciding {
     }
 
     /// Describes the first result of this controller that has differed from the decision for longer than a change takes
-    /// to reach the other controllers.
+    /// to reach the other controllers. A check that cannot run counts too. Each call updates `dissenting_since_ms`.
     fn dissent(&mut self, own: &Report, aggregator: &CheckAggregator, now_ms: u64) -> Option<String> {
         let before = std::mem::take(&mut self.dissenting_since_ms);
         let mut first = None;
@@ -259,6 +278,7 @@ impl Deciding {
         first
     }
 
+    /// Logs each changed verdict, and raises an event for each service whose primary has moved to another server.
     fn log_changes(&self, before: &View, view: &View, aggregator: &CheckAggregator) {
         for (service, now) in view {
             let before = before.get(service).cloned().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Reaches a server as a forwarder does, so that a check tests what routers dial.
+//! Reaches a server as a router's forwarder (its TCP proxy) does, so that a check tests what routers dial.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -41,7 +41,7 @@ where
     match stagger::first(stream::iter(attempts), ADDRESSES).await {
         Ok((first, _)) => Ok(first),
         Err(mut errors) => {
-            // The name may lead to other addresses by now.
+            // The name may lead to other addresses by now. `doubt` brings its next look-up forward.
             name.iter().for_each(ServerName::doubt);
             Err(errors.pop().unwrap_or_else(|| ErrorKind::NotFound.into()))
         }

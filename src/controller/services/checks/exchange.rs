@@ -37,6 +37,7 @@ impl Checker {
 
     fn receive(&self, from: ControllerId, report: &CheckReport) {
         let mut sequences = self.sequences.lock();
+        // This is 0 for a first or repeated report, and wraps to a huge number for a newer one.
         let behind = sequences
             .get(&from)
             .map_or(0, |last| last.wrapping_sub(report.sequence));
@@ -53,11 +54,12 @@ impl Checker {
     pub(super) async fn report_to(self: Arc<Self>, node: Node, to: ControllerId) {
         let mut is_needed = self.is_needed.subscribe();
         let mut reports = self.report.subscribe();
+        // The loop pauses here while the other members do not need this controller's report: see `Deciding::decide`.
         while is_needed.wait_for(|is_needed| *is_needed).await.is_ok() {
             let own = reports.borrow_and_update().clone();
             match peers::ask(&node, to, own, Duration::from_millis(REPORT_LASTS_MS)).await {
                 Ok(theirs) => self.receive(to, &theirs),
-                // An older release has no vote.
+                // An older release does not know the call. It counts as a controller without checks, which has no vote.
                 Err(status) if status.code() == Code::Unimplemented => self.receive(to, &CheckReport::default()),
                 Err(status) => tracing::debug!(%to, error = status.message(), "cannot send the results of checks"),
             }

@@ -1,6 +1,10 @@
 //! Runs this controller's health checks, and decides on each server from the results of all controllers. The rules for
 //! that are in `domain::services::checks`.
 //!
+//! A *result* is what one controller has found at one server. A controller's *report* has its results and the primaries
+//! that it names, and goes to the other controllers. A *verdict* is the decision from all reports, `passing` or
+//! `failing`, and goes to the routers. A *definition* is a service as the cluster stores it, possibly with a check.
+//!
 //! | module | content |
 //! |---|---|
 //! | `attempt`, `command`, `dial`, `response` | one attempt |
@@ -57,8 +61,9 @@ pub(crate) type Checks = BTreeMap<ServiceName, Check>;
 
 /// The state of the health checks that their tasks, the sessions and the requests of peers share.
 pub(crate) struct Checker {
+    /// The probes of the ports that clients use.
     pub(crate) ports: ports::Ports,
-    /// The checks of the configuration.
+    /// The checks in this controller's configuration file. A check in a stored definition takes precedence.
     pub(crate) configured: watch::Sender<Checks>,
     /// The definitions that the running checks follow.
     pub(super) definitions: Mutex<Arc<Definitions>>,
@@ -66,18 +71,20 @@ pub(crate) struct Checker {
     began: Instant,
     /// The file in which the primaries are saved.
     file: SideFile,
+    /// The reports of the controllers, and the decisions that were made from them.
     aggregator: Mutex<CheckAggregator>,
     /// The sequence number of the last report of each controller.
     sequences: Mutex<BTreeMap<ControllerId, u64>>,
     /// Notified when there is something new to decide on.
     news: Arc<Notify>,
-    /// This controller's report, for the others.
+    /// This controller's report, for the others. Its sequence number is 0 until the first report.
     report: watch::Sender<CheckReport>,
-    /// Whether the others need that report.
+    /// Whether the others need that report. The tasks that send it pause while this is `false`.
     is_needed: watch::Sender<bool>,
     /// What routers get, with a number that rises with each change. It is 0 before the first decision.
     view: watch::Sender<(u64, View)>,
-    /// How this controller's results have differed from the decisions for a while.
+    /// A description, for operators, of a result of this controller that has differed from the decision for a while, or
+    /// of a check that it cannot run; `None` if there is neither.
     dissent: Mutex<Option<String>>,
     /// Why the names of these servers do not resolve.
     unresolved: Mutex<BTreeMap<String, String>>,
@@ -138,7 +145,8 @@ impl Checker {
         (*number != known).then(|| (*number, verdicts::to_wire(view, self.now_ms().cast_signed())))
     }
 
-    /// Adds to `applications` what operators and guards need to know about the checks.
+    /// Adds to `applications`, a part of this controller's status, what operators and the safety checks of their
+    /// changes need to know about the health checks.
     pub(super) fn describe(&self, applications: &mut Applications) {
         applications.checks = self
             .checks()
@@ -147,6 +155,7 @@ impl Checker {
             .collect();
         applications.ports = self.ports.to_wire();
         applications.unresolved.clone_from(&self.unresolved.lock());
+        // This states a feature of this build: it lets a primary pass for routers while no replica of the service does.
         applications.sends_fallback = true;
         applications.dissent = self.dissent.lock().clone().unwrap_or_default();
         let verdicts = applications.verdicts.insert(Verdicts::default());
@@ -185,7 +194,8 @@ impl Checker {
     }
 
     /// Saves each new primary, until the controller stops. This is a task of its own, because decisions must not wait
-    /// for the disk.
+    /// for the disk. The primaries at the time of this call count as saved, so it must be called before `run_checks`
+    /// starts.
     pub(crate) fn save_primaries(self: Arc<Self>) -> impl Future<Output = ()> {
         let mut saved = wire::from_primaries(&self.aggregator.lock().primaries());
         let mut report = self.report.subscribe();
