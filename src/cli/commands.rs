@@ -23,7 +23,8 @@ use crate::shell::output::failure::Failure;
 use crate::shell::process::runtime::wait_for;
 use crate::{events, pki, snapshot};
 
-/// Runs a command. If its `--dir` has the default value, the configuration file in use decides which CA it gets.
+/// Runs a command that another program has constructed. The binary calls `choose_authority` and `execute` from `entry`
+/// instead. If the command's `--dir` has the default value, the configuration file in use decides which CA it gets.
 pub fn dispatch(mut command: Command, console: Console) -> Result<ExitStatus, Failure> {
     choose_authority(&mut command)?;
     execute(command, IfDone::Refuse, console)
@@ -48,7 +49,8 @@ pub(crate) fn choose_authority(command: &mut Command) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Runs a command with its arguments as they are.
+/// Runs a command with its arguments as they are. `if_done` says whether a change that is already done counts as a
+/// success, as with `--if-needed`.
 pub(crate) fn execute(command: Command, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
     match command {
         Command::Status(asked) => wait_for(diagnose::status::of_host(asked, console)),

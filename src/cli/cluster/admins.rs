@@ -1,4 +1,6 @@
 //! `admins …`: bans operators, and lifts bans.
+//!
+//! An admin is an operator, identified by the name in the operator's certificate.
 
 use super::arguments::AdminsCommand;
 use crate::shell::authority_dir::AuthorityDir;
@@ -47,6 +49,7 @@ pub(crate) async fn dispatch(command: AdminsCommand, if_done: IfDone, console: C
     Ok(ExitStatus::Done)
 }
 
+/// Whether the certificate that this command uses has the name `id`.
 fn is_the_caller(id: &AdminId, reach: &Reach) -> bool {
     let Ok((_, _, security)) = open(reach) else {
         return false;
@@ -56,6 +59,7 @@ fn is_the_caller(id: &AdminId, reach: &Reach) -> bool {
         .is_some_and(|own| own.current().leaf().principal.role == Role::Admin(id.clone()))
 }
 
+/// Bans the admin, or with `is_unban` lifts the ban. Returns whether that has changed anything.
 async fn send_ban(id: &AdminId, reach: &Reach, is_unban: bool) -> Result<bool, Failure> {
     let asking = async { Ok(connect(reach).await?.ban_admin(id, is_unban).await?) };
     within(reach.deadline_or(ANSWER_MAX), asking).await

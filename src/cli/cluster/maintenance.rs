@@ -1,4 +1,7 @@
 //! `cluster drain`, `undrain` and `rebalance`.
+//!
+//! A drain prepares a controller's host for maintenance: the leadership, the routers' sessions and new connections move
+//! to other hosts. A session is the connection that a router keeps open to a controller.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,9 +33,11 @@ use pilothouse_rpc::convert::status::MemberState;
 /// Default time limit of a rebalance. A controller hands over 2,000 sessions a second.
 const BALANCED_WITHIN: Duration = Duration::from_secs(600);
 
+/// Drains a controller, and waits until routers have left its host. If `asked.lift` is set, it ends the drain instead.
 pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console) -> Result<ExitStatus, Failure> {
     let reach = &change.reach;
     let id = asked.controller;
+    // A dry run comes first, so that the operator sees the consequences before the change.
     let plan = send_drain(DrainRequest { dry_run: true, ..asked }, reach).await?;
     let before = status::ask(reach).await?;
     for note in unaffected(&before, id, asked.lift) {
@@ -95,7 +100,7 @@ async fn send_drain(request: DrainRequest, reach: &Reach) -> Result<ChangePlan, 
         .or_fail()
 }
 
-/// Waits until a drained controller has no sessions, and another controller leads.
+/// Waits until a drained controller has no sessions, and another controller leads. The caller sets the deadline.
 async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Failure> {
     let progress = Progress::begin(console, "draining …");
     loop {
@@ -109,6 +114,7 @@ async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Fai
         // All numbers of a member are 0 if it was too busy to report.
         let is_known =
             member.is_none_or(|member| member.applied_index > 0 || MemberState::of(member) == MemberState::Down);
+        // A `leader` of 0 means that the cluster has no leader.
         if is_known && sessions == 0 && ![0, id].contains(&status.leader) {
             return Ok(());
         }
@@ -168,6 +174,7 @@ pub(crate) async fn rebalance(reach: &Reach, console: Console) -> Result<ExitSta
 async fn move_sessions(reach: &Reach, progress: &Progress) -> Result<StatusResponse, Failure> {
     let mut client = connect(reach).await?;
     let mut status = client.status().await?;
+    // The number of moves is limited, because routers may not move as asked. The caller reports what remains.
     for _ in 0..2 * status.members.len() {
         let Some(Move { from, to, sessions }) = next_needed_move(&status) else {
             break;
@@ -182,6 +189,7 @@ async fn move_sessions(reach: &Reach, progress: &Progress) -> Result<StatusRespo
             "moving {} from controller {from} to {to}",
             counted(moved.sessions, "session")
         ));
+        // The controller ends the sessions gradually, and `within_ms` is the time until the last has ended.
         tokio::time::sleep(Duration::from_millis(moved.within_ms)).await;
         status = client.status().await?;
     }

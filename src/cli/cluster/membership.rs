@@ -1,4 +1,7 @@
 //! Changes of the membership: their plan, the operator's consent, and their progress.
+//!
+//! A plan is the leader's response to a dry run: the steps of a change, and the failure tolerance before and after it.
+//! The failure tolerance is the number of voters that may fail.
 
 use super::arguments::{Change, RemovalFlags};
 use super::render::{MembershipChange, changed};
@@ -56,7 +59,7 @@ pub(super) fn removal(id: ControllerId, leaving: &RemovalFlags) -> ChangeRequest
     }
 }
 
-/// Removes a controller. The leader refuses if fewer than `voters_min` voters would be left.
+/// Removes a controller. The leader refuses if fewer than `voters_min` voters would be left; 0 sets no such limit.
 pub(crate) async fn remove(
     id: ControllerId,
     voters_min: u32,
@@ -84,6 +87,7 @@ pub(crate) async fn remove(
     await_routers(leaving, change, console).await
 }
 
+/// `cluster remove --if-needed`, which also succeeds if the controller is already removed.
 pub(super) async fn remove_if_needed(
     id: ControllerId,
     leaving: &RemovalFlags,
@@ -100,6 +104,8 @@ pub(super) async fn remove_if_needed(
     unchanged(&change.reach, console)
 }
 
+/// With `--wait-routers`, waits until that share of the connected routers has applied the new list, and prints the
+/// result.
 async fn await_routers(leaving: &RemovalFlags, change: &Change, console: Console) -> Result<ExitStatus, Failure> {
     if let Some(percent) = leaving.wait_routers {
         console.note(&spread(&converge(percent, &change.reach, console).await?));
@@ -111,8 +117,8 @@ pub(super) const fn lowers_tolerance(plan: &ChangePlan) -> bool {
     plan.failure_tolerance_after < plan.failure_tolerance_before
 }
 
-/// Shows the plan of a dry run, or asks about one that lowers the failure tolerance or has a warning. Returns
-/// whether to carry it out.
+/// Returns whether to carry out a plan. With `--dry-run`, it prints the plan and returns false. Without `--yes`, it
+/// calls `ask` if the plan lowers the failure tolerance or has a warning, and fails if the operator declines.
 pub(crate) fn consent(
     plan: &ChangePlan,
     change: &Change,
@@ -131,7 +137,8 @@ pub(crate) fn consent(
     Ok(!change.dry_run)
 }
 
-/// Whether to go on with a change. It asks the leader for a plan only if that may have to be shown.
+/// Whether to go on with a change. It may print the plan and ask the operator, as `consent` does. It asks the leader
+/// for a plan only if that may have to be shown.
 async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> Result<bool, Failure> {
     let may_lower = matches!(asked.change, Some(Wire::Demote(_) | Wire::Remove(_)));
     if !change.dry_run && (change.yes || !may_lower) {
@@ -181,6 +188,7 @@ pub(super) async fn run(
             done.warning
         ));
     }
+    // The note about the keys on the removed host is printed only if this command uses a certificate.
     if is_removal && open(&change.reach).is_ok_and(|(_, _, security)| security.store().is_some()) {
         console.note(KEYS_LEFT_BEHIND);
     }
@@ -199,8 +207,10 @@ pub(crate) async fn carry_out(
     on_step: impl Fn(&str),
 ) -> Result<ChangeProgress, Failure> {
     let mut end = request_and_report(connect(reach).await?, request.clone(), &on_step).await;
-    // A leader that leaves hands over first, and may then be unable to forward the rest. A new connection prefers the
-    // new leader, which refuses a change that has already happened. The first error describes that case better.
+    // A departing leader hands over its leadership first, and may then be unable to forward the rest of the change.
+    // So the request is repeated on a new connection, which prefers the new leader. That leader refuses a change that
+    // has already happened. If the second attempt fails, the first error is reported, because it describes that case
+    // better.
     if matches!(&end, Err(ClientError::Refused { reason, .. }) if reason == LEADER_UNREACHABLE)
         && endpoints(reach)?.len() > 1
         && let Ok(client) = connect(reach).await

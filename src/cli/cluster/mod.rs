@@ -42,6 +42,7 @@ pub(crate) async fn dispatch(
     console: Console,
 ) -> Result<ExitStatus, Failure> {
     use ClusterCommand::{Add, Demote, Promote, Remove, Replace, Replacement, SetAddress};
+    // Ctrl-C does not undo a change that has begun, so these commands install a handler that says so and exits.
     match command {
         Add { .. } | Promote { .. } | Demote { .. } | Remove { .. } | SetAddress(_) => {
             signals::explain_interruption(INTERRUPTED, console)?
@@ -65,6 +66,7 @@ pub(crate) async fn dispatch(
             change_membership("demote", Wire::Demote(id.get()), change, if_done, console).await
         }
         ClusterCommand::Remove { id, leaving, change } => match if_done {
+            // The 0 sets no minimum for the number of voters that remain.
             IfDone::Refuse => membership::remove(id, 0, &leaving, &change, console).await,
             IfDone::Succeed => membership::remove_if_needed(id, &leaving, &change, console).await,
         },
@@ -122,6 +124,7 @@ async fn promote(
             ids: ids.iter().map(|id| id.get()).collect(),
         }),
     };
+    // With `--if-needed`, the voters are already left out above, so the test is not repeated.
     change_membership("promote", wire, change, IfDone::Refuse, console).await
 }
 

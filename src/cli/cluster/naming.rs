@@ -1,7 +1,8 @@
 //! Lets the commands that take a controller's id also take its name or its host.
 //!
-//! The parsed arguments have ids, because other programs construct them. So a command line with a name is parsed twice:
-//! first to find the names and the way to the cluster, and then with the ids that the cluster has for those names.
+//! The parsed arguments have ids, because other programs construct them. So clap first refuses a command line with a
+//! name, and `entry` then calls `accepting_names`. The command line is parsed twice more: first to find the names and
+//! the way to the cluster, and then with the ids that the cluster has for those names.
 
 use std::any::TypeId;
 use std::collections::BTreeMap;
@@ -29,11 +30,12 @@ const SHOWN_CHARS_MAX: usize = 100;
 #[derive(Debug, Clone)]
 struct Name(Option<String>);
 
-/// Returns a program that accepts the names in `words` as ids. It contacts the cluster only if there are names.
+/// Returns a parser that accepts the names in the command line `words` as ids. It asks the cluster for its members, and
+/// prints the id of each name.
 pub(crate) fn accepting_names(program: Command, words: &[OsString], console: Console) -> Result<Command, Failure> {
     let finding_names = with_id_arguments(program.clone(), &|argument| argument.value_parser(name_or_id));
     let Ok(matches) = finding_names.clone().try_get_matches_from(words) else {
-        // The caller's own pass then reports that mistake, and not the name.
+        // The command line has another mistake. With this parser, the caller reports that mistake, and not the name.
         return Ok(finding_names);
     };
     let matches = innermost(&matches);
@@ -61,6 +63,7 @@ pub(crate) fn lacks_an_id(error: &clap::Error) -> bool {
     matches!(cause, Some(InvalidId::NotAControllerId { .. }))
 }
 
+/// Applies `change` to each argument that takes a controller's id, in the direct subcommands of `GROUPS`.
 fn with_id_arguments(mut program: Command, change: &dyn Fn(Arg) -> Arg) -> Command {
     for group in GROUPS {
         program = program.mut_subcommand(group, |commands| {

@@ -32,6 +32,7 @@ pub(super) async fn is_done(change: &Wire, reach: &Reach) -> Result<bool, Failur
     }
 }
 
+/// Returns those of `ids` that the leader does not report as voters already.
 pub(super) async fn without_voters(ids: Vec<ControllerId>, reach: &Reach) -> Result<Vec<ControllerId>, Failure> {
     let mut others = Vec::new();
     for id in ids {

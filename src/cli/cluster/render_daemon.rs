@@ -1,4 +1,12 @@
 //! What single daemons report about themselves: the output of `status` and of `cluster status --all`.
+//!
+//! A router's report is its `AgentStatus` as JSON, with its conditions added. A condition is a problem that lasts. An
+//! output is a way in which the router passes the list on, such as a forwarder (its TCP proxy for one service) or a
+//! file. Each server of a forwarder has three states:
+//!
+//! - `standing` is what the list says: `serving`, `drained`, or that the server is no longer listed.
+//! - `verdict` is what the controllers' health checks say: passing or failing.
+//! - `health` is what the forwarder has observed. A mute server accepts connections, but sends nothing.
 
 use std::collections::BTreeSet;
 
@@ -62,9 +70,11 @@ pub fn controller(own: &Inspection, style: Style) -> String {
     with_problems(style, lines, unready.chain(conditions).collect())
 }
 
-/// The status of a router's HTTP API, with its `conditions`.
+/// A router's report about itself, as text. `own` is the status from its HTTP API, with its `conditions` added.
 #[must_use]
 pub fn router(own: &Value, style: Style) -> String {
+    // The primary of one service may be a server of another service too, where it rightly fails a check for replicas.
+    // So each forwarder is judged with the passing primaries of all forwarders.
     let primaries: Vec<_> = items(own, "outputs")
         .flat_map(servers)
         .filter(|server| server["primary"] == true && verdict(server) == Some(Verdict::Passing))
@@ -156,6 +166,7 @@ fn output_lines(own: &Value, primaries: &[&Value]) -> Vec<(&'static str, String)
             .as_str()
             .map(|zone| format!(" in {zone}"))
             .unwrap_or_default();
+        // A `fallback` is the primary of another service, which this service uses only if no replica works.
         let word = match state {
             // Routers do not learn whether the others are healthy.
             _ if has_primary && server["primary"] != true => "not the primary".to_owned(),
@@ -202,6 +213,8 @@ fn server_facts(server: &Value, primaries: &[&Value]) -> ServerFacts {
     let is_primary_elsewhere = server["primary"] != true && primaries.contains(&&server["address"]);
     let health = server["health"].as_str().and_then(|health| health.parse().ok());
     ServerFacts {
+        // The router does not know why a check fails. The primary of another service is assumed to respond with a bad
+        // status, and any other server not to respond.
         checked: match verdict(server) {
             None => None,
             Some(Verdict::Passing) => Some(MajorityResult::Passes),
@@ -232,7 +245,8 @@ fn without_address(output: &Value, primaries: &[&Value]) -> Option<String> {
     is_down.then(|| format!("{target} has no working address (hint: see `pilothouse cluster services`)"))
 }
 
-/// Failed attempts matter only while the router lacks a session with a controller whose lists it can use.
+/// Whether the router has fewer usable sessions than it wants, and than its list has controllers. Its failed attempts
+/// to connect matter only then. An open session is not usable if its endpoint is in `failures`.
 fn lacks_session(router: &Value) -> bool {
     let sessions = router["sessions"].as_array().into_iter().flatten();
     let open = sessions
@@ -279,6 +293,7 @@ fn differ_in(asked: &[InspectionResult], field: fn(&Inspection) -> String) -> bo
     values.len() > 1
 }
 
+/// The table of `cluster status --all`, followed by a line for each controller that gave no report.
 #[must_use]
 pub fn views(asked: &[InspectionResult], style: Style) -> String {
     let mut table = Table::new(&["ASKED", "ID", "CLUSTER", "LEADER", "TERM", "APPLIED", "LIST"]);

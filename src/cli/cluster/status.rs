@@ -1,4 +1,7 @@
-//! `cluster status` and `cluster members`.
+//! `cluster status` and `cluster members`, and the requests with which other commands read the status.
+//!
+//! An inspection is one controller's report about itself. A `View` says how current a response is, which depends on the
+//! controller that has responded.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -71,7 +74,8 @@ async fn show_views(reach: &Reach, console: Console) -> Result<ExitStatus, Failu
     let given = endpoints(reach)?;
     let views = request(reach, async |mut client| {
         let status = client.status().await?;
-        // The local socket gives no certificate for other hosts.
+        // Without endpoints, the command uses the local socket, and has no certificate for other hosts. So the local
+        // controller asks the members instead.
         if given.is_empty() {
             return Ok(inspect_members(&client, &status, InspectRequest::default()).await);
         }
@@ -113,6 +117,7 @@ fn view_json((asked, response): &InspectionResult) -> serde_json::Value {
     serde_json::json!({ "asked": asked, "view": response.as_ref().ok(), "error": response.as_ref().err() })
 }
 
+/// The status from whichever controller responds. It may be outdated, unlike that of `of_leader`.
 pub(crate) async fn ask(reach: &Reach) -> Result<StatusResponse, Failure> {
     request(reach, async |mut client| client.status().await).await
 }
@@ -140,6 +145,8 @@ async fn until_leader(reach: &Reach) -> Result<StatusResponse, Failure> {
 async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let answer = ask(reach).await?;
     let view = View::of(&answer);
+    // This is an error while the controller waits for its new cluster to form. It is returned after the output, so that
+    // `-o json` still prints the status.
     let formed = staleness::check_formed(&answer);
     if formed.is_ok() {
         staleness::warn(&view, console);
@@ -153,7 +160,9 @@ async fn show_status(reach: &Reach, console: Console) -> Result<ExitStatus, Fail
         Output::Table => status(&answer, console.style()),
     })?;
     formed?;
+    // This fails if the responding controller is not a member of a cluster.
     staleness::check(&view)?;
+    // A member has withdrawn if it has stopped voting because its data was gone.
     for member in answer.members.iter().filter(|member| majority::has_withdrawn(member)) {
         let state = if majority::has_lost_its_data(member) {
             "has lost its data; run `pilothouse check` before you restart it"

@@ -30,7 +30,8 @@ impl<T> Reply<T> {
     }
 }
 
-/// Makes a call, and repeats it while the leader is busy with another change.
+/// Makes a call, and repeats it while the leader is busy with another change, up to a deadline. A refusal is returned
+/// as `Reply::Refused`, so that the caller can act on its reason. Any other error is a `Failure`.
 pub(super) async fn in_turn<T>(
     reach: &Reach,
     call: impl AsyncFn(AdminClient) -> Result<T, ClientError>,
@@ -61,9 +62,10 @@ async fn repeat_while_busy<T>(
     }
 }
 
-/// A wait with a deadline, which prints each new reason once.
+/// Paces a polling loop up to a deadline. It prints the reason for the wait whenever that reason changes.
 pub(super) struct Wait {
     deadline: Instant,
+    /// The line that was printed last.
     said: String,
     console: Console,
     /// A text that is printed before the first reason.
@@ -92,7 +94,8 @@ impl Wait {
         self.context
     }
 
-    /// Pauses before the next attempt. After the deadline it fails with the obstacle.
+    /// Prints the obstacle as the reason for the wait, and sleeps before the next attempt. After the deadline it fails
+    /// with the obstacle instead.
     pub(super) async fn because(&mut self, obstacle: Failure) -> Result<(), Failure> {
         let (reason, hint) = obstacle.into_texts();
         let line = format!("waiting, because {reason}");

@@ -1,4 +1,7 @@
 //! `controller …` and `router …`, with the flags that override the configuration file.
+//!
+//! A daemon's home is the directory with its configuration, certificates and data, which the first `run` fills from an
+//! invitation or a join token. The configuration is merged from layers, and the flags are the topmost layer.
 
 use std::path::PathBuf;
 
@@ -299,6 +302,7 @@ impl ControllerFlags {
         self.home.clone().unwrap_or_else(|| homes::of(homes::CONTROLLER))
     }
 
+    /// The configuration file that these flags select, which may not exist yet; `None` if the controller has no file.
     pub(crate) fn file(&self) -> Option<PathBuf> {
         let has_home = self.home.is_some() || self.invitation.is_some();
         let home = has_home.then(|| self.home());
@@ -338,6 +342,7 @@ impl RouterFlags {
         self.file() == Some(homes::config_in(&self.home(), homes::ROUTER))
     }
 
+    /// The configuration file that these flags select, which may not exist yet; `None` if the router has no file.
     pub(crate) fn file(&self) -> Option<PathBuf> {
         let has_home = self.home.is_some() || self.token_file.is_some();
         let home = has_home.then(|| self.home());

@@ -1,5 +1,6 @@
-//! What follows a drain, for `cluster drain`, `services drain` and `replace`. The command waits until routers have
-//! stopped using the drained servers, and then checks once more that it is safe to stop them.
+//! What follows a drain, for `cluster drain`, `services drain` and `replace`. A drain takes servers, or a controller
+//! with the servers on its host, out of service for maintenance. After the leader has accepted the drain, the command
+//! waits until routers have stopped using the drained servers, and then checks once more that it is safe to stop them.
 //!
 //! This file fetches the facts and words the results. `domain::services::drain_wait` decides.
 
@@ -39,23 +40,25 @@ pub(super) enum Drained {
 /// A drain that has begun, and that a command waits for.
 pub(super) struct Draining<'a> {
     pub(super) drained: Drained,
+    /// Which command waits. That decides whether it also waits for open connections to end.
     pub(super) purpose: Purpose,
-    /// The member that is being replaced.
+    /// The id of the controller that `cluster replace` replaces; `None` for the other commands.
     pub(super) replaced: Option<u64>,
     /// The cluster before the drain.
     pub(super) before: &'a StatusResponse,
+    /// Whether the operator has given `--accept-risk`.
     pub(super) accepts_risk: bool,
     pub(super) reach: &'a Reach,
     pub(super) console: Console,
 }
 
-/// One look at the cluster, with the details for its messages.
+/// The result of one poll of the cluster: the facts for `DrainWait`, and the details for messages.
 struct Look {
     seen: Observation,
     open: Open,
     /// The drained server that is still a primary; empty if there is none.
     primary: String,
-    /// The first list with the drain.
+    /// The index of the list that routers must have applied; 0 if the controllers are too old to report it.
     list_index: u64,
 }
 
@@ -89,7 +92,7 @@ impl Drained {
             .any(|server| drained.contains(&server))
     }
 
-    /// What is open at the drained servers now. A dry run shows this.
+    /// Estimates the connections that are open to the drained servers. A dry run shows this.
     pub(super) fn open(&self, cluster: &StatusResponse) -> Open {
         Open::estimated(cluster, &self.servers(cluster))
     }
@@ -118,7 +121,8 @@ impl Drained {
 }
 
 impl Draining<'_> {
-    /// Waits for the routers, and repeats the safety check. Succeeds once it is safe to take the next step.
+    /// Waits for the routers, and repeats the safety check. Succeeds once it is safe to take the next step, or if the
+    /// operator has accepted the risk. Returns what was still open at the end of the wait.
     pub(super) async fn finish(&self) -> Result<Open, Failure> {
         let open = self.wait().await?;
         open.warn_of_away(self.console);
@@ -126,6 +130,7 @@ impl Draining<'_> {
         Ok(open)
     }
 
+    /// Polls the cluster until `DrainWait` ends the wait.
     async fn wait(&self) -> Result<Open, Failure> {
         let began = Instant::now();
         let progress = Progress::begin(self.console, "draining …");
@@ -144,6 +149,7 @@ impl Draining<'_> {
                 }
             };
             list_index = look.list_index;
+            // If a service has gone down since the drain, the safety check is repeated now, and not only at the end.
             if wait.needs_guard(&look.seen) {
                 self.look_again().await?;
             }
@@ -165,7 +171,8 @@ impl Draining<'_> {
         }
     }
 
-    /// Asks the cluster how far the drain has come. `list_index` is that of the last look, or 0.
+    /// Asks the cluster how far the drain has come. With a `list_index` of 0, the routers must have applied the current
+    /// list. Later calls pass the index from the first response, so that newer lists do not prolong the wait.
     async fn look(&self, list_index: u64) -> Result<Look, Failure> {
         let name = self.drained.name();
         let reach = patient(self.reach);
@@ -229,6 +236,7 @@ impl Draining<'_> {
     }
 }
 
+/// Shows why the command waits, and sleeps until the next poll.
 async fn pause(progress: &Progress, obstacle: Failure) {
     progress.waiting(format!("waiting, because {}", obstacle.into_texts().0));
     sleep(REPEAT_EVERY).await;

@@ -1,4 +1,7 @@
 //! What a drain has left open: connections to the drained servers, and routers that may still open new ones.
+//!
+//! A router has followed a drain once it has applied the list that contains the drain. Until then the command waits for
+//! it, and the router is called awaited. A `RouterGroup` is a number of routers with some of their ids as examples.
 
 use std::fmt;
 
@@ -15,9 +18,9 @@ use pilothouse_proto::admin::{AddressStatus, RouterGroup, RouterSummary, StatusR
 #[derive(Default)]
 pub(crate) struct Open {
     pub(crate) connections: u64,
-    /// The routers that cannot report their connections.
+    /// The routers that cannot report their connections; `None` if there are none.
     pub(crate) unreporting: Option<RouterGroup>,
-    /// The routers that may still send new connections there, in words.
+    /// The routers that may still send new connections to the drained servers, in words; `None` if there are none.
     pub(super) awaited: Option<String>,
     /// The id of an awaited router that reports a failing output.
     failing: Option<String>,
@@ -36,9 +39,11 @@ impl Open {
         }
     }
 
-    /// Replaces the estimate with the exact numbers of `summary`, if the controllers are new enough to have them.
+    /// Replaces the estimate with the exact numbers of `summary`, if the controllers are new enough to have them. If
+    /// some routers cannot count their connections, the higher of the two numbers of connections is kept.
     pub(super) fn corrected(self, summary: RouterSummary) -> Self {
         let Some(exact) = summary.drain else {
+            // Older controllers report only how many connected routers have not applied the current list.
             let lagging = summary.using_older.unwrap_or(summary.unapplied);
             return Self {
                 awaited: (lagging > 0).then(|| counted(lagging, "router")),
@@ -61,6 +66,7 @@ impl Open {
         }
     }
 
+    /// Says which routers the command waits for. `drained` names what was drained.
     pub(super) fn explain_routers(&self, drained: &str) -> Failure {
         let awaited = self.awaited.as_deref().unwrap_or("some routers");
         let outlook = match &self.failing {

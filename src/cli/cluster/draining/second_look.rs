@@ -1,4 +1,7 @@
 //! Repeats the test that allowed a drain, because the other servers may have died during its wait.
+//!
+//! That test is the leader's check that the drain leaves routers with a controller and with working servers. The
+//! command repeats it by sending the drain again as a dry run.
 
 use std::time::Duration;
 
@@ -10,7 +13,7 @@ use crate::shell::output::failure::Failure;
 use pilothouse_proto::admin::define_service_request::Change;
 use pilothouse_proto::admin::{DefineServiceRequest, DrainRequest, Recheck};
 
-/// How long the test may keep failing. So one slow response, or an election, does not fail a drain.
+/// How long the test may keep failing before the command fails. One slow response or an election must not fail a drain.
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Draining<'_> {
@@ -32,6 +35,7 @@ impl Draining<'_> {
                 "it stays drained: run {} to put it back, or fix the cause and repeat the command",
                 self.undrain_commands()
             );
+            // This sleeps before the next attempt, and fails after `DOUBT_TIMEOUT`.
             wait.because(Failure::new(message).hint(hint)).await?;
         }
         let cluster = status::of_leader(&patient(self.reach)).await?;
@@ -43,6 +47,7 @@ impl Draining<'_> {
 
     async fn repeat_as_dry_run(&self) -> Result<(), Failure> {
         let reach = patient(self.reach);
+        // With `recheck`, the leader judges as if the drained servers were still in service.
         let recheck = Some(Recheck {
             ignore_single_routers: self.had_cut_off_routers(),
         });
@@ -73,9 +78,12 @@ impl Draining<'_> {
         Ok(())
     }
 
-    /// Whether a service of these servers already had routers that could use none of its healthy servers. Routers
-    /// forget a drained server, so a router that could not reach it either would now seem to depend on it. This does
-    /// not apply to a drained host, whose servers routers remember.
+    /// Whether, before the drain, a service of the drained servers had routers that could use none of its healthy
+    /// servers.
+    ///
+    /// Routers forget a drained server. So the repeated test cannot see that such a router could not reach the drained
+    /// server either, and would blame the drain. The result is false for a drained host, whose servers routers
+    /// remember.
     fn had_cut_off_routers(&self) -> bool {
         let Drained::Servers(addresses) = &self.drained else {
             return false;

@@ -1,4 +1,7 @@
 //! Output of `cluster status`, `cluster members` and membership changes. The JSON field names are stable.
+//!
+//! In the responses of a controller, 0 or an empty text often stands for an unknown or absent value. `known` turns such
+//! a value into `None`, and `object!` builds a value that serializes with the given fields.
 
 pub(crate) mod services;
 
@@ -136,7 +139,7 @@ pub fn status(answer: &StatusResponse, style: Style) -> String {
     status_without(answer, style, &["APPLIED", "LAST CONTACT", "VERSION", "LAG"])
 }
 
-/// The status as text. A narrow terminal may lose the `optional` columns.
+/// The status as text. The `optional` columns are dropped if the terminal is too narrow for them.
 pub(super) fn status_without(answer: &StatusResponse, style: Style, optional: &[&str]) -> String {
     let voters = voters(answer);
     let members = by_id(answer);
@@ -156,6 +159,7 @@ pub(super) fn status_without(answer: &StatusResponse, style: Style, optional: &[
         0 => "a controller without an id".to_owned(),
         id => format!("{id} ({})", name_of(id)),
     };
+    // A router is ahead if it holds a newer list than the cluster, and so refuses the cluster's list.
     let routers = match answer.routers_ahead {
         0 => answer.routers.to_string(),
         ahead => format!(
@@ -260,6 +264,7 @@ fn status_table(members: &[&MemberStatus], leader: u64) -> Table {
     table
 }
 
+/// The failure tolerance in words. A reported 0 may also mean that the responding controller does not know it.
 fn tolerance(answer: &StatusResponse) -> String {
     let view = View::of(answer);
     match answer.failure_tolerance {
@@ -305,6 +310,8 @@ pub fn members(answer: &StatusResponse, style: Style) -> String {
     members_without(answer, style, &["SERVICES", "ADMIN", "ROUTER"])
 }
 
+/// The members and their addresses as a table. The `optional` columns are dropped if the terminal is too narrow for
+/// them.
 pub(super) fn members_without(answer: &StatusResponse, style: Style, optional: &[&str]) -> String {
     let mut table = Table::new(&["ID", "NAME", "ROLE", "STATE", "PEER", "ROUTER", "ADMIN"]);
     for member in by_id(answer) {

@@ -1,4 +1,7 @@
-//! What clients get from each service, as the controllers have judged and worded it.
+//! The summary line of each service, for `cluster status` and `cluster services`. It says what the service's clients
+//! get, as the controllers have judged and worded it.
+//!
+//! A service is `unconfirmed` if the results of its health checks do not rest on a majority of the controllers.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,7 @@
 //! Stops a replacement that would move a service with backups, and prints the commands that move it by hand.
+//!
+//! A backup is a server that becomes the primary only while no regular server passes the health check. In such a
+//! service every running server passes the check, so the check cannot show whether a new server has the data.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +13,7 @@ use pilothouse_domain::services::definitions::moving::Moves;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin::StatusResponse;
 
+/// Fails if `moves` would move a server of a stored service that has backups. `all` are the stored services.
 pub(super) fn require_none(moves: &Moves, all: &Definitions, cluster: &StatusResponse) -> Result<(), Failure> {
     let mut names = Vec::new();
     let mut lines = Vec::new();
@@ -35,6 +39,8 @@ pub(super) fn require_none(moves: &Moves, all: &Definitions, cluster: &StatusRes
     if names.is_empty() {
         return Ok(());
     }
+    // The printed commands first add the new servers, then wait for them, drain the old primaries, and remove the old
+    // servers.
     lines.extend(waits);
     lines.extend(drains);
     lines.extend(removals);

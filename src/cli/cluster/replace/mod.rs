@@ -1,6 +1,10 @@
-//! `cluster replace`. The new controller gets its vote before the old controller loses its vote, so the failure
-//! tolerance never falls. Its servers work before the old servers are drained. Any obstacle that waiting cannot cure is
-//! refused before the first step.
+//! `cluster replace`: adds the new controller, moves the stored servers of the old host to the new host, promotes the
+//! new controller, and drains and removes the old controller. Stored servers are those that `cluster services set` has
+//! defined, as opposed to those in the controllers' configuration files.
+//!
+//! The new controller gets its vote before the old controller loses its vote, so the failure tolerance does not fall,
+//! unless the new controller votes already. Without `--accept-risk`, the new servers must work before the old servers
+//! are drained. The command looks for obstacles that waiting cannot cure before it moves anything.
 
 mod backups;
 mod newcomer;
@@ -42,12 +46,14 @@ const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Replacement {
     asked: ClusterReplace,
-    /// How single requests reach the cluster. `asked` has the time limit of whole steps.
+    /// How single requests reach the cluster, without `--timeout`. That limit applies to whole steps, and stays in
+    /// `asked`.
     reach: Reach,
     console: Console,
 }
 
 pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<ExitStatus, Failure> {
+    // The changes of the membership wait until they are possible, as with `--wait`.
     asked.change.wait = true;
     let cluster = status::of_leader(&asked.change.reach).await?;
     let replacement = Replacement {
@@ -63,6 +69,7 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
         return replacement.report_finished(&cluster, new);
     }
     let old = old?;
+    // The new controller may not be a member yet, so the checks and the dry run use a draft of the plan.
     let new = added.unwrap_or_else(|| replacement.expected(&old));
     let draft = Plan::new(&cluster, old, new)?;
     let tolerance = replacement.tolerance_afterwards(&draft).await?;
@@ -74,12 +81,14 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
         return replacement.show_dry_run(&draft, &cluster, tolerance).await;
     }
 
+    // The changes begin here. The real plan needs the addresses and the configuration of the added controller.
     let mut plan = replacement.plan_with(replacement.add_newcomer().await?).await?;
     // Another replacement may have removed a voter since the draft was checked.
     plan.voters_min = draft.voters_min;
     for (at, step) in plan.steps.iter().enumerate() {
         console.note(&plan.describe(step));
         let wait = Wait::new(replacement.asked.change.reach.deadline_or(OPERATOR_TIMEOUT), console);
+        // The steps that are done and left are printed once: when this wait begins, or else when the step fails.
         let mut wait = wait.with_context(plan.progress(at));
         if let Err(failure) = replacement.take_step(step, &plan, &mut wait).await {
             console.note("the replacement has stopped");
@@ -150,12 +159,14 @@ impl Replacement {
         Ok(ExitStatus::Done)
     }
 
-    /// The failure tolerance after the removal, if the new controller votes already. A newcomer that already votes
-    /// looks like a mistyped `--peer`, so the tolerance may fall to 0 only with `--peer-is-voter`.
+    /// The failure tolerance after the removal if the new controller votes already, and otherwise `None`. A new
+    /// controller that already votes looks like a mistyped `--peer`, so the tolerance may fall to 0 only with
+    /// `--peer-is-voter`.
     async fn tolerance_afterwards(&self, plan: &Plan) -> Result<Option<u32>, Failure> {
         if !votes(&plan.new) {
             return Ok(None);
         }
+        // This dry run is for the tolerance alone, so the leader must not refuse it because of routers.
         let unguarded = ChangeRequest {
             accept_stranded_routers: true,
             ..removal(self.asked.id, &self.asked.leaving)
@@ -208,10 +219,12 @@ impl Replacement {
                 );
             }
         }
+        // In a dry run, `consent` prints the plan and asks nothing.
         consent(&shown, &self.asked.change, confirm, self.console).map(|_| ExitStatus::Done)
     }
 
-    /// Plans with what the new member advertises and has configured, and prints the warnings.
+    /// Plans with what the member `new` advertises and has configured, and prints the warnings. The configuration of a
+    /// member that has just joined may arrive late, so this retries for up to `CONFIGURATION_TIMEOUT`.
     async fn plan_with(&self, new: u64) -> Result<Plan, Failure> {
         let mut wait = Wait::new(CONFIGURATION_TIMEOUT, self.console);
         loop {
@@ -223,6 +236,7 @@ impl Replacement {
                 continue;
             }
             let lacks_zone = plan.new.zone.is_empty() && !plan.old.zone.is_empty();
+            // `because` sleeps, and fails once the time is over. A zone that is still missing then is only a warning.
             if lacks_zone && wait.because(Failure::new(line)).await.is_ok() {
                 continue;
             }
@@ -244,6 +258,7 @@ impl Replacement {
                 self.until_servers_are_spared(plan, wait).await?;
                 self.until_reached(plan).await?;
                 let before = self.cluster().await?;
+                // This is the real drain. The two waits above have sent it as a dry run.
                 match self.drain(plan, false).await? {
                     // Controllers of 0.6 do not drain one of two voters.
                     Reply::Refused(reason, _) if reason == LOSES_QUORUM => Ok(()),
@@ -269,7 +284,7 @@ impl Replacement {
     }
 
     /// Ends the drain of the old controller if another replacement has taken the new voter. The old controller must
-    /// then count for the failure tolerance again.
+    /// then count for the failure tolerance again. A drain that is older than `plan` stays.
     async fn undrain_if_needed(&self, plan: &Plan) -> Result<(), Failure> {
         let cluster = status::ask(&self.reach).await?;
         if plan.require_voters(&cluster).is_ok() || plan.old.drained || !member(&cluster, plan.old.id)?.drained {
@@ -306,8 +321,8 @@ impl Replacement {
         in_turn(&self.reach, async |mut client| client.drain(drain).await).await
     }
 
-    /// Waits until the services in the controllers' files have a working server without the old host. Other refusals
-    /// are left to the steps that they concern.
+    /// Waits until the services in the controllers' files have a working server without the old host. It finds that out
+    /// with dry runs of the drain. Other refusals are left to the steps that they concern.
     async fn until_servers_are_spared(&self, plan: &Plan, wait: &mut Wait) -> Result<(), Failure> {
         while !plan.old.services.is_empty()
             && let Reply::Refused(reason, obstacle) = self.drain(plan, true).await?
@@ -318,8 +333,8 @@ impl Replacement {
         Ok(())
     }
 
-    /// Waits until the routers reach the new controller. A router that dialed it before it served pauses before its
-    /// next attempt.
+    /// Waits until the routers reach the new controller, as dry runs of the drain show. A router that dialed the
+    /// controller too early backs off before its next attempt, so the time limit is twice the longest backoff.
     async fn until_reached(&self, plan: &Plan) -> Result<(), Failure> {
         let mut wait = Wait::new(2 * Backoff::DIAL.cap, self.console);
         while let Reply::Refused(reason, obstacle) = self.drain(plan, true).await?

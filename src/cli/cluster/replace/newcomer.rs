@@ -1,4 +1,7 @@
 //! Finds the new controller of a replacement, or adds it.
+//!
+//! The new controller is the one at `--peer`. It joins with an invitation of `cluster invite`, or it is blank: it runs
+//! without data, and waits to be added.
 
 use super::{Replacement, change_of};
 use crate::cluster::membership;
@@ -27,14 +30,15 @@ pub(super) enum Newcomer {
 }
 
 impl Replacement {
-    /// The new controller, if its invitation or an interrupted replacement has added it.
+    /// The new controller, if its invitation or an interrupted replacement has added it. A member at `--peer` counts
+    /// only if it is newer than the old controller, which its higher id shows.
     pub(super) fn added(&self, cluster: &StatusResponse) -> Option<MemberStatus> {
         let peer = self.asked.peer.to_string();
         let mut newer = cluster.members.iter().filter(|member| member.id > self.asked.id.get());
         newer.find(|member| member.peer.contains(&peer)).cloned()
     }
 
-    /// The new controller as it will probably be, for a plan before its addition.
+    /// The new controller as it will probably be, for a plan before its addition. Its id is 0.
     pub(super) fn expected(&self, old: &MemberStatus) -> MemberStatus {
         let at = vec![self.asked.peer.to_string()];
         MemberStatus {
@@ -71,6 +75,7 @@ impl Replacement {
                 Newcomer::Member(id) => return Ok(id),
                 Newcomer::Invited(obstacle) => obstacle,
                 Newcomer::Blank(_) => {
+                    // If the addition fails, the leader may have added an invited controller in the meantime.
                     match membership::run("add", self.addition(), &self.asked.change, self.console).await {
                         Ok(done) => return Ok(done.member),
                         Err(failure) if self.is_invited().await => failure,
@@ -93,6 +98,7 @@ impl Replacement {
         change_of(Change::Add(AddMember { peer }))
     }
 
+    /// Whether the cluster lists an invitation for `--peer`; false if the request fails.
     async fn is_invited(&self) -> bool {
         let tokens = request(&self.reach, async |mut client| {
             client.list_tokens(ListTokensRequest {}).await

@@ -1,5 +1,9 @@
 //! The steps that a replacement has left. They follow from the status of the cluster alone, so a repeated command
 //! continues where the last one stopped.
+//!
+//! A stored service is defined in the cluster, with `cluster services set`. The plan moves its servers: each server on
+//! the old host gets a successor, with the same port on the new host. The plan does not move what the old controller
+//! has in its configuration file.
 
 use super::backups;
 use crate::cluster::services::define::is_passing_primary;
@@ -18,17 +22,22 @@ use pilothouse_rpc::convert::services::from_wire;
 pub(super) enum Step {
     /// Adds the new servers of these stored services, drains the old ones, and deletes them.
     Move(Batch),
+    /// Makes the new controller a voter.
     Promote,
+    /// Drains the old controller, with the servers on its host.
     Drain,
+    /// Removes the old controller from the cluster.
     Remove,
 }
 
 pub(super) struct Plan {
     pub(super) old: MemberStatus,
     pub(super) new: MemberStatus,
+    /// Each stored server on the old host, with its successor.
     pub(super) moves: Moves,
     pub(super) steps: Vec<Step>,
-    /// The fewest voters with the failure tolerance that this plan leaves.
+    /// The fewest voters that still give the failure tolerance which the plan expects at its end. The removal is
+    /// refused if it would leave fewer.
     pub(super) voters_min: u32,
 }
 
@@ -49,6 +58,8 @@ impl Plan {
             .iter()
             .map(|member| from_wire(&member.services))
             .collect();
+        // A service has both its old and its new server while it moves, and the number of servers is limited. So the
+        // services may have to move in several batches.
         let batches = moves
             .batches(&all, &records)
             .map_err(|no_room| refusal(&no_room, &moves, &all))?;
@@ -88,7 +99,7 @@ impl Plan {
         }
     }
 
-    /// What is done, and what is left, at this step.
+    /// Says what is done and what is left before the step with the index `at`.
     pub(super) fn progress(&self, at: usize) -> String {
         let mut done = vec![format!("adding {}", named(&self.new))];
         done.extend(self.steps.iter().map(|step| self.describe(step)));
@@ -147,8 +158,9 @@ impl Plan {
         notes
     }
 
-    /// The failure if both an old primary and its successor pass the check. The leader refuses to add a second primary,
-    /// but it cannot foresee a server that starts only afterwards.
+    /// The failure if both an old primary and its successor pass the check, so that a drain would move the primary
+    /// without the operator's switchover. The leader refuses to add a second primary, but it cannot foresee a server
+    /// that starts only afterwards.
     pub(super) fn second_primary(&self, cluster: &StatusResponse) -> Option<Failure> {
         let moves = self.primary_moves(cluster);
         let unasked = moves
@@ -247,7 +259,8 @@ pub(super) fn definitions(cluster: &StatusResponse) -> Definitions {
 }
 
 /// The address on the new host that takes the place of `address` on the old host. A host may have one network for
-/// routers and another for peers, so the new host's name is taken from the same kind of port.
+/// routers and another for peers, so the new host's name is taken from the same kind of port. It is `None` if no such
+/// name is found, or if the address would stay the same.
 fn successor(address: &Address, old: &MemberStatus, new: &MemberStatus) -> Option<Address> {
     let at = address.endpoint();
     let mut kinds = hosts(old).into_iter().zip(hosts(new));

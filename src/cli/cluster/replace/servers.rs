@@ -1,4 +1,6 @@
-//! Moves the servers of a host. No old server is drained before its successor is ready.
+//! Moves the stored servers of a replaced host: those that `cluster services set` has defined. The successor of a
+//! server is the address on the new host that takes its place. Without `--accept-risk`, an old server is drained only
+//! once its successor is ready.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -24,7 +26,8 @@ const SERVICE_AT_RISK: &str = "service_at_risk";
 pub(super) const START_IT: &str = "start or repair that server; to continue anyway, add --accept-risk strand-routers";
 
 impl Replacement {
-    /// Fails if a new server would be a second primary, or if the controllers are too old to try a server.
+    /// Tries the new servers with dry runs, and changes nothing. Fails if a new server would be a second primary, or if
+    /// the controllers are too old to try a server.
     pub(super) async fn try_additions(&self, plan: &Plan, cluster: &StatusResponse) -> Result<(), Failure> {
         if !self.accepts_risk()
             && let Some(old) = plan.moves.0.keys().next()
@@ -47,6 +50,7 @@ impl Replacement {
         Ok(())
     }
 
+    /// Adds the successors to the services of `batch`, waits until they work, drains the old servers, and deletes them.
     pub(super) async fn move_services(&self, batch: &Batch, plan: &Plan, wait: &mut Wait) -> Result<(), Failure> {
         let cluster = self.cluster().await?;
         let stored = definitions(&cluster);
@@ -54,6 +58,7 @@ impl Replacement {
         backups::require_none(&plan.moves, &stored, &cluster)?;
         let mut services = stored.services;
         services.retain(|name, _| batch.contains(name));
+        // During the move, each service has both its old servers and their successors.
         for (name, service) in &services {
             self.change(name, set(name, service, &plan.moves.during(service)), wait)
                 .await?;
@@ -70,7 +75,7 @@ impl Replacement {
         }
         let mut old: Vec<_> = moves.keys().map(ToString::to_string).collect();
         let before = self.cluster().await?;
-        // An address that a service of the files has too is drained with its host.
+        // An address that is also in a service of the controllers' files is not drained here, but later with its host.
         old.retain(|address| !is_in_files(address, &before));
         for address in &old {
             self.change(&named(&plan.old), Change::Drain(address.clone()), wait)
@@ -88,7 +93,8 @@ impl Replacement {
                 .await?;
             draining.look_again().await?;
         }
-        // Another operator may have changed a service during these waits.
+        // The old servers now leave the services. The definitions are read again, because another operator may have
+        // changed a service during these waits.
         for (name, service) in definitions(&self.cluster().await?)
             .services
             .iter()
@@ -114,7 +120,8 @@ impl Replacement {
         }
     }
 
-    /// Waits until the new controller and these servers all work at the same look.
+    /// Waits until one poll finds the new controller and all these servers working. With `--accept-risk`, it returns at
+    /// once.
     pub(super) async fn until_new_host_works(
         &self,
         plan: &Plan,
@@ -131,9 +138,12 @@ impl Replacement {
         Ok(())
     }
 
+    /// Why the new controller or one of `servers` does not work yet; `None` if they all work. Fails if another change
+    /// has taken a voter that the plan needs.
     async fn fault_of_new_host(&self, plan: &Plan, servers: &[&Address]) -> Result<Option<String>, Failure> {
         let stored = definitions(&self.cluster().await?);
         let has_old_servers = plan.moves.0.keys().any(|old| stored.has_address(old));
+        // `Replacing` is the stricter policy: a replica that still lags must not displace a healthy old server.
         let policy = if has_old_servers {
             ReadinessPolicy::Replacing
         } else {
@@ -150,8 +160,9 @@ impl Replacement {
         Ok((MemberState::of(&new) != MemberState::Up).then(|| format!("{} does not respond", named(&new))))
     }
 
-    /// Changes a definition. It waits while the leader refuses because a service would be at risk, as before a
-    /// switchover. During that wait it asks with dry runs, which leave no audit entries.
+    /// Changes a definition, and prints the differences under the name `subject`. It waits while the leader refuses
+    /// because a service would be at risk, as before a switchover. During that wait it asks with dry runs, which leave
+    /// no audit entries. Once a dry run succeeds, it sends the real change.
     async fn change(&self, subject: &impl Display, change: Change, wait: &mut Wait) -> Result<(), Failure> {
         let mut dry_run = matches!(change, Change::Drain(_));
         loop {
@@ -193,6 +204,7 @@ fn set(name: &ServiceName, read: &Definition, addresses: &[Address]) -> Change {
     })
 }
 
+/// Whether the address belongs to a service that comes from the controllers' files, and has no stored definition.
 fn is_in_files(address: &str, cluster: &StatusResponse) -> bool {
     let of_files = cluster
         .services

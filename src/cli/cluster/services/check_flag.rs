@@ -1,4 +1,7 @@
 //! Parses the value of `--check` for a stored service, and prints a stored check as such a value.
+//!
+//! The value describes a health check. A stored service is defined in the cluster, and not in the controllers' files.
+//! So its check contains the CA certificates themselves, and not the path of their file.
 
 use std::path::Path;
 
@@ -20,6 +23,7 @@ const INLINE: &str = "base64:";
 
 /// Takes a URL, or a table as in `[checks]`.
 pub(super) fn parse(text: &str) -> Result<CheckFile, Failure> {
+    // A table may be written in TOML, in JSON, or in the looser form that `lenient` accepts.
     let table = [
         parse_value(text),
         serde_json::from_str(text).unwrap_or_default(),
@@ -92,6 +96,7 @@ pub(super) fn text(check: &StoredCheck) -> String {
     let defaults = json!(CheckFile::default());
     let mut given = json!(written).as_object().cloned().unwrap_or_default();
     given.retain(|key, value| *value != defaults[key]);
+    // A check that sets nothing but its URL is printed as that URL.
     let text = if given.len() == 1 {
         check.url.clone()
     } else {

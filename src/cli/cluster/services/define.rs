@@ -1,4 +1,8 @@
 //! `cluster services set` and `unset`, and what all changes of definitions share.
+//!
+//! A definition is what the cluster stores about a service: its servers, its health check, and whether it has a
+//! primary. The controllers try a change first, and each of the `trials` in the response is their finding for one
+//! server.
 
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
@@ -37,6 +41,7 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
         addresses: addresses.clone().map(Address::to_string).collect(),
         check: check.map(check_flag::stored).transpose()?,
         no_check: asked.no_check,
+        // `None` keeps the stored setting.
         primary: (primary || asked.no_primary).then_some(primary),
         based_on: Vec::new(),
         backups: asked
@@ -178,6 +183,7 @@ fn concerns(change: &Change, service: &admin::ServiceStatus) -> bool {
     }
 }
 
+/// Sends the request, and repeats it while the leader is busy with another change. It returns a refusal as a `Reply`.
 pub(crate) async fn call(asked: &DefineServiceRequest, reach: &Reach) -> Result<Reply<DefineServiceResponse>, Failure> {
     in_turn(reach, async |mut client| client.define_service(asked.clone()).await).await
 }
@@ -190,6 +196,8 @@ pub(super) fn outcome(response: &DefineServiceResponse, flags: &DefinitionFlags,
     }
 }
 
+/// Prints the differences and the trials of a response, followed by `line`. With `-o json`, it prints `object` instead,
+/// with the fields of the response added.
 pub(super) fn print(
     response: &DefineServiceResponse,
     line: &str,

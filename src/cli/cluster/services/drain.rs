@@ -1,4 +1,7 @@
-//! `cluster services drain` and `undrain`, and the waits that `replace` shares with them.
+//! `cluster services drain` and `undrain`, and the test of a server's readiness that `replace` shares with them.
+//!
+//! To drain a server is to take it out of service for maintenance: routers send it no new connections. A trial is a
+//! fresh health check of a server, which the controllers run for a request.
 
 use serde_json::json;
 
@@ -26,12 +29,16 @@ const DRAIN_INTERRUPTED: &str = "error: interrupted: a drain that has begun stay
 const UNDRAIN_INTERRUPTED: &str = "error: interrupted: the server may still be drained\n\
     hint: `pilothouse cluster services` shows it; repeat the command to end the drain";
 
+/// Drains a server, and waits until routers have stopped using it. With `--wait`, it also waits for the open
+/// connections to end.
 pub(super) async fn begin(address: &Address, asked: &DrainFlags, console: Console) -> Result<(), Failure> {
     explain_interruption(DRAIN_INTERRUPTED, console)?;
     let flags = &asked.change;
     let address = address.to_string();
     let before = status::ask(&flags.reach).await?;
     let mut response = send(Change::Drain(address.clone()), flags, console).await?;
+    // The differences are printed before the wait. They are taken out of the response, so that `print` does not repeat
+    // them.
     if flags.reach.output.output == Output::Table {
         for line in response.differences.drain(..) {
             console.data(&(line.replace(is_unprintable, " ") + "\n"))?;
@@ -102,13 +109,14 @@ pub(super) async fn end(address: &Address, asked: &DrainFlags, console: Console)
     print(&response, &line, json!({ "address": address }), flags, console)
 }
 
-/// Asks the leader why a stored server is not ready; `None` if it is.
+/// Asks the leader why a server of a stored service is not ready for clients; `None` if it is ready.
 pub(crate) async fn unready(
     address: &Address,
     policy: ReadinessPolicy,
     reach: &Reach,
 ) -> Result<Option<String>, Failure> {
     let reach = patient(reach);
+    // The question travels as the dry run of an undrain, so it changes nothing.
     let question = DefineServiceRequest {
         change: Some(Change::Undrain(address.to_string())),
         dry_run: true,

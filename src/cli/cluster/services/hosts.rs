@@ -1,4 +1,7 @@
 //! Matches stored addresses with the hosts of controllers.
+//!
+//! A stored address is a server of a service that `cluster services set` has defined. Its definition names no
+//! controller, so the server is matched by its host with the addresses that the controllers advertise.
 
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::services::Address;
@@ -37,13 +40,14 @@ pub(crate) fn named(member: &MemberStatus) -> String {
     let [_, peer, _] = hosts(member);
     let host = peer.first().unwrap_or(&member.name);
     match member.id {
+        // `cluster replace` gives the id 0 to a controller that is not added yet.
         0 => format!("the new controller ({host})"),
         id => format!("controller {id} ({host})"),
     }
 }
 
-/// Notes about the stored servers that the drain of a member does not affect. With `lifts`, they are about the servers
-/// that stay drained when that drain ends.
+/// Notes for the drain of the member `id`: one for each stored service that has no server on its host. With `lifts`,
+/// the drain ends, and the notes name the servers on its host that stay drained, because they were drained singly.
 pub(crate) fn unaffected(cluster: &StatusResponse, id: u64, lifts: bool) -> Vec<String> {
     let own: Vec<_> = stored_on(cluster, id).iter().map(Address::to_string).collect();
     if lifts {

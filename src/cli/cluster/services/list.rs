@@ -1,4 +1,7 @@
-//! `cluster services` without a subcommand: the state of each server.
+//! `cluster services list`, and `cluster services` without a subcommand: the state of each server.
+//!
+//! A verdict is the controllers' decision on a server's health check: `passing` or `failing`. The state also takes the
+//! routers' reports into account. `guide/monitoring.md` explains the words in the column `STATE`.
 
 use std::collections::BTreeMap;
 
@@ -108,12 +111,14 @@ fn table(cluster: &StatusResponse, style: Style, is_wide: bool) -> String {
     let down = cluster
         .services
         .iter()
+        // A service has `cut_off` if some routers can use none of its healthy servers.
         .filter(|service| state(service) == ServiceState::Down || service.cut_off.is_some());
     let mut parts = vec![table.render(style), notes, summaries(down, style)];
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
 }
 
+/// The zone of the members that list an address, if they all have the same zone.
 fn zone<'a>(members: &[&'a MemberStatus]) -> Option<&'a String> {
     known(&members.first()?.zone).filter(|zone| members.iter().all(|member| member.zone == **zone))
 }
@@ -125,13 +130,14 @@ fn state_cell(service: &ServiceStatus, server: &AddressStatus, state: ServerStat
     let word = match state {
         _ if server.drained => "drained",
         ServerState::Working if server.backup && !server.primary => "backup",
-        // It has recovered, but has not relieved the backup yet.
+        // A regular server that has recovered is a standby until it takes over from the backup.
         ServerState::Working
             if !server.primary && service.addresses.iter().any(|other| other.backup && other.primary) =>
         {
             "standby"
         }
         ServerState::Working => "serving",
+        // The server fails this service's check, but works as the primary of another service.
         ServerState::Standby if !service.primary => "fallback",
         _ => state.into(),
     };
@@ -153,6 +159,7 @@ fn check_cell(service: &ServiceStatus, server: &AddressStatus, state: ServerStat
     }
 }
 
+/// The JSON for one server and one member that lists it. `seen` is the server's entry in the status of the cluster.
 fn object(member: Option<&MemberStatus>, address: &str, seen: Option<&AddressStatus>) -> Value {
     let judged = seen.filter(|seen| !seen.verdict.is_empty());
     let drained_for_ms = seen.and_then(|seen| seen.drained_for_ms);
@@ -207,6 +214,7 @@ pub(super) async fn show(reach: &Reach, console: Console) -> Result<(), Failure>
         Output::Table if retired.is_empty() => table,
         Output::Table => format!("{table}\nretired: {}\n", listed(retired)),
     })?;
+    // A condition is a lasting problem that a controller reports. These kinds are printed as warnings.
     let shown = [
         Kind::SeveralPrimaries,
         Kind::NoReplica,

@@ -1,5 +1,7 @@
-//! Says which primaries a command will move. It applies the change to a copy of the status, and asks
-//! `domain::services::checks::forecast` about both, so it works under any leader.
+//! Says which primaries a command will move. The primary is the one server of a service that gets all its connections.
+//!
+//! The `with…` functions apply a change to a copy of the status. `domain::services::checks::forecast` then predicts the
+//! primary with and without the change. That runs in the command, so it does not depend on the leader's version.
 
 use std::fmt;
 
@@ -13,12 +15,14 @@ use pilothouse_proto::admin::{AddressStatus, DefineServiceResponse, ServiceStatu
 use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::readiness::result_of;
 
+/// A predicted change of the primary of a service.
 #[derive(PartialEq)]
 pub(crate) struct Move<'a> {
     pub(crate) service: &'a str,
     pub(crate) from: &'a AddressStatus,
-    /// `None` while no other server passes.
+    /// The address of the next primary; `None` while no other server passes.
     pub(crate) to: Option<String>,
+    /// Whether the move waits until the next primary has been healthy for `RETURN_AFTER_MS`.
     is_return: bool,
 }
 
@@ -53,6 +57,7 @@ pub(crate) fn announce(before: &StatusResponse, after: &StatusResponse, console:
     }
 }
 
+/// The moves of the primaries of `before` that would follow if the cluster were as in `after`.
 pub(crate) fn moves<'a>(before: &'a StatusResponse, after: &StatusResponse) -> Vec<Move<'a>> {
     before
         .services
@@ -133,6 +138,7 @@ pub(super) fn with_definitions(before: &StatusResponse, planned: &DefineServiceR
         service.primary = stored.map_or(service.primary, |stored| stored.primary);
         for server in &mut service.addresses {
             server.backup = stored.is_some_and(|stored| stored.backups.contains(&server.address));
+            // The forecast asks only whether a server is drained, so the duration is a placeholder.
             server.drained_for_ms = definitions.drained.contains_key(&server.address).then_some(0);
         }
     }

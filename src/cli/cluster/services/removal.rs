@@ -1,4 +1,7 @@
 //! `cluster services remove`, `retire` and `unretire`.
+//!
+//! Retiring a service makes routers drop it, whatever its definition or the controllers' files say. Removing it also
+//! deletes its stored definition. In this file, `lift` means to end a retirement.
 
 use serde_json::json;
 
@@ -96,7 +99,7 @@ async fn change_retirement(name: &ServiceName, lift: bool, reach: &Reach, consol
     Ok(())
 }
 
-/// Returns whether the request has changed anything.
+/// Retires the service, or with `lift` publishes it again. Returns whether the request has changed anything.
 async fn send_retirement(name: &ServiceName, lift: bool, reach: &Reach) -> Result<bool, Failure> {
     let asked = RetireServiceRequest {
         name: name.to_string(),

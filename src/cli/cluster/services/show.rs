@@ -1,5 +1,5 @@
-//! `cluster services show`: prints the definitions as commands. These commands restore the definitions, whatever was
-//! stored since.
+//! `cluster services show`: prints the stored definitions of services as commands. Each `set` line spells out its
+//! flags, so that it also undoes later changes of that service. `cluster replace` uses the same lines in its hints.
 
 use serde_json::json;
 
@@ -18,6 +18,7 @@ use pilothouse_proto::admin::{DefineServiceRequest, Definition};
 const COMMAND: &str = "pilothouse cluster services";
 
 pub(super) async fn run(reach: &Reach, console: Console) -> Result<(), Failure> {
+    // A request without a change only reads the definitions.
     let response = call(&DefineServiceRequest::default(), reach).await?.or_fail()?;
     let definitions = response.definitions.unwrap_or_default();
     let cluster = status::ask(reach).await?;
@@ -45,6 +46,7 @@ pub(super) async fn run(reach: &Reach, console: Console) -> Result<(), Failure> 
     Ok(())
 }
 
+/// The `set` command for a definition. `level` is the feature level of the cluster.
 fn command_for(definition: &Definition, level: u32) -> String {
     let check = match &definition.check {
         Some(check) => format!("--check {}", check_flag::text(check)),

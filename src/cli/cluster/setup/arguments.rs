@@ -115,6 +115,7 @@ pub struct RouterPurpose {
 }
 
 impl RouterPurpose {
+    /// The configuration keys that these flags set.
     pub(crate) fn values(&self) -> Vec<FlagValue> {
         let mut values = Vec::new();
         if !self.forward.is_empty() {
@@ -155,6 +156,7 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), &'static str> {
     Ok((name.trim().to_owned(), value.trim().to_owned()))
 }
 
+/// Parses the `KEY=VALUE` of a daemon's `--set`.
 pub(crate) fn key_value(pair: &str) -> Result<(String, Value), String> {
     let (key, value) = pair
         .split_once('=')
@@ -168,7 +170,7 @@ pub(crate) fn key_value(pair: &str) -> Result<(String, Value), String> {
     Ok((key.trim().to_owned(), value))
 }
 
-/// The peer address of a host.
+/// Parses `HOST[:PORT]` into a controller's peer address, at which other controllers reach it.
 fn host(text: &str) -> Result<Endpoint, String> {
     let text = text.trim().trim_start_matches("https://");
     let authority = match text.trim_matches(['[', ']']).parse::<Ipv6Addr>() {

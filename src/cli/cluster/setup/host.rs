@@ -1,4 +1,7 @@
 //! The name and the ports of a controller, which follow from its peer address.
+//!
+//! The peer address is where other controllers reach it. A controller that starts from an invitation uses four ports in
+//! a row, beginning with the port of that address.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
@@ -9,7 +12,7 @@ use crate::shell::output::text::shell_word;
 use pilothouse_domain::endpoint::Endpoint;
 pub(crate) use pilothouse_domain::host_names::name;
 
-/// A controller's ports, in the order of their numbers.
+/// A controller's ports. The discriminant of each is its distance from the peer port.
 #[derive(Clone, Copy, strum::VariantArray, strum::Display)]
 #[strum(serialize_all = "lowercase")]
 pub(crate) enum Port {

@@ -1,4 +1,11 @@
 //! `cluster init` and `cluster invite`: create the files that controllers start with.
+//!
+//! Such a file is an invitation. It holds the controller's address, certificates and keys. The keys in the invitations
+//! of `init` are unencrypted, because no cluster runs yet. `invite` seals (encrypts) the keys with a random secret, the
+//! opener, and gives that secret to the cluster. The cluster releases it to the first host that uses the invitation.
+//!
+//! The authority is the operator's CA directory. It has an issuer, which is a CA certificate with its key, for each
+//! role: controllers, routers and admins.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
@@ -57,6 +64,7 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
         );
     }
     let home = absolute(&asked.home)?;
+    // The operator's own files: the CA, the operator's certificate, and the settings for later commands.
     let own = ["ca", "tls", homes::CLIENT].map(|name| home.join(name));
     let [ca, _, client] = &own;
     let files: Vec<_> = asked
@@ -68,9 +76,11 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     refuse_existing(&files, "move it away, or choose another directory with --out")?;
     make_private(&home).map_err(|failure| failure.hint("choose a writable directory with --home"))?;
     make_private(&asked.out).map_err(|failure| failure.hint("choose a writable directory with --out"))?;
+    // The lock on the directory lasts until this function returns.
     let lock = File::open(&home)?;
     lock.try_lock()
         .map_err(|_| Failure::new("another `cluster init` is running"))?;
+    // After a failure, what was created is deleted, so that the command can be repeated.
     let mut created = Vec::new();
     let end = write_cluster_files(asked, &own, &files, &mut created).inspect_err(|_| {
         for path in &created {
@@ -139,8 +149,8 @@ fn how_to_start(hosts: &[Endpoint], files: &[PathBuf]) -> String {
     text
 }
 
-/// Writes the CA, the operator's certificate and settings, and the invitations. Notes in `created` what it has created.
-/// Returns when the certificates end.
+/// Writes the CA, the operator's certificate and settings, and the invitations. `own` has the paths of the first three,
+/// and `files` has a path for each host. Notes in `created` what it has created. Returns when the certificates end.
 fn write_cluster_files(
     asked: &ClusterInit,
     own: &[PathBuf; 3],
@@ -188,6 +198,7 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
         asked.out.as_slice(),
         "nothing was created; use the invitation in that file, or give --out another name",
     )?;
+    // This creates only a temporary file, so that an unusable `--out` fails before a token exists.
     let out = asked.out.clone().map(PrivateFile::create).transpose()?;
     let authority = AuthorityDir(&asked.dir);
     check_authority(asked).await?;
@@ -211,6 +222,7 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
         .token
         .parse()
         .map_err(|why| Failure::new(format!("the token {why}")))?;
+    // In a controller's token, the field `router` holds the id that the cluster has given to the new controller.
     let mut file = invitation(&authority, token.router.as_str(), &asked.host, asked.ttl)?;
     file.token = made.token;
     file.seal(&opener);
@@ -262,6 +274,7 @@ async fn check_authority(asked: &ClusterInvite) -> Result<(), Failure> {
         client.inspect(InspectRequest::default()).await
     });
     let controller = asking.await?;
+    // The new certificate is dated by this machine's clock, so that clock is compared with the controller's.
     check_clock([controller.clock_s])?;
     authority.check_not_outdated(controller.anchors, &controller.trusted)
 }
@@ -347,6 +360,7 @@ async fn note_its_role(id: u64, asked: &ClusterInvite, console: Console) {
     let Ok(cluster) = status::ask(&asked.reach).await else {
         return;
     };
+    // If another invited learner already waits for its promotion, the two are promoted together.
     let is_second = cluster.members.iter().any(|member| member.awaits_promotion);
     if !is_second && let Some(reason) = why_no_vote(id, &cluster) {
         console.note(&format!("note: {reason}"));
@@ -371,6 +385,7 @@ fn remember_endpoint(asked: &ClusterInvite, console: Console) {
     }
 }
 
+/// Issues a certificate with a new key. It is valid for the host of `at`, and for `localhost` and 127.0.0.1.
 fn issue(authority: &AuthorityDir<'_>, role: Role, at: &Endpoint) -> Result<IssuedCertificate, Failure> {
     let issuer = authority.issuer(role.kind())?;
     let name = at.address().is_none().then(|| at.host());

@@ -1,4 +1,7 @@
 //! `cluster upgrade …`: shows, simulates and finalizes upgrades.
+//!
+//! The feature level is the version of the data formats that a cluster writes. To finalize an upgrade is to raise that
+//! level, which cannot be undone. In a request, the level 0 stands for the highest level that a member supports.
 
 pub(crate) mod arguments;
 pub mod render;
@@ -46,6 +49,7 @@ pub(crate) async fn dispatch(command: UpgradeCommand, console: Console) -> Resul
     }
 }
 
+/// Asks for the state of the upgrade, prints it, and returns it. `answer_max` is the default time limit.
 async fn show(
     request: UpgradeRequest,
     answer_max: Duration,

@@ -1,4 +1,9 @@
 //! Output of `cluster upgrade …`. The JSON field names are stable.
+//!
+//! The feature level is the version of the data formats that a cluster writes, and an upgrade is finalized by raising
+//! it to the `target`. A blocker is a reason why that is not possible yet. If the cluster finalizes automatically, it
+//! first needs `soak_ms` without a blocker, of which `soaked_ms` have passed. In a trial, a controller writes a copy of
+//! its state at the target level, and reads it back.
 
 use serde::Serialize;
 
@@ -146,6 +151,8 @@ fn controllers(answer: &UpgradeResponse, style: Style) -> String {
         "REPLICATED STATE",
     ]);
     for build in &answer.builds {
+        // `state` says whether the member's replicated state equals that of the responding controller, and
+        // `compared_at` is the log index of that comparison.
         let replicated = match (build.state.as_str(), build.compared_at) {
             _ if build.id == answer.answered_by => "(reference)".to_owned(),
             ("unknown", _) | (_, 0) => "not compared yet".to_owned(),
@@ -191,6 +198,8 @@ fn planned(plan: &UpgradePlan, level: u32, style: Style) -> String {
     if !plan.routers.is_empty() {
         let mut table = Table::new(&["ROUTER", "VERSION", "PROTOCOL"]);
         for router in &plan.routers {
+            // These are the router's protocol versions now and at the target level. 0 means that it has none in common
+            // with the cluster.
             let change = match (router.from, router.to) {
                 (0, _) | (_, 0) => "refused: no common protocol".to_owned(),
                 (from, to) => format!("{from} -> {to}"),

@@ -1,5 +1,8 @@
 //! The daemon's side of `reload` and `upgrade`. It takes SIGHUP and the requests of commands one at a time, reads the
 //! configuration, and passes the change on to the daemon.
+//!
+//! `daemon/process.rs` calls `start` when a daemon starts. In an upgrade, a router starts its binary again, and hands
+//! its sockets and connections to that new process, the successor. A controller refuses an upgrade.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -50,8 +53,10 @@ pub(crate) trait Reloadable: Daemon<Config: Send + 'static> + Serialize + Send +
 pub(crate) struct Sources {
     pub(crate) file: Option<PathBuf>,
     pub(crate) flags: Vec<FlagValue>,
+    /// Whether the daemon was started with `--exit-with-parent`.
     pub(crate) exits_with_parent: bool,
-    /// The identity in a router's certificate, by which `router enroll` notices it.
+    /// The identity in a router's certificate, by which `router enroll` finds the running router; empty for a
+    /// controller.
     pub(crate) identity: String,
 }
 
@@ -82,7 +87,8 @@ struct Listening<T: Reloadable> {
     daemon: mpsc::Sender<(Change<T::Config>, oneshot::Sender<Outcome>)>,
 }
 
-/// Starts to take requests. After an upgrade, it ends the process.
+/// Starts to take requests, and returns the channel on which the daemon receives them. `first` is the configuration as
+/// written at the start. After an upgrade, the spawned task ends the process.
 pub(crate) fn start<T: Reloadable>(
     sources: Sources,
     first: Value,
@@ -101,8 +107,11 @@ pub(crate) fn start<T: Reloadable>(
     };
     tokio::spawn(async move {
         let (reply, mut command_stream) = listening.serve_until_upgrade(&mut hangup, listener.as_ref().ok()).await;
+        // A successor has taken over. Commands must no longer find this process, and systemd must learn of its new main
+        // process before this process exits.
         drop(listener);
         ServiceManager::from_env().hand_over(reply.pid).await;
+        // A request to stop that arrived during the upgrade is passed on to the successor.
         if stop.is_cancelled() {
             let _ = kill(Pid::from_raw(reply.pid.cast_signed()), Signal::SIGTERM);
         }
@@ -116,6 +125,7 @@ pub(crate) fn start<T: Reloadable>(
     Ok(changes)
 }
 
+/// Waits for the request of a command. Without a listener, it waits forever.
 async fn next_request(listener: Option<&UnixListener>) -> (String, UnixStream) {
     let Some(listener) = listener else {
         return std::future::pending().await;
@@ -145,6 +155,7 @@ impl<T: Reloadable> Listening<T> {
                 .as_ref()
                 .and_then(|stream| stream.peer_cred().ok()?.pid());
             let reply = self.carry_out(&request, caller).await;
+            // The reply names another process only after a successful upgrade.
             if reply.pid != std::process::id() {
                 return (reply, command_stream);
             }
@@ -177,10 +188,13 @@ impl<T: Reloadable> Listening<T> {
         let warning = if is_successor {
             None
         } else {
+            // This fails if a supervisor would end the service when this process exits.
             supervisor::consent(self.sources.exits_with_parent, caller)
                 .await
                 .map_err(Failure::new)?
         };
+        // A syntax error, or a mistake that `keeps_ports` finds, refuses the upgrade. After any other error, `config`
+        // is `None`, and the successor judges the configuration.
         let config = match block_in_place(|| layered::<T>(self.sources.file.clone(), self.sources.flags.clone())) {
             Ok(loaded) => {
                 shared_file::keeps_ports(&loaded, &self.latest)?;
@@ -234,10 +248,13 @@ impl<T: Reloadable> Listening<T> {
         changed.warnings.extend(logging::unknown_subjects(&level));
         changed.warnings.extend(unread_files::<T>(&files));
         let before = log_filter::replace(&level).map_err(Failure::new)?;
+        // Keys that need a restart are compared with the start, so that each reload names them until the restart. The
+        // other keys are compared with the last reload.
         let mut needs_restart = differences("", &self.first, &written);
         needs_restart.retain(|key| T::needs_restart(key));
         let mut keys = BTreeSet::from_iter(differences("", &self.latest, &written));
         keys.retain(|key| !T::needs_restart(key));
+        // `edited` has the keys that name a file whose content has changed.
         keys.extend(changed.edited.drain(..));
         self.latest = written;
         tracing::info!(before, changed = ?keys, "reloaded log.level and the configuration");
@@ -259,6 +276,7 @@ impl<T: Reloadable> Listening<T> {
         failure
     }
 
+    /// Sends a change to the daemon, and waits for its outcome.
     async fn pass_to_daemon(&self, change: Change<T::Config>) -> Result<Changed, Failure> {
         let (reply, outcome) = oneshot::channel();
         let _ = self.daemon.send((change, reply)).await;

@@ -1,4 +1,8 @@
 //! `reload` and `upgrade`: the commands, and the daemon's side of them.
+//!
+//! A reload makes a running daemon apply its changed configuration. An upgrade makes a running router start its binary
+//! again, and hand its connections to the new process. This file is the command, which reaches the daemon through
+//! `socket`. The daemon's side is in `listening`.
 
 pub(super) mod listening;
 mod shared_file;

@@ -1,5 +1,8 @@
 //! Refuses a reload or an upgrade that would close forwarded ports because of a mistake around an included file. A
 //! whole fleet may share that file.
+//!
+//! A router's own configuration file can include another file, and overrides its keys. The list `output.forward` is not
+//! merged: the list in the own file hides the list in the included file.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -8,9 +11,11 @@ use crate::shell::config_layers::{Layers, MergedConfig, RawConfig, load};
 use crate::shell::input::decoded;
 use crate::shell::output::failure::Failure;
 
-/// Refuses a blank included file, as after a failed copy. Also refuses a list of forwarders in the router's own file
-/// that hides a running forwarder of the included file.
+/// Refuses an included file without any bytes, as after a failed copy, and a file of white space if a port would close.
+/// Also refuses a list of forwarders in the router's own file that hides a running forwarder of the included file.
+/// `loaded` is the new configuration, and `running` is the configuration in use, as it was written.
 pub(super) fn keeps_ports<T: RawConfig + Serialize>(loaded: &MergedConfig<T>, running: &Value) -> Result<(), Failure> {
+    // A configuration without an included file has fewer than two files.
     let [included, own] = loaded.origins.files() else {
         return Ok(());
     };

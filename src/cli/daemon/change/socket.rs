@@ -28,19 +28,23 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(180);
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 
+/// The daemon's response to a request, which is sent as one line of JSON.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Reply {
+    /// Why the request has failed; `None` if it has succeeded.
     pub(super) error: Option<String>,
     /// The process that runs now, and its version.
     pub(super) pid: u32,
     pub(super) version: String,
+    /// The changed configuration keys that only a restart applies.
     pub(super) needs_restart: Vec<String>,
     pub(super) warnings: Vec<String>,
+    /// What to do about `error`; it may be empty.
     pub(super) hint: String,
     /// The configuration files that a reload has read.
     pub(super) files: Vec<String>,
-    /// The keys that a reload has changed; `None` from release 0.7.
+    /// The keys that a reload has changed; `None` in other replies, and from a daemon of release 0.7.
     pub(super) changed: Option<Vec<String>>,
 }
 
@@ -111,7 +115,8 @@ async fn read_line_within(stream: &mut UnixStream, within: Duration) -> io::Resu
     Ok(line.trim().to_owned())
 }
 
-/// Returns the next request of root or of this process's user.
+/// Returns the next request of root or of this process's user. Other users get a refusal, because an abstract socket
+/// has no file permissions.
 pub(super) async fn accept(listener: &UnixListener) -> io::Result<(String, UnixStream)> {
     loop {
         let (mut stream, _) = listener.accept().await?;

@@ -1,8 +1,9 @@
-//! Decides whether this process may hand its work to a successor. Most supervisors would take its exit for the end of
-//! the service.
+//! Decides whether this process may hand its work to a successor, the new process that `router upgrade` starts. This
+//! process exits afterwards, and most supervisors would take that for the end of the service.
 //!
-//! Container runtimes and systemd give a service a session of its own. So the ancestors in this process's session are
-//! the entry scripts that end with it.
+//! A session in this file is a Unix process session. Container runtimes and systemd give a service a session of its
+//! own. So the ancestors in this process's session are the entry scripts that end with it. A plain unit is a systemd
+//! service without `NOTIFY_SOCKET`, which cannot tell systemd about a new main process.
 
 use std::fs::read_to_string;
 use std::time::Duration;
@@ -63,7 +64,7 @@ struct Surroundings {
     callers: Vec<Process>,
     /// This process belongs to a systemd service, and cannot name a new main process.
     is_in_plain_unit: bool,
-    /// The main process of that service.
+    /// The id of the main process of that service; `None` without such a service, or if `systemctl` did not name it.
     main: Option<u32>,
 }
 
@@ -82,12 +83,14 @@ impl Surroundings {
         self.supervisor_of(&self.lineage)
     }
 
+    /// As `supervisor`, for the first process of `lineage`.
     fn supervisor_of<'a>(&self, lineage: &'a [Process]) -> Option<&'a str> {
         let own = lineage.first()?;
         let in_session = lineage
             .iter()
             .take_while(|process| process.session == own.session)
             .count();
+        // `session_root` is the oldest process of the lineage in this session, and `starter` is its parent.
         let session_root = &lineage[in_session - 1];
         let starter = lineage.get(in_session);
         if let Some(parent) = lineage.get(1).filter(|parent| parent.is_supervisor()) {
@@ -131,6 +134,7 @@ impl Surroundings {
 /// A systemd service that this process belongs to, and cannot notify.
 struct PlainUnit {
     name: String,
+    /// Whether a user's systemd runs the unit, and not that of the system.
     is_of_user: bool,
 }
 
@@ -150,7 +154,8 @@ impl PlainUnit {
         })
     }
 
-    /// The process of a forking unit looks like one under `nohup`. Only systemd can tell them apart.
+    /// Asks systemd for the id of the unit's main process. The process of a forking unit looks like a process under
+    /// `nohup`, and only systemd can tell them apart.
     async fn main_process(&self) -> Option<u32> {
         let manager = if self.is_of_user { "--user" } else { "--system" };
         let mut command = Command::new("systemctl");
@@ -176,6 +181,7 @@ pub(super) async fn consent(exits_with_parent: bool, caller: Option<i32>) -> Res
     if std::process::id() == 1 {
         return Err(objection("it is process 1, so its container"));
     }
+    // supervisord sets this variable for its children.
     if exits_with_parent || std::env::var_os("SUPERVISOR_ENABLED").is_some() {
         return Err(objection("its supervisor"));
     }

@@ -19,7 +19,9 @@ pub(crate) struct Answer {
     pub(crate) cluster: Option<ClusterId>,
 }
 
-/// Fails if a controller of `cluster` may still run, in any epoch. Controllers of other clusters cause a warning.
+/// Fails if a controller of `cluster`, the snapshot's cluster, may still run. That includes a controller in another
+/// epoch, which a recovery or a restore begins. With `despite_answers`, it warns instead. Controllers of other clusters
+/// cause a warning.
 pub(crate) fn judge(
     answers: &[Answer],
     cluster: ClusterId,

@@ -26,6 +26,7 @@ pub(super) fn lost_changes(state: &ClusterState) -> String {
 /// The services whose health check, if they had one, was only in the controllers' files or flags.
 pub(crate) fn without_stored_check(state: &ClusterState) -> BTreeSet<ServiceName> {
     let services = state.services();
+    // The set begins with the services that members list. The stored definitions then remove or add names.
     let mut names = BTreeSet::from_iter(services.providers().into_keys());
     for (name, definition) in &state.definitions.services {
         if definition.check.is_some() || services.retired().contains(name) {

@@ -1,5 +1,8 @@
 //! `cluster restore`: writes the invitation with which one host restores a snapshot, and points the operator's settings
 //! to that host. `daemon/controller/restoring` does the restore itself.
+//!
+//! An invitation is the secret file with which a controller starts. The settings are the operator's `client.toml`,
+//! which says how commands reach the cluster.
 
 pub(crate) mod answers;
 pub(crate) mod losses;
@@ -55,6 +58,7 @@ pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<
             .hint("choose an unused id yourself, and restore as `pilothouse help by-hand` describes")
     })?;
     let authority = AuthorityDir(&asked.dir);
+    // An unusable CA or `--out` fails here, before any question. `PrivateFile::create` makes only a temporary file.
     authority.issuer(RoleKind::Controller)?;
     let out = invitation_path(asked)?;
     let new_file = PrivateFile::create(out.clone())
@@ -72,6 +76,8 @@ pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<
     warn_and_confirm(asked, &state, console)?;
 
     let mut file = invitation(&authority, &id.to_string(), &asked.host, INVITATION_LIFETIME)?;
+    // Controllers that joined after the snapshot may be in the settings. The restoring host gets their addresses, so
+    // that it can find out whether they still run.
     let later_peers = settings.endpoints.iter().filter_map(peer_beside);
     file.restore = Some(Restore {
         snapshot_sha256: snapshot.sha256().to_vec(),
@@ -110,6 +116,7 @@ fn invitation_path(asked: &ClusterRestore) -> Result<PathBuf, Failure> {
     Ok(path)
 }
 
+/// Renames the file at this path, if there is one, so that the new invitation does not replace it.
 fn keep_former(invitation: &Path, console: Console) -> std::io::Result<()> {
     if invitation.exists() {
         let former = set_aside::unused_name(invitation, FORMER);
@@ -132,6 +139,7 @@ async fn ask_all(state: &ClusterState, settings: &Settings, new_peer: &Endpoint)
     join_all(questions).await.into_iter().flatten().collect()
 }
 
+/// Asks one controller for its cluster. It is `None` if no controller responds there, or if it has no cluster.
 async fn ask(endpoint: &Endpoint, security: &Security) -> Option<Answer> {
     let inspecting = async {
         let mut client = AdminClient::connect(std::slice::from_ref(endpoint), None, security.clone()).await?;
@@ -151,7 +159,8 @@ async fn ask(endpoint: &Endpoint, security: &Security) -> Option<Answer> {
     }
 }
 
-/// The peer address of an invited controller, whose ports lie in a row.
+/// The peer address that belongs to an admin address, if the controller's ports lie in a row, as those of an invited
+/// controller do.
 fn peer_beside(admin: &Endpoint) -> Option<String> {
     let authority = admin.authority();
     let (host, _) = authority.rsplit_once(':')?;
@@ -179,6 +188,9 @@ fn warn_and_confirm(asked: &ClusterRestore, state: &ClusterState, console: Conso
     confirm(console)
 }
 
+/// Whether a router in the snapshot trusts newer CA certificates than the operator's CA directory has. The CA numbers
+/// each set of trusted certificates (anchors) in a signed statement, and `upkeep` has the number of the router's
+/// statement.
 fn routers_have_newer_anchors(state: &ClusterState, authority: &AuthorityDir<'_>) -> bool {
     let own = authority.statement().map_or(0, |statement| statement.number());
     let mut routers = state.routers.iter();

@@ -1,4 +1,7 @@
 //! The operator's settings during a restore: where they have led so far, and how they are pointed to the restoring host.
+//!
+//! The settings are the operator's `client.toml`, with the controllers' admin addresses and the operator's certificate.
+//! They are bound to a cluster by a file beside them, which holds the id of that cluster.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -53,6 +56,8 @@ impl Settings {
             let directory = settings.path.with_file_name("tls");
             if directory.symlink_metadata().is_err() {
                 settings.new_tls = Some(directory.clone());
+                // A backup of the CA misses the operators that were added later, so its record of them is marked as
+                // incomplete.
                 authority.mark_operators_unknown();
                 authority.add_operator(&asked.admin, &directory, None)?;
             }
@@ -73,6 +78,8 @@ impl Settings {
         Ok(settings)
     }
 
+    /// Adds the endpoints of the file and of its former versions to `self.endpoints`. Returns the TLS settings of the
+    /// file.
     fn read_endpoints(&mut self) -> Result<Option<TlsConfig>, Failure> {
         let (endpoints, tls) = reach::operator_settings(&self.path)?;
         self.endpoints.extend(endpoints);
@@ -127,6 +134,7 @@ impl Settings {
             operator_home::write_settings(&self.path, [endpoint.to_owned()].into_iter(), &tls)?;
             console.note(&format!("wrote {shown}, which leads to {endpoint}"));
         }
+        // The settings now use the new certificate, so `drop` must keep it.
         self.new_tls = None;
         if self.other_cluster(cluster).is_some() {
             let file = operator_home::cluster_file(&self.path);
