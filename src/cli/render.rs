@@ -1,4 +1,5 @@
-//! The released paths of the functions that format results. Each lives beside its command.
+//! Re-exports the functions that format results, so that the public paths of earlier releases stay valid. Each module
+//! is defined beside its command, or in `shell`.
 
 pub use crate::cluster::upgrade::render as upgrade;
 pub use crate::cluster::{render as cluster, render_daemon as daemon};

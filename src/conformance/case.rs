@@ -1,4 +1,9 @@
 //! The cases with their names and expectations, and which routers they apply to.
+//!
+//! A *case* is one way in which fake controllers misbehave towards the router under test. A *member* is a controller in
+//! the list that the router holds, and an *outsider* is one that is not in it. The router's *seed* is the address in
+//! its configuration. A list *retires* a controller or a service by naming it as removed. A *verdict* is the
+//! controllers' decision on a server's health.
 
 use std::str::FromStr;
 
@@ -9,8 +14,11 @@ use pilothouse_domain::endpoint::Scheme;
 /// The protocol that a router speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
+    /// Protocol 2, whose lists name controllers and services.
     Structured,
+    /// Protocol 1 in a `Session` call. Its lists have plain addresses.
     Flat,
+    /// Protocol 1 through the `Watch` call, in which the router only receives lists.
     Watch,
 }
 

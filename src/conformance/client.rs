@@ -78,8 +78,10 @@ impl FakeRouter {
         Ok(None)
     }
 
-    /// Closes the router's side of the stream. Later messages of the controller can still be read.
+    /// Closes the router's side of the stream, once every clone of its `Outgoing` is dropped too. Later messages of the
+    /// controller can still be read.
     pub fn close(&mut self) {
+        // This drops the stream's sender. Its substitute has no receiver, so later sends return false.
         self.outgoing = Outgoing(mpsc::channel(1).0);
     }
 }
@@ -103,6 +105,7 @@ pub fn acknowledgement(update: &ListUpdate) -> Ack {
         nonce: update.nonce,
         version: list.and_then(|list| list.version),
         digest: update.digest.clone(),
+        // The rank says who has signed the list, and 0 leaves that unstated.
         rank: 0,
     }
 }

@@ -119,8 +119,8 @@ pub struct Targets {
     pub yes: bool,
 }
 
-/// Parses a selector. A plain `KEY=VALUE` becomes that pair. Any other selector has an empty key, and its whole text as
-/// the value.
+/// Parses a selector of labels. A plain `KEY=VALUE` becomes that pair. Any other selector becomes a pair of an empty
+/// key and its whole text, which `Selector::of` parses again.
 pub(super) fn label(text: &str) -> Result<(String, String), &'static str> {
     let selector = Selector::parse(text).ok_or("write it as in site=north,rack!=a7 or 'tier in (1,2),!spare'")?;
     Ok(selector.plain().unwrap_or_else(|| (String::new(), text.to_owned())))

@@ -14,22 +14,23 @@ use pilothouse_rpc::fleet::RouterState;
 /// programs build it from its fields. No real selector has `=` in its key.
 pub(super) const ID_PREFIX: &str = "id=";
 
-/// Conditions that a router must all meet.
+/// Conditions that a router must all meet. A field that is `None` or empty sets no condition.
 #[derive(Debug)]
 pub struct Filter {
-    /// Selectors of labels.
+    /// Each pair is a label's key and value, or an empty key and the text of a longer selector, or the key `id=` and a
+    /// prefix of the routers' ids.
     pub selector: Vec<(String, String)>,
-    /// The state of the router.
+    /// The state of the router: `current`, `behind`, `refusing`, `disconnected` or `banned`.
     pub state: Option<String>,
-    /// The version of its list.
+    /// The version of the list that it holds, as `EPOCH.INDEX`.
     pub held: Option<String>,
-    /// The origin of its list.
+    /// The origin of its list: `newest`, unless it had to fall back, as to its `previous` list or to its `seeds`.
     pub source: Option<String>,
-    /// The version that it runs.
+    /// The version of the software that it runs.
     pub software: Option<String>,
     /// A controller with which it has a session.
     pub controller: Option<ControllerId>,
-    /// For how long it has been disconnected.
+    /// The least time for which it is known to have been disconnected.
     pub silent_for: Option<Duration>,
 }
 

@@ -1,4 +1,8 @@
 //! `routers …`: shows, deletes and bans routers.
+//!
+//! To *forget* a router is to delete its registration; a router that still runs registers again. To *ban* it also makes
+//! the controllers refuse it. A *trust reset* asks a router to accept the cluster's list although it holds a newer one,
+//! as after a recovery. *Convergence* is how far the committed list has spread among the routers.
 
 pub(crate) mod arguments;
 mod filter;
@@ -69,6 +73,7 @@ pub(crate) async fn dispatch(
             reach,
         } => match &targets.id {
             Some(id) => ban(id, &reach, console).await,
+            // Without an id, a filter selects the routers. `true` bans them as well as deleting them.
             None => selection::forget(targets, true, if_done, &reach, console).await,
         },
         RoutersCommand::Unban { id, reach } => unban(&id, if_done, &reach, console).await,
@@ -83,6 +88,7 @@ pub(crate) async fn dispatch(
     }
 }
 
+/// Prints how far the list has spread. With `wait`, it first waits until that percentage of the routers has applied it.
 async fn convergence(wait: Option<f64>, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let summary = match wait {
         Some(percent) => selection::converge(percent, reach, console).await?,
@@ -91,6 +97,7 @@ async fn convergence(wait: Option<f64>, reach: &Reach, console: Console) -> Resu
     selection::print_counts(&summary, self::render_fleet::convergence, reach, console)
 }
 
+/// Prints what the controllers know of one router. With `live`, it also asks the router itself.
 async fn show_one(id: &RouterId, live: bool, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let only = ListRoutersRequest {
         only: id.to_string(),
@@ -141,7 +148,7 @@ async fn ids_with_labels(selector: &[(String, String)], reach: &Reach) -> Result
     Ok(routers.into_iter().map(|router| router.id).collect())
 }
 
-/// Asks routers to accept the cluster's list, and waits until they hold it or refuse it.
+/// Asks routers to accept the cluster's list, and waits up to `FOLLOWS_WITHIN` until they use it. Fails if some do not.
 async fn trust_reset(
     ids: Vec<RouterId>,
     selector: &[(String, String)],
@@ -168,6 +175,8 @@ async fn trust_reset(
                 .into_iter()
                 .filter(|router| ids.contains(&router.id))
                 .collect::<Vec<_>>();
+            // A router is `current` once it holds and uses the cluster's list. Only a router that was offered the list
+            // is worth waiting for.
             let decided = |router: &RouterStatus| router.current || !answer.offered.contains(&router.id);
             if asked.iter().all(decided) || Instant::now() > until {
                 return Ok((ids, asked, answer));
@@ -175,6 +184,7 @@ async fn trust_reset(
         }
     };
     let (ids, asked, answer) = within(reach.deadline_or(CHANGE_MAX), asking).await?;
+    // An id that the cluster does not know is missing from `asked`, and counts as behind too.
     let behind = asked.iter().filter(|router| !router.current).count() + ids.len() - asked.len();
     console.data(&match reach.output.output {
         Output::Json => {
@@ -236,6 +246,7 @@ async fn forget(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console)
         only: id.to_string(),
         ..Default::default()
     };
+    // This response serves only the warning that the router is still connected, so an error of the call is ignored.
     let before = request(reach, async |mut client| {
         Ok(client.list_routers(only).await.unwrap_or_default())
     })

@@ -1,4 +1,9 @@
 //! Output of `routers list` and `routers show`. The JSON field names are stable.
+//!
+//! A router *holds* a list once it has accepted it, and has *applied* it once all its outputs use it. It is *current*
+//! if it holds and has applied the list of the controller that responded. Its *rank* says who has signed (endorsed) its
+//! list, and its *conditions* are its lasting problems. `known` turns 0 and an empty text, which mean "unknown" or
+//! "none" in `RouterStatus`, into `None`.
 
 use serde::Serialize;
 use time::OffsetDateTime;
@@ -44,6 +49,7 @@ pub fn router_json(router: &RouterStatus) -> impl Serialize {
         version: known(&router.software_version),
         protocol: known(&router.protocol),
         held: known(&router.held),
+        // An absent `applied` means that the router has applied the list that it holds.
         applied: known(router.applied.as_ref().unwrap_or(&router.held)),
         current: router.current,
         rank: known(&router.rank),
@@ -94,6 +100,8 @@ const fn registered(router: &RouterStatus) -> &'static str {
     }
 }
 
+/// The time since a router's last message. A connected router has `last_heard_ms`, and a disconnected one has
+/// `silent_ms`. With `silence_is_capped`, the last contact may have been earlier than `silent_ms` says.
 fn last_heard(router: &RouterStatus) -> String {
     match router.silent_ms {
         Some(0) if router.silence_is_capped => "unknown".into(),
@@ -102,6 +110,7 @@ fn last_heard(router: &RouterStatus) -> String {
     }
 }
 
+/// The version of the router's list, with a remark if the router is not current.
 fn held(router: &RouterStatus) -> String {
     match (router.held.as_str(), router.current) {
         ("", _) => "-".into(),
@@ -114,7 +123,7 @@ fn held(router: &RouterStatus) -> String {
     }
 }
 
-/// Formats an endorsement, as in `majority, signed by 1, 2`.
+/// Formats who has signed a list, as in `majority, signed by 1, 2`. `rank` is `unsigned`, `single` or `majority`.
 #[must_use]
 pub fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
     if signers.is_empty() {
@@ -124,6 +133,7 @@ pub fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
     }
 }
 
+/// The table of `routers list`. A narrow terminal gets fewer columns.
 #[must_use]
 pub fn list(routers: &[RouterStatus], style: Style) -> String {
     let table = table(routers);
@@ -199,6 +209,8 @@ fn table(routers: &[RouterStatus]) -> Table {
 /// Whether a router can connect with its certificate, and what to do if not.
 fn certificate(known: &RouterCertificate) -> String {
     const ENROLL: &str = "give it a token: `pilothouse router enroll --again`";
+    // A router may renew an expired certificate during a grace period. `last` is the end of the time in which it can
+    // return, including that period.
     let [end, last] = [known.not_after_s, known.returns_until_s]
         .map(|at_s| OffsetDateTime::from_unix_timestamp(at_s.cast_signed()).map_or_else(|_| at_s.to_string(), instant));
     match known.state.parse() {

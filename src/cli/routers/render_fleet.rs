@@ -26,11 +26,13 @@ pub(crate) fn some_routers(group: &RouterGroup) -> String {
     format!("{} ({ids}{more})", counted(group.count, "router"))
 }
 
+/// The output of `routers convergence`: the counts by state, list, refusal and condition (a router's lasting problem).
 #[must_use]
 pub fn convergence(summary: &RouterSummary, style: Style) -> String {
     groups(summary, &[], style)
 }
 
+/// The output of `routers list --summary`: that of `convergence`, with further counts.
 #[must_use]
 pub fn summary(summary: &RouterSummary, style: Style) -> String {
     let RouterSummary {
@@ -63,6 +65,7 @@ fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: St
     for (by, groups) in always.iter().chain(more) {
         let tone = if *by == "refusal" { Tone::Bad } else { Tone::Plain };
         for group in *groups {
+            // Only the groups of `by_controller` have a controller. Their name is the version of the routers' list.
             let name = match known(&group.controller) {
                 Some(id) => format!("{id}, list {}", group.name),
                 None => group.name.clone(),
@@ -76,6 +79,9 @@ fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: St
     format!("{}\n\n{}", spread(summary), table.render(style))
 }
 
+/// A router's own report, for `routers show --live`. Its candidates are the addresses at which it may find a
+/// controller. Its resolutions say where the names of servers lead that are down, or that accept connections but send
+/// nothing.
 #[must_use]
 pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
     let mut table = Table::new(&["CANDIDATE", "CONTROLLER", "KNOWN FROM", "SESSION", "LAST FAILURE"]);

@@ -1,4 +1,11 @@
 //! Commands for many routers at once: filters, counts, convergence, and bulk changes.
+//!
+//! A *selector* is a condition on a router's labels, as in `site=north,rack!=a7`. A router's *silence* is the time for
+//! which no controller has heard from it. To *forget* a router is to delete its registration.
+//!
+//! A response can be imperfect in two ways. Its view is not `current` unless it comes from a leader that a majority has
+//! confirmed. Its `unreachable` lists the controllers that did not report their sessions, so their routers may look
+//! disconnected.
 
 use tokio::time::Instant;
 
@@ -28,6 +35,7 @@ use pilothouse_proto::admin::{
 };
 use pilothouse_rpc::fleet::{EXAMPLES, RouterState, matches, summarize};
 
+/// The note that forgetting a router ends its grace period, in which it may still renew an expired certificate.
 pub(crate) const ENDS_GRACE: &str =
     "note: a forgotten router cannot renew a certificate that has expired, and another host can enroll under its id";
 /// Routers in one request of a bulk change.
@@ -42,6 +50,8 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
+    /// `flags` has the form of `Filter::selector`, so it may include a prefix of ids. The selectors that are a plain
+    /// `KEY=VALUE` become the labels of `filter`.
     pub(crate) fn of_labels(flags: &[(String, String)], filter: RouterFilter) -> Self {
         let prefix = flags.iter().find(|(key, _)| key == ID_PREFIX);
         let prefix = prefix.map(|(_, prefix)| prefix.clone()).unwrap_or_default();
@@ -59,10 +69,12 @@ impl Selection {
         }
     }
 
+    /// Whether `filter` expresses all conditions, so that the controllers can also limit and count the result.
     fn is_left_to_controllers(&self) -> bool {
         self.filter.labels.len() == self.selectors.len() && self.prefix.is_empty()
     }
 
+    /// Finds the matching routers whose ids follow `after`. An empty `after` begins with the first router.
     pub(crate) async fn find(
         &self,
         reach: &Reach,
@@ -77,7 +89,7 @@ impl Selection {
         )
         .await?;
         // The conditions are checked again, because an older controller ignores those that it does not know. Only the
-        // silence cannot be checked, because its response lacks it.
+        // silence cannot be checked, because such a controller does not report it. `u64::MAX` passes that condition.
         found.routers.retain(|router| {
             matches(&self.filter, router, u64::MAX)
                 && self.selectors.iter().all(|selector| selector.matches(&router.labels))
@@ -152,13 +164,15 @@ pub(crate) fn selection(filter: Filter) -> Result<Selection, Failure> {
         ..RouterFilter::default()
     };
     let selection = Selection::of_labels(&selector, filter);
+    // The labels of the filter are a map, so a repeated key has made it shorter.
     if selection.filter.labels.len() < selection.selectors.iter().filter_map(Selector::plain).count() {
         return Err(Failure::usage("a label is given twice").hint("a router must have all given labels"));
     }
     Ok(selection)
 }
 
-/// Fetches pages until `limit` routers are found, or all.
+/// Fetches pages until `limit` routers are found, or all. It begins after the id `after`, or with the first router if
+/// that is empty.
 pub(crate) async fn find(
     reach: &Reach,
     filter: &RouterFilter,
@@ -324,7 +338,8 @@ pub(super) fn warn_of_connected(selected: &[RouterStatus], console: Console) {
     ));
 }
 
-/// Deletes or bans exactly the routers that the operator has confirmed, even if others match by then.
+/// Deletes the routers that match a filter, and with `ban` also bans them. It changes exactly the routers that the
+/// operator has confirmed, even if others match by then.
 pub(crate) async fn forget(
     targets: Targets,
     ban: bool,
@@ -335,7 +350,8 @@ pub(crate) async fn forget(
     let is_any_silence = targets.filter.silent_for.is_some_and(|time| time.is_zero());
     let selection = selection(targets.filter)?;
     let filter = &selection.filter;
-    // In an outage, `--silent-for 0s` alone would select the whole fleet.
+    // In an outage, `--silent-for 0s` alone would select the whole fleet, so it counts as no condition. `selection` has
+    // turned it into a `silent_ms` of 1.
     let unconditional = RouterFilter {
         silent_ms: is_any_silence.into(),
         ..RouterFilter::default()

@@ -11,13 +11,15 @@ use pilothouse_ops::config::{InvalidConfig, Problem};
 /// The raw configuration of a daemon, which can be validated.
 pub(crate) trait Daemon: RawConfig {
     type Config;
+    /// `controller` or `router`.
     const ROLE: &str;
 
     fn resolve(self) -> Result<Self::Config, InvalidConfig>;
 }
 
-/// Loads all layers: defaults, file, environment and flags. If a router's home was moved, the paths in that home
-/// replace configured ones that lead nowhere.
+/// Loads all layers: defaults, file, environment and flags. A daemon's *home* is the directory with its configuration,
+/// certificates and data. If a router's home was moved, the paths in that home replace configured ones that lead
+/// nowhere.
 pub(crate) fn layered<T: RawConfig>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<MergedConfig<T>, Failure> {
     let mut layers = Layers {
         file,
@@ -32,7 +34,8 @@ pub(crate) fn layered<T: RawConfig>(file: Option<PathBuf>, flags: Vec<FlagValue>
     Ok(load(&layers)?)
 }
 
-/// How the daemon's home differs from its configuration. The errors of an invalid configuration are left to [`layered`].
+/// How the daemon's home differs from the paths in its configuration. It is `None` if they agree, and also if the
+/// configuration cannot be loaded; [`layered`] reports that error.
 pub(crate) fn moved_home<T: RawConfig>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Option<MovedHome> {
     let layers = Layers {
         file: file.filter(|file| file.is_file()),

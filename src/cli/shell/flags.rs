@@ -26,7 +26,7 @@ pub struct OutputFlag {
     pub output: Output,
     /// Whether a table has all its columns.
     pub wide: bool,
-    /// Only `check` offers this format.
+    /// Whether `-o junit` was given, which only `check` offers. `output` is then `Table`.
     pub junit: bool,
 }
 

@@ -1,5 +1,7 @@
 //! Finds the default directories: that of an operator, and the homes of a controller and a router. A home holds the
 //! configuration, the certificates and the data of a daemon that has set itself up.
+//!
+//! A parameter `role` is `CONTROLLER` or `ROUTER`.
 
 use std::env::var_os;
 use std::path::{Path, PathBuf};
@@ -33,10 +35,12 @@ fn absolute_path_in(variable: &str) -> Option<PathBuf> {
     var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
+/// The operator's directory, usually `~/.config/pilothouse`.
 pub(crate) fn operator() -> PathBuf {
     xdg_directory("XDG_CONFIG_HOME", ".config")
 }
 
+/// The default directory of the cluster's CA.
 pub(crate) fn authority() -> PathBuf {
     operator().join("ca")
 }
@@ -134,7 +138,8 @@ pub(crate) fn config_in(home: &Path, role: &str) -> PathBuf {
     home.join(role).with_extension("toml")
 }
 
-/// The configuration that a daemon of this host has written, unless variables describe another daemon.
+/// The configuration in the home of this host's daemon. That is the default home, or else the `--home` of a container's
+/// process 1. It is `None` if there is no such file, or if `PILOTHOUSE_DATA_DIR` is set.
 pub(crate) fn written_config(role: &str) -> Option<PathBuf> {
     existing(config_in(&of(role), role)).or_else(|| existing(config_in(&first_process::path_of(role, "--home")?, role)))
 }

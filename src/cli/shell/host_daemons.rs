@@ -16,7 +16,7 @@ pub(crate) const SYSTEM_SETTINGS: &str = "/etc/pilothouse";
 
 const SUDO: &str = "repeat the command with `sudo`";
 
-/// What to print instead of the advice for a host without daemons.
+/// A message and a hint that replace those of a failure, which are written for a host without daemons.
 pub(crate) struct Advice {
     pub(crate) problem: String,
     pub(crate) hint: String,
@@ -61,7 +61,8 @@ pub(crate) fn without_settings(roles: &[&str]) -> Option<Advice> {
 }
 
 /// The advice for `controller run` or `router run` without settings. That command must not be repeated with `sudo`,
-/// because the service's files would then belong to root.
+/// because the service's files would then belong to root. `flag` is the flag that sets up a new daemon, such as
+/// `--invitation FILE`.
 pub(crate) fn instead_of_run(role: &str, flag: &str) -> Option<Advice> {
     (!geteuid().is_root() && system_has(role)).then(|| Advice {
         problem: format!("this user has no {role}, but the system has one"),

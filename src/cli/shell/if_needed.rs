@@ -14,7 +14,9 @@ pub(crate) const IF_NEEDED: &str = "if_needed";
 /// What a command does if its goal already holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IfDone {
+    /// It fails. This is the default.
     Refuse,
+    /// It prints `unchanged` and exits with 0, because `--if-needed` was given.
     Succeed,
 }
 

@@ -1,5 +1,12 @@
 //! Notices that a daemon's home was copied or moved. Its configuration has absolute paths, which then still lead to the
 //! old place. Relative paths would be no remedy, because they are first looked up in the working directory.
+//!
+//! A *home* is the directory with a daemon's configuration file, its `data` and its `tls`. A *conflict* is one of those
+//! directories, or a router's socket, for which the configuration names another path. If that path has no files, a
+//! router uses those in its home, and a controller refuses to start. If it has files, the daemon uses them and warns.
+//!
+//! The same comparison notices that an operator has given a router a new `data_dir`. The router then copies its saved
+//! state there when it starts.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -46,7 +53,8 @@ struct Edit {
     value: String,
 }
 
-/// What became of a router's saved state at its start. The log does not exist yet at that time.
+/// The result of copying a router's saved state to a new `data_dir`. The copy is made before the log is set up, so the
+/// caller logs this result later.
 pub(crate) enum StateCopy {
     NotNeeded,
     Made,
@@ -70,7 +78,8 @@ impl StateCopy {
 }
 
 impl MovedHome {
-    /// Compares the settings of a configuration file with the directories beside that file.
+    /// Compares the settings of a configuration file with the directories beside that file. Returns `None` if they
+    /// agree, if the file is not named `controller.toml` or `router.toml`, or if the directories are another daemon's.
     pub(super) fn find(file: &Path, settings: &[Setting]) -> Option<Self> {
         let file = std::path::absolute(file).ok()?;
         let home = file.parent()?;
@@ -241,6 +250,7 @@ fn data_conflict(role: &str, home: &Path, settings: &[Setting]) -> Option<Confli
         _ => list_store::has_list,
     };
     let mut conflict = Conflict::between(home.join("data"), setting(settings, "data_dir")?, has_files)?;
+    // The router has copied its state to the configured directory, so the one in its home is unused on purpose.
     if conflict.named_has_files && list_store::is_copy_of(&conflict.named, &conflict.own) {
         return None;
     }

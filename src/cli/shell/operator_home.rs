@@ -1,4 +1,8 @@
 //! Writes an operator's settings (`client.toml`), and binds them to the id of the cluster that they lead to.
+//!
+//! The settings hold the controllers' admin endpoints and the path of the operator's certificate. They are *bound* once
+//! the file `cluster-id` beside them holds an id. Commands that use their endpoints then skip the controllers of other
+//! clusters.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -101,9 +105,12 @@ pub(crate) async fn bind(mut client: AdminClient, settings: &Path) -> AdminClien
     let is_written_by_init = ["ca", "tls"].iter().all(|name| settings.with_file_name(name).is_dir());
     match saved.as_deref().map(|text| text.trim().parse()) {
         Ok(Ok(id)) => return client.in_cluster(id),
+        // Without a readable `cluster-id`, the settings count as written by hand, unless they have the directories of
+        // `cluster init` beside them.
         Err(_) if !is_written_by_init => return client,
         _ => {}
     }
+    // The id is saved for later commands, and only if it comes from a leader that a majority has confirmed.
     if let Ok(Ok(status)) = tokio::time::timeout(LEARNED_WITHIN, client.status()).await
         && let Some(id) = ClusterId::from_slice(&status.cluster_id).filter(|_| View::of(&status).current)
     {

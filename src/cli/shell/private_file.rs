@@ -7,13 +7,16 @@ use tempfile::NamedTempFile;
 
 use super::output::failure::Failure;
 
-/// A file that appears only when it is complete, so that a waiting router never reads half a token.
+/// A file that only its owner can read. It appears only when it is complete, so that a waiting router never reads half
+/// a token.
 pub(crate) struct PrivateFile {
     path: PathBuf,
     new: NamedTempFile,
 }
 
 impl PrivateFile {
+    /// Creates a temporary file beside `path`, and leaves `path` as it is. So a command learns that it cannot write
+    /// there before it creates the secret.
     pub(crate) fn create(path: PathBuf) -> Result<Self, Failure> {
         let hint = "no token was created; give --out a file in a folder that you can write to";
         let names_folder = path.as_os_str().as_encoded_bytes().ends_with(b"/");
@@ -29,6 +32,7 @@ impl PrivateFile {
         Err(Failure::new(format!("cannot write {}: {reason}", path.display())).hint(hint))
     }
 
+    /// Writes the text, and moves the file to its path. It replaces an existing file.
     pub(crate) fn write(mut self, text: &str) -> std::io::Result<()> {
         self.fill(text)?;
         self.new.persist(self.path)?;

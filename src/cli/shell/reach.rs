@@ -1,5 +1,8 @@
 //! Finds the controllers that an operator's command should ask, and connects to one of them. Their addresses come from
 //! `--endpoint` or `PILOTHOUSE_ENDPOINT`, from a file, or else the command uses the local admin socket.
+//!
+//! `Reach` holds the flags with which the operator says how to reach the cluster. Without `--config`, the file is the
+//! one that `with_usual_file` finds.
 
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -72,7 +75,8 @@ struct Destination {
     tls: Option<TlsConfig>,
 }
 
-/// Connects to the first controller that responds. The first call waits a moment for a cluster that is starting.
+/// Connects to the first controller that responds. The first call in a process waits a moment for a cluster that is
+/// starting. It also warns, once, if the operator's certificate has expired or will soon.
 pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
     static WARNED: Once = Once::new();
     static HAS_WAITED: AtomicBool = AtomicBool::new(false);
@@ -84,7 +88,9 @@ pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
     if HAS_WAITED.swap(true, Relaxed) {
         return Ok(bound(dial().await?, reach).await);
     }
-    // Controllers that `cluster init` has prepared need longer to listen, because they first unpack their files.
+    // `is_prepared` says that the addresses come from a file that `with_usual_file` has found, usually that of
+    // `cluster init`. Controllers that `cluster init` has prepared need longer to listen, because they first unpack
+    // their files.
     let is_prepared = reach.endpoints.is_empty() && with_usual_file(reach).config != reach.config;
     let began = Instant::now();
     let patience = FORMS_WITHIN.min(reach.deadline_or(ANSWER_MAX) / 2);
@@ -106,7 +112,8 @@ pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
     }
 }
 
-/// Binds a client to the cluster of the operator's settings, unless flags name other endpoints.
+/// Makes a client skip the controllers of other clusters, if its endpoints come from a `client.toml` whose cluster is
+/// known. If that cluster is not known yet, this may ask for its id, and save it beside the file.
 pub(crate) async fn bound(client: AdminClient, reach: &Reach) -> AdminClient {
     match with_usual_file(reach).config {
         Some(file) if file.ends_with(homes::CLIENT) && reach.endpoints.is_empty() => {
@@ -144,7 +151,8 @@ fn own_expiry(security: &Security) -> Option<String> {
     }
 }
 
-/// The endpoints, the socket and the credentials that the operator has named.
+/// The endpoints, the admin socket and the credentials for a command, from its flags or from the defaults. It loads the
+/// certificate files, and makes no connection.
 pub(crate) fn open(reach: &Reach) -> Result<(Vec<Endpoint>, Option<PathBuf>, Security), Failure> {
     let Destination { endpoints, socket, tls } = find_destination(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?;
     let security = match tls {
@@ -220,7 +228,8 @@ pub(crate) async fn within<T>(
     })
 }
 
-/// Without --config, the settings of `cluster init` apply, or else those of the controller on this host.
+/// Fills in a missing `--config`, unless `--insecure` is given. The default is the `client.toml` of `cluster init`. If
+/// neither that file nor the package's admin socket exists, it is the configuration of this host's controller, if any.
 fn with_usual_file(reach: &Reach) -> Reach {
     let mut config = reach.config.clone();
     if config.is_none() && !reach.insecure {
@@ -326,6 +335,7 @@ fn from_file(path: &Path) -> Result<Destination, Failure> {
                 tls: resolve_tls(file.written.tls)?,
             })
         }
+        // A key that a client configuration lacks is taken as the sign of a controller's configuration.
         Err(LoadError::UnknownKey { .. }) => from_controller(&load::<ControllerFile>(&layers)?.written, path),
         Err(other) => Err(other.into()),
     }

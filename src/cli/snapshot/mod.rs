@@ -75,7 +75,7 @@ async fn save(asked: SnapshotSave, console: Console) -> Result<ExitStatus, Failu
     Ok(ExitStatus::Done)
 }
 
-/// Downloads a snapshot, and resumes after lost connections.
+/// Downloads a snapshot, and resumes after lost connections. With `stale`, a controller without a leader may send it.
 async fn download(
     client: &mut AdminClient,
     stale: bool,
@@ -107,6 +107,10 @@ async fn download(
 }
 
 /// Writes pieces until the last one. The inner error means that the connection broke and the download can resume.
+///
+/// After each piece it updates `request`, so that sending it again resumes the download: `offset` counts the bytes
+/// received, and `copy` names the controller's copy of the snapshot. It also sets `total_bytes` to the size of the
+/// whole snapshot.
 async fn read_pieces(
     client: &mut AdminClient,
     request: &mut SaveSnapshotRequest,

@@ -20,11 +20,13 @@ fn members(state: &ClusterState) -> Vec<&pilothouse_domain::membership::Member> 
         .collect()
 }
 
-/// The stored services. Those of the controllers' files do not return with a restore.
+/// The names of the services that the cluster stores. A service that is defined in the controllers' configuration files
+/// is not among them, and does not return with a restore.
 fn services(state: &ClusterState) -> Vec<&str> {
     state.definitions.services.keys().map(|name| name.as_str()).collect()
 }
 
+/// The last entry of the Raft log that the state includes.
 fn position(state: &ClusterState) -> String {
     state.applied.map_or_else(
         || "none".to_owned(),
@@ -32,7 +34,8 @@ fn position(state: &ClusterState) -> String {
     )
 }
 
-/// The id of the cluster as text, and its epoch.
+/// The id of the cluster as text, and its epoch, which changes with each recovery. The epoch is 0 if there is no id
+/// yet.
 fn identity(state: &ClusterState) -> (String, u32) {
     state.identity.map_or_else(
         || ("none yet".to_owned(), 0),
@@ -116,7 +119,8 @@ pub fn as_json(file: &SnapshotFile, state: &ClusterState) -> Value {
     })
 }
 
-/// Formats the states of several data directories, the most advanced first.
+/// Formats the states of several data directories, the most advanced first. Each comes with the id of its controller,
+/// if the directory has one.
 #[must_use]
 pub fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, style: Style) -> String {
     found

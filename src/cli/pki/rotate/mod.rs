@@ -1,5 +1,8 @@
 //! `pki rotate`: renews certificates through the admin port, and replaces issuers.
 //!
+//! The *authority* is the cluster's CA, a directory on the operator's host. It has one *issuer* (a CA certificate with
+//! its key) for each role: controllers, routers and admins. *Anchors* are the CA certificates that a host trusts.
+//!
 //! It saves no progress: each run finds its place from the authority's anchors and from what the controllers use.
 //!
 //! | module | what it is |
@@ -45,7 +48,8 @@ struct Rotation<'a> {
     console: Console,
     /// The admin ports that the operator has named.
     endpoints: Vec<Endpoint>,
-    /// The lifetime that the CA gives to certificates. Without one, each certificate keeps its own lifetime.
+    /// The lifetime in days for new certificates: that of `--days`, or else the one that the authority remembers. With
+    /// `None`, each certificate keeps its own lifetime.
     days: Option<u32>,
     /// In a dry run, the operator's credentials with the certificate that was not saved.
     stand_in: Option<CredentialStore>,
@@ -60,6 +64,7 @@ pub(super) async fn rotate(asked: &PkiRotate, console: Console) -> Result<ExitSt
         console.data(&stolen::instructions(asked, kind).await)?;
         return Ok(ExitStatus::Done);
     }
+    // The lock on the authority's directory lasts until this function returns.
     let lock = File::open(&asked.dir)?;
     lock.try_lock().map_err(|_| {
         Failure::new(format!("another `pki rotate` is using {}", asked.dir.display())).hint("wait until it has ended")
@@ -96,6 +101,8 @@ pub(super) async fn rotate(asked: &PkiRotate, console: Console) -> Result<ExitSt
 }
 
 impl Rotation<'_> {
+    /// Renews the certificates that are due, first the operator's and then those of the members. Then it corrects the
+    /// members' anchors, and with `--issuer` replaces that issuer.
     async fn run(&mut self) -> Result<(), Failure> {
         let (endpoints, socket, security) = open(&self.asked.reach)?;
         let Some(store) = security
@@ -107,8 +114,9 @@ impl Rotation<'_> {
         self.check_clock(store).await?;
         self.remember_days()?;
         let mut own = Host::own(store)?;
-        // A failure to renew the operator's certificate is no problem if the issuer of admins is being replaced,
-        // because that renews it once the controllers trust the new issuer.
+        // With `false`, `renew` leaves a certificate that is not due, even if a replaced issuer has signed it. A
+        // failure to renew the operator's certificate is no problem if the issuer of admins is being replaced, because
+        // that renews it once the controllers trust the new issuer.
         let unrenewed = self.renew(&mut own, false).await.err();
         let mut problems = Vec::from_iter(unrenewed.filter(|_| self.asked.issuer != Some(RoleKind::Admin)));
         let security = self.security(self.stand_in.as_ref().unwrap_or(store));
@@ -118,9 +126,12 @@ impl Rotation<'_> {
             Ok(client.status().await?)
         };
         let status = within(self.asked.reach.deadline_or(ANSWER_MAX), asking).await;
+        // If the renewal above has failed too, that failure is reported as the probable cause.
         let members = status.map_err(|why| problems.pop().unwrap_or(why))?.members;
         let mut controllers = Vec::new();
         for member in &members {
+            // A member is tried at its own admin addresses, and then at the operator's endpoints that no member
+            // advertises.
             let advertised = member.admin.iter().filter_map(|at| at.parse::<Endpoint>().ok());
             let is_unclaimed = |at: &&Endpoint| members.iter().all(|member| !member.admin.contains(&at.to_string()));
             let addresses: Vec<_> = advertised
@@ -128,6 +139,7 @@ impl Rotation<'_> {
                 .collect();
             match Host::controller(member, &addresses, &security).await {
                 Ok(mut host) => {
+                    // `host.files.anchors` is the number of the authority's statement of anchors that the host has.
                     self.authority
                         .check_not_outdated(host.files.anchors, &host.files.trusted)?;
                     problems.extend(self.renew(&mut host, false).await.err());
@@ -142,6 +154,7 @@ impl Rotation<'_> {
             }
             return Err(last);
         }
+        // `renew` has set `is_ours` for each controller whose certificate this authority has signed.
         if !controllers.iter().any(|host| host.is_ours) {
             let dir = self.asked.dir.display();
             return Err(
@@ -158,6 +171,7 @@ impl Rotation<'_> {
         }
     }
 
+    /// Saves the value of `--days` in the authority's directory, for later runs.
     fn remember_days(&self) -> Result<(), Failure> {
         if let Some(days) = self.asked.days.filter(|_| !self.asked.dry_run)
             && self.authority.days().ok().flatten() != Some(days)
@@ -174,6 +188,8 @@ impl Rotation<'_> {
             .note(&format!("back up {dir} again: older copies of it {older_copies}"));
     }
 
+    /// The TLS settings for these credentials. With `--accept-risk expired-controllers`, they accept a controller whose
+    /// certificate has expired.
     fn security(&self, store: &CredentialStore) -> Security {
         if self.accepts(RotationRisk::ExpiredControllers) {
             Security::Tls(store.ignoring_the_clock(0))
@@ -186,14 +202,15 @@ impl Rotation<'_> {
         self.asked.accept_risk.contains(&risk)
     }
 
-    /// Shows a change. Returns whether to make it.
+    /// Prints a change, and records it in `changes`. Returns whether to make it, which is false in a dry run.
     fn step(&mut self, what: String) -> bool {
         self.console.note(&format!("  {what}"));
         self.changes.push(what);
         !self.asked.dry_run
     }
 
-    /// Warns of an open replacement, and fails in the last tenth of an issuer's life, so that cron reports it.
+    /// Warns if the replacement of an issuer is unfinished. Fails in the last tenth of an issuer's life, so that cron
+    /// reports it.
     fn check_issuers(&self) -> Result<(), Failure> {
         if let Some(roles) = self.authority.replacing()?.map(plural) {
             self.console.note(&format!(

@@ -19,14 +19,15 @@ use pilothouse_tls::{CredentialStore, Security};
 const RESPONDS_WITHIN: Duration = Duration::from_secs(5);
 
 impl Rotation<'_> {
-    /// Fails if controllers tell their time, and none of them agrees with this host.
+    /// Fails if controllers report their time, and none of them agrees with this host's clock.
     pub(super) async fn check_clock(&self, own: &CredentialStore) -> Result<(), Failure> {
+        // This host's clock may be wrong, so it must not decide whether a controller's certificate is valid.
         let answers = self.ask_each(&Security::Tls(own.ignoring_the_clock(0))).await;
         check_clock(answers.into_iter().flatten().map(|one| one.clock_s))
     }
 
-    /// Returns the credentials with a new certificate. At least one controller must accept it, and so must every
-    /// controller that accepts the old certificate.
+    /// Tries a new certificate for the operator's key, and returns the credentials with it. It saves nothing. At least
+    /// one controller must accept the certificate, and so must every controller that accepts the old one.
     pub(super) async fn try_own(&self, old: &CredentialStore, certificate: &str) -> Result<CredentialStore, Failure> {
         let key = read_key(&old.files().key).map_err(Failure::of)?;
         let new = old.with_identity(certificate, &key).map_err(Failure::new)?;
@@ -47,6 +48,7 @@ impl Rotation<'_> {
         )
     }
 
+    /// Calls `Inspect` at each of the operator's endpoints. The results are in the order of the endpoints.
     async fn ask_each(&self, security: &Security) -> Vec<Result<Inspection, Failure>> {
         let ask = async |at: &Endpoint| {
             let client = AdminClient::connect(std::slice::from_ref(at), None, security.clone()).await;

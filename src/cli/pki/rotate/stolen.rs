@@ -1,5 +1,6 @@
-//! What to do after the theft of an issuer's key. The thief can sign whatever this host can, so the new anchors cannot
-//! travel through the cluster.
+//! `pki rotate --stolen`: prints what to do after the theft of an issuer's key, the CA key that signs the certificates
+//! of one role. The thief can sign whatever this host can, so the new anchors (the CA certificates that hosts trust)
+//! cannot travel through the cluster. The operator copies them by hand.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,7 +23,8 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
         .unwrap_or_default();
     let dir = shell_word(&asked.dir);
     let roles = plural(kind);
-    // Files of an earlier round would bring a stolen issuer back.
+    // The name of the output directory contains the time at which the stolen issuer became valid. So it differs after
+    // each theft, and the files from an earlier theft cannot bring a stolen issuer back.
     let round = newest_s(&AuthorityDir(&asked.dir).current(kind).unwrap_or_default());
     let out = format!("new-{roles}-{round}");
     let mut hosts: Vec<_> = members

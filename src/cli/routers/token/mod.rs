@@ -1,4 +1,7 @@
 //! `token …`: creates, lists and revokes join tokens.
+//!
+//! A join token is the secret that a router exchanges for its certificate. It also holds addresses of controllers, and
+//! the fingerprints (*pins*) of the CA certificates that the router is to trust.
 
 pub(crate) mod arguments;
 mod pins;
@@ -22,7 +25,7 @@ use pilothouse_ops::events::since_1970;
 use pilothouse_proto::admin::{CreateTokenRequest, CreateTokenResponse, ListTokensRequest, RevokeTokenRequest};
 use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JoinToken};
 
-/// Most lasting seeds in a token, so that it has room for the present controllers.
+/// Most addresses from `--seed` in a token, so that it has room for those of the present controllers.
 const SEEDS_IN_TOKEN_MAX: usize = CONTROLLERS_IN_TOKEN_MAX / 2;
 
 pub(crate) async fn dispatch(command: TokenCommand, console: Console) -> Result<ExitStatus, Failure> {
@@ -121,7 +124,8 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
     Ok(ExitStatus::Done)
 }
 
-/// The token with the operator's seeds, and with the anchors that the operator trusts.
+/// The leader's token with `seeds` before its addresses, and without the pins that the operator does not trust. If no
+/// pin is left, this revokes the token and fails.
 async fn completed(
     made: &CreateTokenResponse,
     seeds: Vec<Endpoint>,

@@ -1,5 +1,6 @@
-//! Checks the pins of a token, which are the issuers that it makes a router trust. The leader proposes them, but the
-//! operator's host decides, because any member can make itself the leader.
+//! Checks the pins of a token: the SHA-256 fingerprints of the CA certificates (issuers of controllers) that the token
+//! makes a router trust. The leader proposes them, but the operator's host decides, because any member can make itself
+//! the leader. The operator's *anchors* are the CA certificates that this host trusts.
 
 use sha2::{Digest as _, Sha256};
 
@@ -9,7 +10,11 @@ use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_tls::CredentialStore;
 use pilothouse_tls::rotation::{Statement, Update};
 
-/// Drops the pins that are not among the operator's anchors. `statement` is the leader's.
+/// Drops the pins that are not among the operator's anchors, and fails if none is left. It also gives the token the
+/// operator's trust domain.
+///
+/// `statement` is the CA's signed list of anchors, as the leader has it. If a pin is unknown, and the statement is
+/// valid and newer than the operator's, this uses its anchors, and tries to save them in the operator's files.
 pub(super) fn keep_own(
     token: &mut JoinToken,
     own: &CredentialStore,

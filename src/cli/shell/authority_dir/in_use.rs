@@ -13,7 +13,9 @@ use pilothouse_tls::authority::{describe, read_certificates};
 
 const NAME_THE_CA: &str = "name the CA directory of the cluster that you mean with --dir";
 
-/// The CA for a command without `--dir`. `config` is the file of `--config` or `PILOTHOUSE_CONFIG`.
+/// The CA for a command without `--dir`: the directory `ca` beside `config`, or else the operator's default CA.
+/// `config` is the file of `--config` or `PILOTHOUSE_CONFIG`. It is an error if that file trusts another CA than the
+/// default.
 pub(crate) fn authority_for(config: Option<&Path>) -> Result<PathBuf, Failure> {
     let default = homes::authority();
     let Some(config) = config else {
@@ -42,6 +44,7 @@ pub(crate) fn authority_for(config: Option<&Path>) -> Result<PathBuf, Failure> {
 fn trusted_by(config: &Path) -> Result<Option<String>, Failure> {
     let tls = match reach::tls_of(config) {
         Ok(tls) => tls,
+        // The file is neither an operator's nor a controller's, so it may be a router's.
         Err(failure) => match configured::<RouterFile>(Some(config.to_owned()), Vec::new()) {
             Ok(router) => Some(router.tls),
             // A mistyped name must not lead to the CA of another cluster.

@@ -1,4 +1,8 @@
 //! The directory of a certificate authority, and the directories of certificates that it issues.
+//!
+//! The *authority* has one *issuer* for each role (controllers, routers and admins): a CA certificate and its key,
+//! which sign the certificates of that role. The *anchors* of a role are the CA certificates that hosts trust for it.
+//! They are in the role's *bundle*, `ca-ROLES.pem`, which has both the old and the new issuer during a replacement.
 
 pub(crate) mod in_use;
 mod records;
@@ -41,7 +45,8 @@ impl AuthorityDir<'_> {
         self.0.join(bundle_name(kind))
     }
 
-    /// Creates the first issuers; fails if a file exists.
+    /// Founds the authority: creates its directory and the first issuer of each role. Fails if one of their files
+    /// exists.
     pub(crate) fn found(&self, domain: &TrustDomain, valid: ValidityPeriod) -> Result<Vec<Issuer>, Failure> {
         let files = RoleKind::VARIANTS
             .iter()
@@ -52,6 +57,7 @@ impl AuthorityDir<'_> {
             "replace an issuer with `pilothouse pki renew --issuer`, or choose another directory with --dir",
         )?;
         make_authority(self.0)?;
+        // A new authority has no operators yet, so its record of them is complete.
         self.mark_operators_known()?;
         let mut issuers = Vec::new();
         for &kind in RoleKind::VARIANTS {
@@ -63,6 +69,7 @@ impl AuthorityDir<'_> {
         Ok(issuers)
     }
 
+    /// Loads the current issuer of a role, with its key.
     pub(crate) fn issuer(&self, kind: RoleKind) -> Result<Issuer, Failure> {
         let path = self.certificate(kind);
         let doing = format!("cannot use the issuer {}", path.display());
@@ -100,6 +107,7 @@ impl AuthorityDir<'_> {
         .map_err(Failure::of)
     }
 
+    /// The certificates in a role's bundle, as PEM. Fails if there are none.
     pub(crate) fn anchors(&self, kind: RoleKind) -> Result<String, Failure> {
         let path = self.bundle(kind);
         // The file may have been edited: use only the certificates in it.
@@ -126,7 +134,8 @@ impl AuthorityDir<'_> {
         Ok(())
     }
 
-    /// The content of a role's CA file.
+    /// The content of a role's `ca-ROLES.pem` for a host: the anchors, and for controllers also the authority's last
+    /// signed statement of its anchors.
     pub(crate) fn trust(&self, kind: RoleKind) -> Result<String, Failure> {
         Ok(self.anchors(kind)? + &self.appendix(kind))
     }
@@ -148,7 +157,8 @@ impl AuthorityDir<'_> {
         signed.put(out)
     }
 
-    /// Issues a certificate with a new key to an admin, into a directory.
+    /// Issues a certificate with a new key to an admin, into the directory `out`, and records that operator. Without
+    /// `days`, `validity` chooses the lifetime.
     pub(crate) fn add_operator(
         &self,
         name: &AdminId,
@@ -166,6 +176,7 @@ impl AuthorityDir<'_> {
             valid: self.validity(RoleKind::Admin, days, Some(out))?,
         };
         let signed = IssuedCertificate::with_new_key(&issuer, &leaf)?;
+        // With `false`, the operator does not get the issuer of routers.
         self.fill(out, RoleKind::Admin, false, &signed)?;
         self.note_operator(&leaf.principal.role, &signed.chain);
         Ok((leaf.principal, signed))

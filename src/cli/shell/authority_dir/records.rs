@@ -1,4 +1,6 @@
-//! What an authority remembers besides its issuers: the lifetime of its cluster's certificates, and its operators.
+//! What the directory of a CA (the authority) remembers besides its issuing keys: the lifetime of its cluster's
+//! certificates, and the operators to which it has issued certificates. `pki rotate` needs the operators to say who
+//! would lose access when it replaces the issuer of admins.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -32,6 +34,7 @@ impl AuthorityDir<'_> {
         if !path.exists() {
             return Ok(None);
         }
+        // `read_certificates` and `write_certificates` do not parse the text, so they serve for this file too.
         match read_certificates(&path).map_err(Failure::of)?.trim().parse() {
             Ok(days @ 1..=DAYS_MAX) => Ok(Some(days)),
             _ => Err(Failure::new(format!("{} has no number of days", path.display()))
@@ -43,8 +46,9 @@ impl AuthorityDir<'_> {
         write_certificates(&self.0.join(DAYS), &format!("{days}\n")).map_err(Failure::of)
     }
 
-    /// The validity of a new certificate that goes into the directory `out`. An operator's certificate gets the
-    /// cluster's lifetime only if it lies beside the authority, which could renew it anyway.
+    /// The validity of a new certificate that goes into the directory `out`. It lasts `asked` days if that is given,
+    /// and else the cluster's lifetime or the default of its role. A router's certificate does not get the cluster's
+    /// lifetime. An operator's gets it only if it lies beside the authority, which could renew it anyway.
     pub(crate) fn validity(
         &self,
         kind: RoleKind,
@@ -62,13 +66,15 @@ impl AuthorityDir<'_> {
         Ok(ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(days, kind)))
     }
 
-    /// Whether `tls` is the directory with the certificate of this authority's own operator, which lies beside it.
+    /// Whether `tls` is the directory with the certificate of this authority's own operator, which is named `tls` and
+    /// lies beside the authority. That directory must already exist.
     pub(crate) fn is_beside(&self, tls: &Path) -> bool {
         let parent = |path: &Path| Some(path.canonicalize().ok()?.parent()?.to_owned());
         tls.ends_with("tls") && parent(tls) == parent(self.0)
     }
 
-    /// Keeps the newest certificate of an operator, so that a replacement of their issuer can name them.
+    /// Keeps the newest certificate of an operator, so that a replacement of their issuer can name them. It does
+    /// nothing for an owner with another role.
     pub(crate) fn note_operator(&self, owner: &Role, chain: &str) {
         let directory = self.0.join(OPERATORS);
         // An authority on a read-only medium still issues certificates.

@@ -1,4 +1,5 @@
-//! Replaces an issuer in the directory of an authority. A crash at any step leaves the directory usable.
+//! Replaces an issuer (the CA certificate and key of one role) in the directory of an authority, the cluster's CA. A
+//! crash at any step leaves the directory usable.
 //!
 //! The anchors of a role are the issuers whose certificates the cluster accepts for that role. A replacement is in
 //! progress for as long as they include a predecessor of the current issuer. The authority tells the controllers about
@@ -21,8 +22,8 @@ use pilothouse_tls::rotation::{Anchors, Statement, anchor_names, newest_s};
 
 /// The most replaced issuers of routers whose certificates can still be renewed.
 const FORMER_ISSUERS_MAX: usize = 8;
-/// The most statements that a backup of the authority may have missed. Without a limit, a lying controller could use up
-/// the numbers.
+/// The most statements that a restored backup of the authority may have missed. The authority continues from the number
+/// that a controller reports, so without a limit a lying controller could use up the numbers.
 const SKIPPED_NUMBERS_MAX: u64 = 10_000;
 
 /// The anchors of one role, each as PEM.
@@ -56,6 +57,7 @@ impl AuthorityDir<'_> {
 
     fn anchors_by_origin(&self, kind: RoleKind) -> Result<AnchorsByOrigin, Failure> {
         let all = split_bundle(&self.anchors(kind)?).map_err(Failure::of)?;
+        // An anchor counts as this authority's own if it has the trust domain and the role of the current issuer.
         let scope = issuer_scope(&self.current(kind)?).map_err(Failure::of)?;
         let (own, added) = all
             .into_iter()
@@ -161,7 +163,7 @@ impl AuthorityDir<'_> {
         Ok(names)
     }
 
-    /// The highest number that this directory has given a statement.
+    /// The highest number that this directory may have given a statement.
     fn last_number(&self) -> Result<u64, Failure> {
         // The statement that ends a replacement is saved last, so controllers may already have it.
         let unsaved = u64::from(self.replacing()?.is_some());
@@ -173,14 +175,16 @@ impl AuthorityDir<'_> {
     pub(crate) fn catch_up(&self, in_use: u64) -> Result<(), Failure> {
         if in_use > self.last_number()? {
             let mut anchors = self.state_anchors()?.anchors().clone();
+            // `restate` adds 1, so the saved statement gets the number `in_use`.
             anchors.number = in_use - 1;
             self.restate(anchors)?;
         }
         Ok(())
     }
 
-    /// Fails if a controller has a later statement than this directory, and trusts other issuers. `in_use` is the
-    /// number of the controller's statement, and `trusted` names its anchors.
+    /// Fails if a controller has a later statement than this directory, and either trusts other issuers or is more than
+    /// `SKIPPED_NUMBERS_MAX` statements ahead. `in_use` is the number of the controller's statement, and `trusted`
+    /// names its anchors.
     pub(crate) fn check_not_outdated(&self, in_use: u64, trusted: &[String]) -> Result<(), Failure> {
         let missed = in_use.saturating_sub(self.last_number()?);
         if missed == 0 || (missed <= SKIPPED_NUMBERS_MAX && self.trusted()?.iter().eq(trusted)) {
@@ -201,6 +205,7 @@ impl AuthorityDir<'_> {
             RoleKind::Controller => anchors.controllers = remaining,
             RoleKind::Admin => anchors.admins = remaining,
             RoleKind::Router => {
+                // A certificate from a former issuer of routers is still accepted for its own renewal.
                 let former = merge_bundles(&[&self.predecessors(kind)?, &anchors.former_routers]);
                 let former = former.and_then(|all| split_bundle(&all)).map_err(Failure::of)?;
                 anchors.former_routers = former.into_iter().take(FORMER_ISSUERS_MAX).collect();

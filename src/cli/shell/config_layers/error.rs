@@ -107,7 +107,8 @@ fn is_service_link(variable: &str) -> bool {
     !variable.contains("__") && (variable.ends_with("_PORT") || parts.iter().any(|part| variable.contains(part)))
 }
 
-/// Explains why `value` does not fit `key`. The `reason` is serde's.
+/// Explains why `value` does not fit `key`. The `reason` is serde's. If it reports an unknown field, `key` is the table
+/// around that field. `known` lists the keys of the configuration with their defaults.
 pub(super) fn explain(
     key: &str,
     value: &Value,

@@ -110,8 +110,9 @@ pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError>
         merge_file::<T>(path, &mut merged, &mut origins)?;
     }
     let mut overrides = overrides(layers);
-    // The text of a variable or a flag can have several readings. Each round tries the next reading of one that
-    // misfits.
+    // The text of a variable or a flag can have several readings: `7` may be a number or a string, for example. If a
+    // value does not fit its key, the next round tries its next reading. The loop ends when all values fit, or when
+    // that value has no reading left.
     loop {
         let mut merged = merged.clone();
         let mut origins = origins.clone();
@@ -147,6 +148,7 @@ fn merge_file<T: RawConfig>(path: &Path, merged: &mut Value, origins: &mut Origi
             source,
         })?;
         overlay(merged, values_of::<T>(included, read(included)?, origins)?);
+        // The included file must not include another.
         if merged.get(INCLUDE).is_some() {
             return Err(LoadError::UnknownKey {
                 key: INCLUDE.to_owned(),
@@ -184,7 +186,8 @@ fn values_of<T: RawConfig>(path: &Path, document: Document<String>, origins: &mu
     Ok(values)
 }
 
-/// The source of the paths that a router takes from its home, because the configured ones lead to no files.
+/// The flag that is recorded as the origin of the paths that a router takes from its home directory, because the
+/// configured ones lead to no files. `moved_home` adds those values, so the operator need not have typed this flag.
 pub(crate) const HOME_FALLBACK: &str = "--home";
 
 /// Describes each value of a file that has no effect, because a higher layer replaces it.
@@ -245,6 +248,7 @@ impl Override {
         {
             let upper = value.as_array().map(Vec::as_slice).unwrap_or_default();
             for place in add_to_list(lower, upper, replaces) {
+                // `add` records only the key, so the null is a placeholder.
                 origins.add(&json!({ format!("{key}[{place}]"): null }), origin);
             }
             return;

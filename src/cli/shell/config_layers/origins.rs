@@ -80,7 +80,8 @@ impl Origins {
         found.map_or(Origin::Default, |(_, origin)| origin.clone())
     }
 
-    /// The flag or variable that sets this key, or a part of it.
+    /// The flag or variable that sets this key, or a part of it. It is `None` if the last source is a file, or the
+    /// default.
     pub(crate) fn overriding(&self, key: &str) -> Option<&Origin> {
         let (_, origin) = self.keys.iter().rfind(|(set, _)| contains(key, set))?;
         matches!(origin, Origin::Flag(_) | Origin::Environment(_)).then_some(origin)

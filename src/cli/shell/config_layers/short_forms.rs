@@ -3,8 +3,9 @@
 
 use serde_json::{Value, json};
 
-/// Rewrites the short forms in one layer. A text that looks like a table or a list stays, because its flag or variable
-/// will be read in another way if it does not fit.
+/// Rewrites the short forms in one layer, which is the values of one file, variable or flag. A text that looks like a
+/// table or a list stays as it is, because `load` parses the text of a variable or a flag in another way if it does not
+/// fit its key.
 pub(super) fn expand(layer: &mut Value) {
     expand_checks(layer);
     expand_services(layer);

@@ -1,4 +1,7 @@
 //! Reads an invitation, and explains why an invitation or a token cannot be read.
+//!
+//! An invitation is the secret file with which a new controller sets itself up. A token is the secret that a router
+//! exchanges for its certificate.
 
 use std::fs::File;
 use std::io::Read as _;

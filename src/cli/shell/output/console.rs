@@ -11,7 +11,7 @@ use tracing::Level;
 
 use super::journal;
 
-/// Every warning of a command begins with this.
+/// A note that begins with this gets the priority of a warning in systemd's journal.
 const WARNING_LABEL: &str = "warning:";
 const CLOSED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Whether writing data to stdout has failed for another reason than a closed pipe. It is global, because stdout is.
@@ -138,6 +138,7 @@ impl Console {
 
     /// Like [`Self::note`]. The level matters only if stderr leads to the journal.
     pub(crate) fn note_at(&self, level: Level, line: &str) {
+        // In `tracing`, the levels below `INFO` are the more severe ones: `WARN` and `ERROR`.
         if level < Level::INFO && journal::is_stderr() {
             let prefix = journal::prefix(level);
             let _ = writeln!(

@@ -21,8 +21,10 @@ static LIVE: AtomicBool = AtomicBool::new(false);
 #[derive(Debug)]
 pub struct Progress {
     console: Console,
+    /// The live line. It is `None` if stderr is no terminal, or if another `Progress` had the line when this one began.
     live: Option<ProgressBar>,
     began: Instant,
+    /// The number of lines that `waiting` has printed.
     reminders: AtomicU32,
 }
 

@@ -8,7 +8,7 @@ use super::text::json;
 use crate::shell::flags::{Output, OutputFlag};
 use crate::shell::host_daemons;
 
-/// Fails if a check failed. Warnings do not count.
+/// Prints the findings, as text if `format` is `None`. Then it fails if a check has failed. Warnings do not count.
 pub(crate) fn report(findings: &Findings, format: Option<OutputFlag>, console: Console) -> Result<ExitStatus, Failure> {
     console.data(&match format {
         Some(OutputFlag { junit: true, .. }) => findings.junit(),

@@ -56,7 +56,7 @@ impl Table {
         self
     }
 
-    /// Whether some row has a value in this column.
+    /// Whether some row has a value in this column. A cell with `-` has none.
     pub(crate) fn is_filled(&self, column: &str) -> bool {
         let at = self.position(column);
         at.is_some_and(|at| self.rows.iter().any(|(_, cells)| cells[at] != "-"))
@@ -74,7 +74,8 @@ impl Table {
         self.header.iter().position(|name| *name == column)
     }
 
-    /// One line for each row, or a block of facts for each if the lines would be too long.
+    /// One line for each row. If the lines would be too long for the terminal, each row becomes a block with one line
+    /// for each column, as `facts` formats it.
     #[must_use]
     pub fn render(&self, style: Style) -> String {
         if !self.rows.is_empty() && !self.fits(style) {

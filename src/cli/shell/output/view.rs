@@ -10,12 +10,12 @@ pub struct View {
     /// Id of the controller that responded; `null` if it has none or runs an older build.
     pub controller: Option<u64>,
     /// State of that controller: `leader`, `follower` (its leader did not respond), `without_leader`, `removed` or
-    /// `blank`; `unstated` if it runs an older build.
+    /// `blank` (it has not joined a cluster); `unstated` if it runs an older build.
     pub respondent: &'static str,
     /// Milliseconds since its last contact with the leader (of a leader: with a majority); `null` if it had none since
     /// its start.
     pub leader_heard_ms: Option<u64>,
-    /// Whether a majority confirmed the data at that moment.
+    /// Whether the response came from the leader, and a majority confirmed that leader at that moment.
     pub current: bool,
 }
 

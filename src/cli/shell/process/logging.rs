@@ -56,6 +56,7 @@ const OTHER_TARGETS: [&str; 6] = ["pilothouse", "axum", "hickory", "mio", "rustl
 pub fn start(format: LogFormat, filter: &str, colour: bool) -> Result<(), Failure> {
     let queue = LogQueue::stderr()?;
     let (filtered, handle) = reload::Layer::new(parse(filter)?);
+    // This lets a reload of the configuration replace the filter while the daemon runs.
     log_filter::install(filter, move |filter| {
         handle
             .reload(parse(filter).map_err(|why| why.into_error().to_string())?)

@@ -1,5 +1,6 @@
 //! Signal handling of daemons: the first SIGINT or SIGTERM starts a shutdown, the second one ends the process at once.
-//! SIGHUP reloads, in `daemon::change`. Other signals that end a process by default are logged and ignored.
+//! SIGHUP reloads the configuration, in `daemon::change`. SIGUSR1, SIGUSR2 and SIGALRM, which would end the process by
+//! default, are logged and ignored.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -27,7 +28,7 @@ const IGNORED: [NamedSignal; 3] = [
     (SignalKind::alarm, "SIGALRM"),
 ];
 
-/// Installs the handlers. The first signal cancels the token.
+/// Installs the handlers. The first SIGINT or SIGTERM cancels the token.
 ///
 /// # Errors
 /// If the handlers cannot be installed.
