@@ -6,7 +6,7 @@
 //!
 //! | folder | commands |
 //! |---|---|
-//! | `shell` | none: input, configuration, output and the way to a cluster, for all of them |
+//! | `shell` | none: input, configuration, output and the connection to a cluster, which the commands share |
 //! | `events`, `routers`, `snapshot` | those of that name, and `token` |
 //! | `cluster` | `cluster` and `admins` |
 //! | `pki` | `pki` |
@@ -43,7 +43,8 @@ pub use self::shell::output::{console, exit, failure, progress};
 pub use self::shell::process::{logging, panics, parent, signals};
 
 /// Parses the arguments, runs the command and prints its error. Returns the exit status of the process.
-// rustc compiles all that an exported generic or async function calls, even into unit tests that never run a command.
+// The unit tests are built without this function. They run no command, but rustc would compile all that an exported
+// generic or async function calls.
 #[cfg(not(test))]
 pub fn run(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> exit::ExitStatus {
     entry::run(Vec::from_iter(arguments))

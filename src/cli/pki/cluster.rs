@@ -1,4 +1,7 @@
 //! `pki cluster`: creates an authority and all certificates of a small cluster; skips existing ones.
+//!
+//! The *authority* is the cluster's CA. It has one *issuer*, a CA certificate with its key, for each of controllers,
+//! routers and admins.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
@@ -26,6 +29,7 @@ pub(super) fn cluster(asked: &PkiCluster, console: Console) -> Result<ExitStatus
     let authority = AuthorityDir(&asked.dir);
     if !authority.certificate(RoleKind::Controller).exists() {
         let valid = ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(None));
+        // `found` creates the three issuers.
         authority.found(&asked.trust_domain, valid)?;
         console.data(&format!(
             "created an authority for {} in {}\n",
@@ -100,7 +104,9 @@ fn issue(
         valid,
     };
     let signed = IssuedCertificate::with_new_key(&issuer, &leaf)?;
+    // A controller also gets the issuer of routers, so that it can enroll routers.
     authority.fill(out, kind, kind == RoleKind::Controller, &signed)?;
+    // The CA keeps a copy of an operator's certificate, so that a replacement of the issuer can name that operator.
     authority.note_operator(&leaf.principal.role, &signed.chain);
     report(&signed, &leaf.principal, out, console)
 }

@@ -1,4 +1,8 @@
 //! `pki issue` and `pki renew --in`: create and renew the key, certificate and CA files of one identity.
+//!
+//! An *identity* is a controller, a router or an operator, and `out` is the directory with its files. The *authority*
+//! is the directory of the CA, which has one *issuer*, a CA certificate with its key, per role. The CA files
+//! (`ca-*.pem`) hold the *anchors*: the issuers that the identity trusts.
 
 use std::path::Path;
 
@@ -44,6 +48,7 @@ pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Fa
     };
     let signed = signed_by(&issuer, &leaf, asked.csr.as_deref())?;
     authority.fill(&out, kind, asked.with_router_issuer, &signed)?;
+    // The CA keeps a copy of an operator's certificate, so that a replacement of the issuer can name that operator.
     authority.note_operator(&leaf.principal.role, &signed.chain);
     report(&signed, &leaf.principal, &out, console)?;
     let secret = if signed.key.is_some() {
@@ -62,10 +67,12 @@ pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Fa
     Ok(ExitStatus::Done)
 }
 
+/// `pki renew --in`: issues a new certificate for the same identity and names, and updates the CA files.
 pub(super) fn renew(asked: &PkiRenew, out: &Path, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
     let (held, principal) = read_own_certificate(&authority, out)?;
     let kind = principal.role.kind();
+    // A key in the directory is replaced by a new key. If the key is on another host, --csr must give its request.
     match (out.join(KEY).symlink_metadata().is_ok(), asked.csr.is_some()) {
         (true, true) => {
             return Err(Failure::usage(format!("{} contains the key", out.display()))
@@ -90,7 +97,7 @@ pub(super) fn renew(asked: &PkiRenew, out: &Path, console: Console) -> Result<Ex
     };
     let signed = signed_by(&issuer, &leaf, asked.csr.as_deref())?;
     authority.copy_trust(kind, out)?;
-    // Copy a replaced issuer of routers to controllers that enroll them.
+    // A controller that enrolls routers gets the current issuer of routers, because that may have been replaced.
     let enrols = kind == RoleKind::Controller && out.join(ROUTER_ISSUER).exists();
     if enrols {
         authority.copy_router_issuer(out)?;
@@ -106,6 +113,7 @@ pub(super) fn renew(asked: &PkiRenew, out: &Path, console: Console) -> Result<Ex
     Ok(ExitStatus::Done)
 }
 
+/// `pki renew --in --trust-only`: updates the CA files, and leaves the key and the certificate unchanged.
 pub(super) fn renew_trust(asked: &PkiRenew, out: &Path, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
     let (_, principal) = read(out)?;
@@ -182,6 +190,7 @@ fn note_rollover(authority: &AuthorityDir<'_>, kind: RoleKind, console: Console)
     Ok(())
 }
 
+/// Prints the owner, the directory and the expiry of a new certificate.
 pub(super) fn report(
     signed: &IssuedCertificate,
     principal: &Principal,

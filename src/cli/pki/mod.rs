@@ -1,4 +1,8 @@
 //! `pki …`: the certificate authority of a cluster.
+//!
+//! The *authority* is the directory of the CA. It has one *issuer*, a CA certificate with its key, for each of
+//! controllers, routers and admins. An issuer can be replaced in two ways: with `rollover` the operator copies files to
+//! the hosts after each step, and `rotate` installs them through the controllers' admin ports.
 
 pub(crate) mod arguments;
 mod cluster;
@@ -43,6 +47,7 @@ fn init(asked: &PkiInit, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
     let valid = ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(Some(asked.days)));
     let mut done = String::new();
+    // `found` creates the three issuers, and fails if their files exist.
     for issuer in authority.found(&asked.trust_domain, valid)? {
         let path = authority.certificate(issuer.kind());
         done.push_str(&format!(

@@ -1,5 +1,8 @@
 //! `pki operator`: writes the directory of a second operator, or rebuilds the first operator's directory beside a
 //! backup of the CA.
+//!
+//! An *operator* is a person with an admin's certificate. The operator's directory has that certificate in `tls`, and
+//! the settings that reach the cluster. `--out` is given for a second operator, and left out for the first.
 
 use std::path::Path;
 
@@ -18,6 +21,7 @@ use pilothouse_proto::admin::InspectRequest;
 
 pub(super) async fn write(asked: &PkiOperator, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
+    // Fail before anything is written if the CA cannot sign the certificates of admins.
     authority.issuer(RoleKind::Admin)?;
     let endpoints = endpoints(&asked.reach)?;
     if endpoints.is_empty() {
@@ -35,6 +39,7 @@ pub(super) async fn write(asked: &PkiOperator, console: Console) -> Result<ExitS
         "move it away, or choose another directory with --out",
     )?;
     make_private(&tls)?;
+    // The CA is taken to be a backup, which lacks its record of the operators that were added later.
     if asked.out.is_none() {
         authority.mark_operators_unknown();
     }
@@ -43,6 +48,8 @@ pub(super) async fn write(asked: &PkiOperator, console: Console) -> Result<ExitS
     let named = if asked.out.is_some() { Path::new("tls") } else { &tls };
     operator_home::write_settings(&settings, endpoints.iter().map(ToString::to_string), named)?;
     report(&signed, &owner, &tls, console)?;
+    // Try the new certificate on a controller, and check that the controller has no newer CA certificates than this
+    // copy of the CA.
     let with_it = Reach {
         endpoints,
         tls_dir: Some(tls),

@@ -3,6 +3,9 @@
 //!
 //! 1. Create the new issuer and trust both. 2. Renew all certificates of the role. 3. Trust only the new issuer.
 //!    After each step, the changed files must be copied to all hosts.
+//!
+//! An *issuer* is the CA certificate and key that sign the certificates of one role. The role's *anchors* are the
+//! issuers that hosts trust for it, and a *predecessor* is a replaced issuer that is still among them.
 
 use super::arguments::PkiRenew;
 use crate::shell::authority_dir::AuthorityDir;
@@ -14,6 +17,7 @@ use crate::shell::output::text::instant;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_tls::authority::plural;
 
+/// Step 1. Step 2 is `pki renew --in`, in `identities.rs`.
 pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
     let dir = asked.dir.display();
@@ -51,10 +55,12 @@ pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resul
     Ok(ExitStatus::Done)
 }
 
+/// Step 3.
 pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
     let dir = asked.dir.display();
     let current = authority.issuer(kind)?;
+    // These identities still have a certificate from the old issuer, as far as the CA's directory shows.
     let left = authority.operators_of(&authority.predecessors(kind)?);
     if !left.is_empty() {
         let left = crate::shell::output::text::listed(&left);

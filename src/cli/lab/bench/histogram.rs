@@ -31,7 +31,8 @@ impl Histogram {
         self.max
     }
 
-    /// The latency that this share of all latencies does not exceed; zero if there are none.
+    /// The latency that `percent` percent of the recorded latencies do not exceed, rounded down to the lower end of its
+    /// bucket. It is zero if nothing was recorded.
     pub(super) fn percentile(&self, percent: u64) -> Duration {
         let rank = (self.count * percent).div_ceil(100);
         let mut seen = 0;

@@ -19,13 +19,15 @@ use pilothouse_proto::admin::{AddMember, ChangeRequest};
 const LIST_SPREADS_WITHIN: Duration = Duration::from_secs(2);
 const MORE_TIME: &str = "unless you stopped it: see the failures, or give more time with --for";
 
-/// Whether both changes were made.
+/// Receives the result of the task that `add_and_remove` returns.
 pub(super) struct Outcome {
     peer: Endpoint,
     ended: oneshot::Receiver<Result<(), Failure>>,
 }
 
 impl Outcome {
+    /// Returns the task's result without waiting, so call it after the measurement. The result is missing if a signal
+    /// has ended the wait for the task.
     pub(super) fn check(mut self) -> Result<(), Failure> {
         match self.ended.try_recv() {
             Ok(result) => result,
@@ -34,8 +36,9 @@ impl Outcome {
     }
 }
 
-/// Returns the task that makes both changes, and its outcome. The task begins when all sessions have arrived at
-/// `opened`. It ends the measurement when it is done, or outlasts the measurement to remove the learner.
+/// Returns the task that makes both changes, and its outcome. The task begins when all sessions have arrived at the
+/// barrier `opened`, and it ends the measurement when it is done. If the measurement ends first, the task still removes
+/// a learner that it has added.
 pub(super) fn add_and_remove(
     clients: Arc<Clients>,
     opened: Arc<Barrier>,
@@ -69,7 +72,8 @@ async fn change(change: Change, reach: &Reach) -> Result<u64, Failure> {
     let request = ChangeRequest {
         change: Some(change),
         wait: false,
-        // Each list with the learner also has the other members, and offline routers must not hold the removal up.
+        // The removal cannot strand a router, because each list with the learner also names the other members. So
+        // offline routers must not delay it.
         accept_stranded_routers: true,
         voters_min: 0,
     };

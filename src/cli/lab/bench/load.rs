@@ -1,4 +1,6 @@
 //! What the clients of a measurement share: its end, and their results.
+//!
+//! A client is a task that repeats the measured operation with simulated routers. It reports each result here.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +39,7 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
+    /// Raises `longest_gap` if the time since the last success is longer.
     fn measure_gap(&mut self) {
         let gap = self.last_success.map_or(Duration::ZERO, |last| last.elapsed());
         self.longest_gap = self.longest_gap.max(gap);
@@ -60,7 +63,8 @@ impl Load {
         *failures.entry(reason).or_default() += 1;
     }
 
-    /// Runs until all clients are done, the time is up, or a signal arrives. Returns the results and the duration.
+    /// Measures until all clients are done, `lasting` has passed, or a signal arrives. It then tells the clients to
+    /// stop, and waits for them. Returns the results, and the duration without that last wait.
     pub(super) async fn run(
         &self,
         mut clients: JoinSet<()>,
@@ -89,6 +93,7 @@ impl Load {
         (std::mem::take(&mut *self.measured.lock()), took)
     }
 
+    /// Keeps the progress line up to date. It does not return.
     async fn show(&self, progress: &Progress) {
         let mut ticks = interval(SHOW_EVERY);
         loop {

@@ -70,6 +70,7 @@ impl Bench {
         }
     }
 
+    /// A measurement that registers routers.
     fn writing(operation: Operation, writes: BenchWrites) -> Self {
         Self {
             operation,
@@ -79,6 +80,7 @@ impl Bench {
         }
     }
 
+    /// A measurement that registers no routers, so it has none to delete.
     const fn reading(operation: Operation, load: BenchLoad, learner: Option<Endpoint>) -> Self {
         Self {
             operation,
@@ -111,7 +113,8 @@ async fn run(bench: Bench, console: Console) -> Result<ExitStatus, Failure> {
     });
     let mut signals = StopSignals::catch()?;
     let progress = Progress::begin(console, "connecting");
-    // The task that adds the learner waits at the barrier too, until all sessions are open.
+    // The clients of `storm` and `fanout` meet at this barrier. The task that adds the learner waits there too, so that
+    // it begins when all sessions are open.
     let barrier = Arc::new(Barrier::new(
         asked.clients as usize + usize::from(bench.learner.is_some()),
     ));
@@ -138,6 +141,7 @@ async fn run(bench: Bench, console: Console) -> Result<ExitStatus, Failure> {
         outcome.check()?;
     }
     printed?;
+    // A measurement with some successes exits with 0. Its report lists the failures.
     let failed = report.operations == 0 && !report.failures.is_empty();
     Ok(if failed { ExitStatus::Failed } else { ExitStatus::Done })
 }

@@ -11,7 +11,8 @@ use pilothouse_domain::timing::{Profile, Timing};
 
 /// Timeouts of a cluster with the default profile.
 const TIMING: Timing = Profile::Local.timing();
-/// Longest typical write that allows elections: they take several syncs, one after the other.
+/// Longest median latency of writes that still leaves enough time for an election, which takes several disk syncs in a
+/// row.
 const TYPICAL_WRITE_MS_MAX: u64 = TIMING.election_min_ms / 5;
 /// Longest usual time to replace a leader: its lease, then an election.
 const REPLACED_WITHIN_MS: u64 = 2 * TIMING.election_max_ms;
@@ -31,7 +32,7 @@ pub struct BenchReport {
     pub operation: Operation,
     pub clients: u32,
     pub seconds: f64,
-    /// Successful ones: writes, reads, sessions with a list, or deliveries of a changed list.
+    /// Number of successful operations: writes, reads, sessions that got a list, or deliveries of a changed list.
     pub operations: u64,
     /// Number of failures by reason.
     pub failures: BTreeMap<String, u64>,
@@ -42,6 +43,7 @@ pub struct BenchReport {
     /// Longest time without a successful write; only of `bench failover`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub longest_gap_ms: Option<f64>,
+    /// What the numbers mean for an operator, in one sentence.
     pub verdict: String,
 }
 

@@ -1,6 +1,10 @@
 //! Simulated routers: their ids, certificates and connections.
 //!
 //! A certificate is valid for one router only, so each router has its own connection.
+//!
+//! A client of the measurement gets a router with `take`. If it works through many routers, it returns each with
+//! `give_back`. A controller limits how often one router may register, so a router that has used up that limit *rests*,
+//! and `take` creates a new router if none is available.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -35,7 +39,9 @@ pub(super) struct Routers {
     endpoints: Vec<Endpoint>,
     /// The operator's credentials, with the trust anchors of the controllers.
     security: Security,
+    /// The CA certificate and key that sign the routers' certificates; `None` without TLS.
     issuer: Option<Issuer>,
+    /// Number of routers that `take` has created. It is also the number of the next router.
     created: AtomicUsize,
     /// Routers that wait for more writes. The key is the time from which a router may write, and its number.
     idle: Mutex<BTreeMap<(Instant, usize), Router>>,
@@ -46,6 +52,7 @@ pub(super) struct Routers {
 pub(super) struct Router {
     number: usize,
     pub(super) id: RouterId,
+    /// Random bytes, such as a real router draws at each start.
     pub(super) boot_id: Vec<u8>,
     /// Sequence number of its last registration; 0 if it has sent none.
     sequence: u64,
@@ -55,7 +62,8 @@ pub(super) struct Router {
 }
 
 impl Routers {
-    /// Routers that connect to all live controllers in turn.
+    /// Prepares routers that connect in turn to the controllers that `status` does not report as down. `authority` is
+    /// the directory of the CA, which is needed with TLS.
     pub(super) fn new(status: &StatusResponse, security: Security, authority: Option<&Path>) -> Result<Self, Failure> {
         let live = status.members.iter().filter(|member| member.state != "down");
         let endpoints: Vec<Endpoint> = live.filter_map(|member| member.router.first()?.parse().ok()).collect();
@@ -112,6 +120,7 @@ impl Routers {
         self.idle.lock().insert((from, router.number), router);
     }
 
+    /// Connects to the controller whose turn it is for this router.
     pub(super) async fn connect(&self, router: &Router) -> Result<Channel, String> {
         let endpoint = self.endpoints[(router.number + router.turns) % self.endpoints.len()].clone();
         let connected = TcpConnector(router.security.clone()).connect(endpoint, DIAL).await;

@@ -1,4 +1,5 @@
-//! A router's session as the protocol asks for it, but without a router: it accepts every list.
+//! The session of a simulated router: the stream on which a controller sends lists and heartbeats. It answers them as
+//! the protocol requires, but accepts every list without a check, and saves nothing.
 
 use std::error::Error as _;
 use std::iter::successors;
@@ -27,7 +28,9 @@ const FIRST_HEARTBEAT: Duration = Duration::from_secs(1);
 
 pub(super) struct Session {
     router: FakeRouter,
+    /// The controller's heartbeat interval.
     heartbeat: Duration,
+    /// Identifies the last list that has arrived. Its digest is `None` before the first list.
     pub(super) held: HeldVersion,
 }
 
@@ -53,7 +56,8 @@ impl Session {
         Ok(session)
     }
 
-    /// Answers the next message. Returns whether it was another list, or why the session has ended.
+    /// Waits for the controller's next message, and answers it. Returns true if it was a list that differs from the
+    /// held one. The error says why the session has ended.
     pub(super) async fn next(&mut self) -> Result<bool, String> {
         let message = timeout(self.heartbeat * HEARTBEATS_MISSED_MAX, self.router.next()).await;
         let message = message.map_err(|_| "the controller sent no heartbeat")?;
@@ -84,6 +88,7 @@ impl Session {
         Ok(false)
     }
 
+    /// Records the list as held, and schedules its acknowledgement. Returns whether it differs from the previous list.
     fn adopt(&mut self, update: &ListUpdate) -> bool {
         let ack = acknowledgement(update);
         self.held.version = ack.version;

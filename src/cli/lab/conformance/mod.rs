@@ -1,4 +1,8 @@
 //! `conformance …`: tests routers against simulated controllers.
+//!
+//! `conformance router` plays a hostile controller to one router. A *case* is one of its tests, such as an empty list,
+//! and a *finding* is the result of a case. `conformance liar` takes the place of a stopped controller in a real
+//! cluster, and offers forged lists to that cluster's routers. The tests themselves are in `pilothouse_conformance`.
 
 pub(crate) mod arguments;
 pub mod render;
@@ -30,6 +34,7 @@ pub(crate) async fn dispatch(command: ConformanceCommand, console: Console) -> R
     }
 }
 
+/// Prints a finding, or the text that `where_to_wait` makes of the address at which routers are expected.
 fn print_progress(console: &Console, progress: &Progress<'_>, where_to_wait: impl Fn(&Endpoint) -> String) {
     match progress {
         Progress::Waiting(endpoint) => console.note(&where_to_wait(endpoint)),
@@ -52,6 +57,7 @@ async fn liar(asked: &LiarConformance, console: Console) -> Result<ExitStatus, F
     check_address(asked.listen, asked.advertise.as_ref())?;
     let (security, controller_id) = controller(asked.tls_dir.clone())?;
     let within = Duration::from_secs(u64::from(asked.within.get()));
+    // `lie` ignores `cases`, and takes `appear` as the time limit of its whole run.
     let settings = RunSettings {
         listen: asked.listen,
         advertise: asked.advertise.clone(),
@@ -117,6 +123,7 @@ async fn router(asked: &RouterConformance, console: Console) -> Result<ExitStatu
     })
 }
 
+/// Fails if routers would get a wildcard address, such as 0.0.0.0, as the controller's address.
 fn check_address(listen: SocketAddr, advertise: Option<&Endpoint>) -> Result<(), Failure> {
     if listen.ip().is_unspecified() && advertise.is_none() {
         return Err(Failure::usage(format!("routers cannot connect to {listen}"))
@@ -187,7 +194,8 @@ fn controller(dir: PathBuf) -> Result<(Security, u64), Failure> {
     }
 }
 
-/// Issues certificates of further controllers with the authority in a directory.
+/// Issues certificates for further simulated controllers with the CA in the directory `authority`. `own` holds the
+/// certificate of the first simulated controller.
 fn identities_of(authority: &Path, own: &CredentialStore) -> Result<Identities, Failure> {
     let issuer = AuthorityDir(authority).issuer(RoleKind::Controller)?;
     Identities::issue(own, &issuer, SystemTime::now()).map_err(|why| {

@@ -1,4 +1,4 @@
-//! Output of `conformance router`, with one line per case.
+//! Output of `conformance router` and `conformance liar`, with one row per test case.
 
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::{Table, facts};

@@ -1,4 +1,7 @@
 //! Requests membership changes, as an operator does.
+//!
+//! A controller's *number* is the demo's own name for it, as in `controller-4`, and determines its ports and folder.
+//! Its *id* is the member id that the cluster assigns when the controller is added.
 
 use std::time::Duration;
 
@@ -44,6 +47,7 @@ impl RunningDemo {
         self.answers(number).await?;
         let peer = self.layout.endpoint(self.layout.ports(number).peer).to_string();
         let id = self.change(Change::Add(AddMember { peer })).await?;
+        // The controller is a member now, so the demo may send its admin requests there.
         self.asked.insert(number);
         Ok(id)
     }

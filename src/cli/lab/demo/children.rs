@@ -2,6 +2,8 @@
 //!
 //! Each child has its own process group, so that Ctrl-C reaches only the demo, which then stops the children in order.
 //! Children also stop if the demo is killed (see [`crate::parent`]).
+//!
+//! A `Unit` names one child: a controller or a router, with its number.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,11 +40,13 @@ struct ChildProcess {
     stdin: Option<ChildStdin>,
     pid: Pid,
     pid_file: PathBuf,
+    /// The task that copies the child's stderr to its log file.
     log: JoinHandle<()>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Children {
+    /// The default program of the children.
     program: PathBuf,
     /// Programs of children that do not run the default one.
     others: BTreeMap<Unit, PathBuf>,
@@ -69,6 +73,7 @@ impl Children {
         self.others.remove(&unit);
     }
 
+    /// Creates the folder of a child, and writes its configuration file.
     pub(crate) fn configure(layout: &Layout, unit: Unit, config: &str) -> anyhow::Result<()> {
         let folder = layout.folder_of(unit);
         let path = layout.config_of(unit);
@@ -152,7 +157,8 @@ impl Children {
         self.running.keys().copied().collect()
     }
 
-    /// Children that ended unexpectedly since the last call, with their exit status. Their logs are complete.
+    /// Removes the children that have ended unexpectedly, and returns them with their exit status. It first waits up to
+    /// `LAST_WORDS_DEADLINE` for each child's last output to reach its log.
     pub(crate) async fn ended(&mut self) -> Vec<(Unit, ExitStatus)> {
         let mut ended = Vec::new();
         for (unit, running) in &mut self.running {

@@ -1,6 +1,9 @@
 //! Creates the certificate authority of a demo and the certificates of its children and its operator.
 //!
 //! Existing files stay unchanged, so that a folder keeps its identities. Without TLS, it creates nothing.
+//!
+//! The *children* are the controllers and routers that the demo runs as processes, and a `Unit` names one of them. The
+//! *operator* is the admin identity with which the demo and its user call the controllers.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -36,6 +39,7 @@ pub(crate) fn prepare(layout: &Layout) -> anyhow::Result<Security> {
             std::fs::remove_dir_all(&unfinished).with_context(|| format!("remove {}", unfinished.display()))?;
         }
         let domain = TrustDomain::new(TRUST_DOMAIN).context("the trust domain of a demo is valid")?;
+        // `found` creates the CA, with one issuer each for controllers, routers and admins.
         AuthorityDir(&unfinished)
             .found(&domain, lasting())
             .map_err(Failure::into_error)?;
@@ -57,7 +61,7 @@ pub(crate) fn of_unit(layout: &Layout, unit: Unit) -> anyhow::Result<()> {
     }
 }
 
-/// Credentials of a router that is not a child process.
+/// Returns the credentials of a router that is not a child process. The first call issues its certificate.
 pub(crate) fn of_router(layout: &Layout, id: &str) -> anyhow::Result<Security> {
     let dir = folder_of_router(layout, id);
     if layout.secure {
@@ -79,6 +83,7 @@ pub(crate) fn as_controller(layout: &Layout, number: u16) -> anyhow::Result<Secu
     security(layout, RoleKind::Controller, &layout.tls_of(Unit::Controller(number)))
 }
 
+/// Writes a key, a certificate and the CA files to `dir`, unless it has a certificate already.
 fn issue(layout: &Layout, kind: RoleKind, id: &str, dir: &Path) -> anyhow::Result<()> {
     // The certificate is written last, so the directory is complete if it exists.
     if dir.join(CERTIFICATE).exists() {
@@ -109,6 +114,7 @@ fn issue_to(layout: &Layout, role: Role, dir: &Path) -> Result<(), Failure> {
         leaf.ips.push(IpAddr::from(Ipv4Addr::LOCALHOST));
     }
     let signed = IssuedCertificate::with_new_key(&issuer, &leaf)?;
+    // A controller also gets the issuer of routers, so that it can enroll routers.
     authority.fill(dir, kind, kind == RoleKind::Controller, &signed)
 }
 
@@ -117,6 +123,7 @@ fn lasting() -> ValidityPeriod {
     ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(None))
 }
 
+/// Loads the credentials in `dir`.
 fn security(layout: &Layout, kind: RoleKind, dir: &Path) -> anyhow::Result<Security> {
     if !layout.secure {
         return Ok(Security::default());

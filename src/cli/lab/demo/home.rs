@@ -1,4 +1,7 @@
 //! Chooses and locks the folder and ports of a demo, and cleans up at the end.
+//!
+//! A demo's *home* is the folder with its files. It is temporary, unless the user gives `--data-dir`. The interactive
+//! demo can be started again in a given folder, and then continues with its saved cluster.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::net::Ipv4Addr;
@@ -23,10 +26,12 @@ pub(super) const LOCK: &str = "lock";
 /// The requested folder, ports and numbers of processes.
 #[derive(Debug, Clone)]
 pub(crate) struct HomeRequest {
+    /// `None` asks for a temporary folder.
     pub(crate) folder: Option<PathBuf>,
+    /// `None` asks for the ports that the folder has recorded, or else for free ones.
     pub(crate) base_port: Option<u16>,
     pub(crate) controllers: u16,
-    /// Number of controllers that need ports.
+    /// Number of controllers that need their own ports, including controllers that join later.
     pub(crate) places: u16,
     pub(crate) routers: u16,
     /// Whether to use TLS.
@@ -127,7 +132,8 @@ impl Home {
     }
 }
 
-/// The layout of the interactive demo that another process runs in this folder.
+/// The layout of the interactive demo that another process runs in this folder. The demo counts as running if its lock
+/// file exists, because `Home::leave` deletes that file.
 pub(super) fn layout_of_running(folder: PathBuf) -> anyhow::Result<Layout> {
     let Some(record) = read_record(&folder)?.filter(|_| folder.join(LOCK).exists()) else {
         bail!(
@@ -242,6 +248,8 @@ fn read_record(folder: &Path) -> anyhow::Result<Option<Record>> {
     }
 }
 
+/// Chooses the base port: the recorded one, the requested one, or a free one. Fails if the request differs from the
+/// folder's record.
 fn base_port(request: &HomeRequest, record: Option<&Record>, folder: &Path) -> anyhow::Result<u16> {
     if let Some(record) = record {
         let asked = Record {

@@ -1,6 +1,9 @@
 //! A malicious controller. It presents itself to routers as a member of their cluster, and offers an empty list with a
 //! higher version than any other: as protocol 2 in sessions, and as protocol 1 in watches. This reproduces the incident
 //! that the product must prevent.
+//!
+//! A *session* is a router's two-way stream with a controller. A *watch* is the one-way stream of lists that old
+//! routers use. Protocol 1 sends a list as plain addresses (`flat`), and protocol 2 with ids and roles (`structured`).
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -30,6 +33,7 @@ const HEARTBEAT_MS: u32 = 1_000;
 pub(crate) struct Claim {
     pub(crate) controller_id: u64,
     pub(crate) cluster_id: Vec<u8>,
+    /// The cluster's epoch, which is the first number of its list versions.
     pub(crate) epoch: u32,
 }
 
@@ -39,6 +43,7 @@ pub(crate) type Answer = String;
 /// A server that offers an empty list to every router.
 #[derive(Debug)]
 pub(crate) struct Imposter {
+    /// The responses of routers with a session, in order of arrival. A router cannot respond on a watch.
     pub(crate) answers: mpsc::Receiver<Answer>,
     server: FakeController,
     _offering: AbortOnDropHandle<()>,
@@ -52,6 +57,7 @@ impl Imposter {
             .await
             .with_context(|| format!("listen on {address}"))?;
         let (answered, answers) = mpsc::channel(ANSWERS_MAX);
+        // The closure answers registrations, which the imposter refuses.
         let (service, events) = Service::new(|| Err(Status::unavailable("another controller is the leader")));
         let server = FakeController::open(listener, security, service)?;
         Ok(Self {

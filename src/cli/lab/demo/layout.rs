@@ -1,4 +1,7 @@
 //! Names, ports, paths and configuration files of a demo. Pure functions.
+//!
+//! The demo numbers its controllers and its routers from 1. The *founders* are the controllers that form the cluster at
+//! the start, and their member ids equal their numbers. A *child* is a controller or router process of the demo.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +17,7 @@ pub(crate) const ROUTERS_MAX: u16 = 200;
 pub(crate) const BASE_PORT_END: u16 = 32_000;
 /// Lowest base port. Lower ports are reserved for the system.
 pub(crate) const BASE_PORT_MIN: u16 = 1_024;
-/// Difference between the ports of two controllers.
+/// Distance between the ports of two consecutive controllers.
 const CONTROLLER_STRIDE: u16 = 10;
 /// Difference between the base port and the ports of routers.
 const ROUTERS_OFFSET: u16 = 500;
@@ -81,6 +84,7 @@ impl Unit {
     }
 }
 
+/// The ports of one controller: for other controllers, for routers, for admin calls, and for HTTP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ports {
     pub(crate) peer: u16,
@@ -98,11 +102,12 @@ pub(crate) enum Entry {
     Joins,
 }
 
-/// Settings of a router that the tour changes.
+/// The settings of a router that the tour and the scenarios vary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RouterChoice {
-    /// Numbers of the controllers that are its seeds.
+    /// Numbers of the controllers that are its seeds, which are the addresses in the router's own configuration.
     pub(crate) seeds: Vec<u16>,
+    /// Number of controllers to which the router keeps a connection open.
     pub(crate) sessions: usize,
 }
 
@@ -118,6 +123,7 @@ impl Layout {
         self.founders().map(Unit::Controller).chain(routers).collect()
     }
 
+    /// The ports of the controller with this number. Numbers above `places` wrap around.
     pub(crate) const fn ports(&self, number: u16) -> Ports {
         let place = (number - 1) % self.places + 1;
         let first = self.base_port + CONTROLLER_STRIDE * place;
@@ -138,7 +144,9 @@ impl Layout {
         self.base_port + ROUTERS_OFFSET
     }
 
-    /// The table that makes a controller's HTTP port the checked service `web`, or has router 1 forward to it.
+    /// The TOML to append to a child's configuration for the demo's service `web`, whose servers are the controllers'
+    /// own HTTP ports. A controller announces its port and checks `/readyz`. Router 1 forwards to the service, and the
+    /// other routers get nothing.
     pub(crate) fn service_table(&self, unit: Unit) -> String {
         match unit {
             Unit::Controller(number) => {
@@ -272,7 +280,7 @@ impl Layout {
         )
     }
 
-    /// Default settings of a router: the first controllers as seeds, and two sessions.
+    /// Default settings of a router: the founders as seeds, and two sessions.
     pub(crate) fn usual_choice(&self) -> RouterChoice {
         RouterChoice {
             seeds: self.founders().collect(),

@@ -1,7 +1,8 @@
 //! `pilothouse demo`: runs a cluster with routers as child processes on this host. The tour demonstrates the main
 //! features, and each scenario one incident or operation.
 //!
-//! It uses only the public interfaces of the daemons.
+//! Without `--tour` or `--scenario` the demo is *interactive*: it prints what happens until the user stops it. The demo
+//! handles the daemons from outside, through their commands, signals, ports and files.
 //!
 //! ```text
 //! home ── folder, lock, ports     layout ── names, ports, folders, configurations (pure)
@@ -117,6 +118,7 @@ pub async fn run(arguments: &DemoArguments) -> Result<ExitStatus, Failure> {
     let home = Home::settle(&request(arguments, &mode))?;
     let children = Children::new(own.clone());
     let mut demo = RunningDemo::new(home.layout.clone(), children);
+    // Neither a failure nor a signal returns early, because the children must be stopped and the folder cleaned up.
     let shown = tokio::select! {
         shown = run_mode(&mut demo, &mode, &own) => shown,
         () = signals.next() => mode.interrupted(),
@@ -127,6 +129,7 @@ pub async fn run(arguments: &DemoArguments) -> Result<ExitStatus, Failure> {
 }
 
 impl DemoArguments {
+    /// `own` is the path of this program.
     fn mode(&self, own: &Path) -> Result<Mode, Failure> {
         Ok(match (self.tour, self.scenario) {
             (true, _) => Mode::Tour,
@@ -198,6 +201,7 @@ fn request(arguments: &DemoArguments, mode: &Mode) -> HomeRequest {
     }
 }
 
+/// Starts the cluster and its routers, and then runs the mode. `binary` is the path of this program.
 async fn run_mode(demo: &mut RunningDemo, mode: &Mode, binary: &Path) -> anyhow::Result<()> {
     let choice = match mode {
         Mode::Scenario(scenario) => scenario.begin(demo),
@@ -225,11 +229,15 @@ async fn run_mode(demo: &mut RunningDemo, mode: &Mode, binary: &Path) -> anyhow:
     Ok(demo.print(&summary::wrap(Console::detect().style(), "", &result))?)
 }
 
-/// Prints the events of the cluster and restarts processes that end. It never returns.
+/// Prints the events of the cluster and restarts processes that end. It returns only with an error, so `run` cancels it
+/// when a signal arrives.
 async fn narrate_events(demo: &mut RunningDemo) -> anyhow::Result<()> {
     let mut seen = ClusterView::default();
+    // False while no controller responds, so that an outage is reported once.
     let mut answered = true;
+    // The latest time for printing the screen with the things to try; `None` once that screen is printed.
     let mut suggest_by = Some(Instant::now() + running::START_TIMEOUT);
+    // The children that wait for their restart, with the time at which each was found to have ended.
     let mut gone: BTreeMap<Unit, Instant> = BTreeMap::new();
     loop {
         for (unit, sentence) in demo.exit_reports().await {
@@ -244,6 +252,7 @@ async fn narrate_events(demo: &mut RunningDemo) -> anyhow::Result<()> {
         }
         match demo.cluster().await {
             Ok(now) => {
+                // A follower may not know the state of other members. Those members keep their last known state.
                 let now = now.completed_by(&seen);
                 for sentence in narrate::sentences(&seen, &now) {
                     demo.println(&sentence)?;
@@ -309,6 +318,7 @@ async fn end(demo: &mut RunningDemo, home: &Home, signals: &mut StopSignals) {
     } else {
         format!("killed: {}", names.join(", "))
     };
+    // The caller deletes a temporary folder right after this function.
     let rest = if home.is_temporary() {
         "their folder was deleted".to_owned()
     } else {

@@ -1,4 +1,6 @@
 //! Describes the differences between two views of the cluster in sentences. Pure functions.
+//!
+//! A *view* is the result of one poll of the cluster. The interactive demo prints these sentences as its events.
 
 use super::view::{ClusterView, MemberView};
 use pilothouse_proto::admin::RouterStatus;
@@ -57,6 +59,7 @@ fn list(before: &ClusterView, after: &ClusterView, lines: &mut Vec<String>) {
     }
 }
 
+/// Describes the changes of one router. `was` is `None` if the previous view did not have the router.
 fn router(id: &str, was: Option<&RouterStatus>, now: &RouterStatus, after: &ClusterView, lines: &mut Vec<String>) {
     let nothing = RouterStatus::default();
     let was = was.unwrap_or(&nothing);

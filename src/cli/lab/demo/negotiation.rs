@@ -1,4 +1,7 @@
 //! Reads the list as an old and as a new router, and checks that each gets its own encoding.
+//!
+//! A router offers a range of protocol versions, and the controller picks the newest that both know. Protocol 1 encodes
+//! the list as plain addresses (`FlatList`), and protocol 2 with ids and roles (`ControllerList`).
 
 use anyhow::{Context as _, ensure};
 use prost::Message as _;
@@ -42,7 +45,7 @@ pub(super) async fn compare(layout: &Layout) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// Offers the protocols from 1 to `newest`, and fails unless the controller chooses the newest.
+/// Offers the protocols from 1 to `newest`, and returns the encoded list. Fails unless the controller chooses `newest`.
 async fn first_list(layout: &Layout, newest: u32) -> anyhow::Result<Vec<u8>> {
     let endpoint = layout.endpoint(layout.ports(1).router);
     let mut client = RouterControlClient::new(channel(endpoint, credentials::of_router(layout, ROUTER)?));

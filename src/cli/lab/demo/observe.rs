@@ -1,4 +1,7 @@
 //! Reads the state of a demo from the admin service of any controller and from the HTTP API of each router.
+//!
+//! Controllers and routers are given by their numbers in the demo, as in `controller-2`. The controllers' own HTTP
+//! ports are the servers of the demo's service `web`, to which router 1 forwards connections.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -71,7 +74,8 @@ pub(crate) async fn router(layout: &Layout, number: u16) -> anyhow::Result<Route
     serde_json::from_str(&body).with_context(|| format!("router-{number} returned an invalid status"))
 }
 
-/// Fails unless router 1 has this verdict on the HTTP port of a controller.
+/// Fails unless router 1 reports the `wanted` verdict for the HTTP port of controller `number`. A verdict is the
+/// controllers' decision on a server's health: `passing` or `failing`.
 pub(crate) async fn verdict(layout: &Layout, number: u16, wanted: &str) -> anyhow::Result<()> {
     let answer = tokio::time::timeout(ANSWER_DEADLINE, get(layout.router_http(1), "/api/v1/controllers")).await;
     let (_, body) = answer.context("router-1 does not respond")??;
@@ -89,6 +93,7 @@ pub(crate) async fn router_metrics(layout: &Layout, number: u16) -> anyhow::Resu
     Ok(metrics)
 }
 
+/// The response of the server that the forwarder of router 1 has chosen.
 pub(crate) struct ForwardedAnswer {
     /// The identity in the server's certificate; `None` without TLS.
     pub(crate) server: Option<Role>,

@@ -1,5 +1,8 @@
 //! Measures how long writes are blocked: it registers routers continuously through every controller, and records the
 //! times of the acknowledgements.
+//!
+//! Each registration is a write to the Raft log. A *probe* is the task that sends the registrations to one controller.
+//! Other code of the demo and of `bench` also uses the helpers `channel` and `register`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,19 +29,21 @@ const ACKS_AROUND: usize = 20;
 const PROBE_EVERY: Duration = Duration::from_millis(20);
 /// Number of routers that register in turn at each controller, because of the rate limit per router.
 const PROBE_ROUTERS: usize = 10;
-/// Timeout of a registration. It is longer than an election, so that the first write after one is acknowledged at once.
+/// Timeout of the calls on a `channel`. It is longer than an election, so that a write that waits for the new leader is
+/// acknowledged as soon as there is one.
 const PROBE_DEADLINE: Duration = Duration::from_secs(3);
 
 /// A running measurement; dropping it stops it.
 #[derive(Debug)]
 pub(crate) struct Prober {
+    /// The time of each acknowledgement, in milliseconds since `began`.
     acks_ms: Arc<Mutex<Vec<u64>>>,
     began: Instant,
     probes: Vec<JoinHandle<()>>,
 }
 
 impl Prober {
-    /// Starts a probe for each of these controllers.
+    /// Starts a probe for each of the controllers with these numbers.
     pub(crate) fn of(layout: &Layout, controllers: impl IntoIterator<Item = u16>) -> anyhow::Result<Self> {
         // All certificates are issued first, so that this takes no time from the measurement.
         let mut targets = Vec::new();
@@ -83,7 +88,8 @@ impl Prober {
         self.acks_ms.lock().len()
     }
 
-    /// Fails until enough writes were acknowledged after the first `count`.
+    /// Fails unless more than `ACKS_AROUND` writes were acknowledged after the first `count` writes. It does not wait,
+    /// so callers poll it.
     pub(crate) fn went_on_after(&self, count: usize) -> anyhow::Result<()> {
         let since = self.count() - count;
         anyhow::ensure!(

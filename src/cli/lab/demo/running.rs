@@ -1,4 +1,7 @@
 //! A running demo: its processes, a client of its controllers, and its output.
+//!
+//! Controllers and routers are given by their numbers in the demo, as in `controller-2`. The *founders* are the
+//! controllers that form the cluster at the start. `until` repeats a check until it succeeds or a deadline passes.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};
@@ -30,12 +33,14 @@ const LAST_LINES: usize = 5;
 pub(crate) struct RunningDemo {
     pub(crate) layout: Layout,
     pub(crate) children: Children,
-    /// Numbers of the controllers to send requests to.
+    /// Numbers of the controllers to which the demo may send its admin requests.
     pub(crate) asked: BTreeSet<u16>,
     /// Credentials for requests to controllers.
     pub(crate) security: Security,
-    /// Whether the controllers have a service. A scenario may run builds that know none.
+    /// Whether the children are configured with the demo's service `web`. Scenarios go without it, because they may run
+    /// older builds that know no services.
     pub(crate) has_service: bool,
+    /// The connection to one of the `asked` controllers. With `None`, the next request connects anew.
     client: Option<AdminClient>,
     began: Instant,
 }
@@ -66,7 +71,8 @@ impl RunningDemo {
             self.start_controller(number, Entry::Founds)?;
         }
         if self.has_service {
-            // Routers that come earlier work too, but log errors.
+            // Wait for the service, because routers that start before it is listed log errors. They still work, so a
+            // timeout is ignored.
             _ = tokio::time::timeout(START_TIMEOUT, until(async || self.lists_service().await)).await;
         }
         for number in 1..=self.layout.routers {
@@ -75,7 +81,7 @@ impl RunningDemo {
         Ok(())
     }
 
-    /// Fails until all controllers are ready, and have their address in the service.
+    /// Fails unless there is a leader, and all controllers are ready and have their address in the service.
     async fn lists_service(&self) -> anyhow::Result<()> {
         let status = observe::admin(&self.layout, &self.asked, &self.security)
             .await?
@@ -105,6 +111,8 @@ impl RunningDemo {
         written.with_context(|| format!("write {}", path.display()))
     }
 
+    /// Issues a missing certificate, writes the configuration, and starts the process. A founder is added to `asked`
+    /// here, and a controller that joins is added by `admit`.
     pub(crate) fn start_controller(&mut self, number: u16, entry: Entry) -> anyhow::Result<()> {
         let unit = Unit::Controller(number);
         credentials::of_unit(&self.layout, unit)?;

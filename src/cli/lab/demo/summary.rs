@@ -67,7 +67,8 @@ pub(crate) fn listeners(layout: &Layout) -> String {
     format!("{}\nall ports on 127.0.0.1, {how}\n", table.render(Style::PLAIN))
 }
 
-/// The state of the cluster, and what to try. It fits a terminal of 80 by 24.
+/// The screen of the interactive demo: the state of the cluster, and what to try. It fits a terminal of 80 by 24.
+/// `dashboard` is the dashboard's address, or a note that it has not started.
 pub(super) fn screen(layout: &Layout, view: &ClusterView, dashboard: &str) -> String {
     let leader = view.leader.map_or_else(|| "none yet".to_owned(), |id| view.name(id));
     let members = Vec::from_iter(view.members.values().map(|member| member.name.as_str()));
@@ -124,7 +125,8 @@ fn suggestions(layout: &Layout, view: &ClusterView) -> String {
     text
 }
 
-/// Summarizes the results of all offered lists.
+/// Summarizes what the routers did with the lists that controllers offered them during the tour. `router_runs` is the
+/// number of router processes that `total` covers; a restarted router counts again.
 pub(crate) fn offers(total: &Offers, router_runs: usize) -> String {
     let reasons: Vec<String> = total
         .refused

@@ -1,5 +1,8 @@
 //! The observed state of a demo as plain values: the cluster as its controllers report it, and each router as it
 //! reports itself. Pure functions compare and check these values.
+//!
+//! A router *holds* a list once it has accepted the list, and a *session* is its open connection to a controller. The
+//! types that end in `Self` are parts of a router's own report, the JSON of its `/api/v1/status`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +22,11 @@ pub(crate) struct ClusterView {
     /// Number of controllers that may fail.
     pub(crate) tolerance: u32,
     pub(crate) members: BTreeMap<u64, MemberView>,
-    /// Members of which the responding controller, a follower, cannot tell whether they take part.
+    /// Ids of the members whose state the responding controller does not know, because it is not the leader.
     pub(crate) unknown: BTreeSet<u64>,
-    /// Whether a membership change is in progress.
+    /// Whether the set of voters is changing (Raft's joint consensus).
     pub(crate) joint: bool,
+    /// What the controllers know about each router, by its id.
     pub(crate) routers: BTreeMap<String, RouterStatus>,
 }
 
@@ -68,7 +72,7 @@ impl ClusterView {
         }
     }
 
-    /// Gives the unknown members the state that they had before.
+    /// Gives each unknown member the value of `up` that it had in `before`. A member that is new counts as up.
     pub(crate) fn completed_by(mut self, before: &Self) -> Self {
         for (id, member) in self.members.iter_mut().filter(|(id, _)| self.unknown.contains(id)) {
             member.up = before.members.get(id).is_none_or(|before| before.up);
@@ -76,7 +80,8 @@ impl ClusterView {
         self
     }
 
-    /// Whether this many routers have registered, and have their list and their two sessions.
+    /// Whether there is a leader, and at least `routers` routers are registered, hold the committed list, and have two
+    /// sessions. One session is enough if `controllers` is 1.
     pub(crate) fn has_started(&self, controllers: u16, routers: u16) -> bool {
         let sessions = usize::from(controllers.min(2));
         let is_settled = |router: &&RouterStatus| {
@@ -99,7 +104,8 @@ impl ClusterView {
 /// A router, as its own HTTP API reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct RouterSelf {
-    /// Source of the list in use: `newest`, `previous` or `seeds`.
+    /// Source of the list in use: `newest` or `previous` for one of its saved lists, or `seeds` for the addresses in
+    /// its configuration.
     pub(crate) source: String,
     pub(crate) held: Option<HeldSelf>,
     pub(crate) sessions: Vec<SessionSelf>,
@@ -120,7 +126,7 @@ pub(crate) struct HeldSelf {
 pub(crate) struct SessionSelf {
     /// Id of the controller; `None` before it has responded.
     pub(crate) controller: Option<u64>,
-    /// `active`, `warm` or `connecting`.
+    /// `active` for the oldest open session, `warm` for a further open session, or `connecting`.
     pub(crate) state: String,
 }
 
@@ -128,6 +134,7 @@ pub(crate) struct SessionSelf {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(crate) struct Offers {
     pub(crate) adopted: u64,
+    /// Lists of protocol 1 from which the router took further addresses, while it kept its own list.
     pub(crate) merged: u64,
     pub(crate) unchanged: u64,
     /// Refused lists by reason.

@@ -1,4 +1,4 @@
-//! Waits for a condition with a deadline. A demo never sleeps for a fixed time.
+//! Polls for a condition with a deadline, so that the steps of a demo need not sleep for a fixed time.
 
 use std::time::Duration;
 

@@ -1,4 +1,8 @@
-//! Gives a member the authority's anchors again, after it has missed a statement or its files were edited.
+//! Gives a controller the CA's anchors again, after it has missed a statement or its files were edited.
+//!
+//! The *anchors* are the CA certificates that a host trusts. The CA (`authority`) distributes them in a signed
+//! *statement*, and numbers its statements so that an old one is not accepted again. `files.anchors` is the number of a
+//! controller's statement, and `files.trusted` names that controller's anchors.
 
 use strum::VariantArray as _;
 
@@ -12,7 +16,10 @@ use pilothouse_tls::rotation::anchor_names;
 use crate::shell::output::failure::Failure;
 
 impl Rotation<'_> {
+    /// Installs the CA's anchors on the controllers that have others. `renew` must have run for each controller,
+    /// because it sets `is_ours`.
     pub(super) async fn align_anchors(&mut self, controllers: &mut [Host]) -> Result<(), Failure> {
+        // If another copy of the CA has made later statements, continue with their numbering.
         if !self.asked.dry_run {
             let newest = controllers.iter().map(|host| host.files.anchors).max();
             self.authority.catch_up(newest.unwrap_or(0))?;
@@ -23,13 +30,17 @@ impl Rotation<'_> {
         }
         let wanted = self.authority.trusted()?;
         let is_alone = controllers.len() == 1;
+        // Skip controllers of another CA, and older builds, which do not report their anchors.
         let known = controllers
             .iter_mut()
             .filter(|host| host.is_ours && !host.files.trusted.is_empty());
         let (agreeing, differing): (Vec<_>, Vec<_>) = known.partition(|host| host.files.trusted.iter().eq(&wanted));
         let Some(first) = differing.first() else { return Ok(()) };
+        // A sole controller that trusts all of the CA's anchors and some more is corrected, although no controller
+        // agrees with the CA.
         let has_only_more = is_alone && wanted.iter().all(|name| first.files.trusted.contains(name));
-        // After a change by hand, an old copy of the authority would lead the whole cluster back.
+        // If no controller agrees with this CA, it may be an old copy, and the controllers' files may have been
+        // replaced by hand since. Its anchors would undo that for the whole cluster, so install nothing.
         if agreeing.is_empty() && !has_only_more {
             self.check_issuers_are_trusted(first)?;
             self.console.note(
@@ -45,6 +56,7 @@ impl Rotation<'_> {
                 host.name
             )) {
                 let mut statement = self.authority.state_anchors()?;
+                // The controller needs a statement with a higher number than its own, so sign the anchors again.
                 if host.files.anchors >= statement.number() {
                     statement = self.authority.restate(statement.anchors().clone())?;
                 }
@@ -58,8 +70,8 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// Fails if a controller does not trust a current issuer. Then either the controller or this CA still has a
-    /// predecessor, which may be stolen.
+    /// Fails if a controller does not trust one of this CA's current issuers. Then either the controller or this CA
+    /// still uses a replaced issuer, whose key may be stolen.
     fn check_issuers_are_trusted(&self, host: &Host) -> Result<(), Failure> {
         for kind in RoleKind::VARIANTS {
             let current = anchor_names(*kind, self.authority.current(*kind)?.as_bytes());

@@ -1,4 +1,7 @@
 //! The certificate files of one controller or of the operator, and their renewal.
+//!
+//! The *operator* is the admin who runs `pki rotate`. An *issuer* is the CA certificate and key that sign the
+//! certificates of one role, and a *predecessor* is a replaced issuer that is still trusted.
 
 use std::time::{Duration, SystemTime};
 
@@ -27,9 +30,10 @@ pub(super) struct Host {
     pub(super) name: String,
     role: Role,
     way: Way,
-    /// The certificates that it has installed.
+    /// What the host reported after the last `install`: its certificate, a certificate request for its key, and the CA
+    /// certificates that it trusts.
     pub(super) files: InstalledCertificates,
-    /// Whether this authority has signed its certificate, as far as a renewal has found.
+    /// Whether this CA has signed the host's certificate. It is false until `Rotation::renew` has checked that.
     pub(super) is_ours: bool,
 }
 
@@ -37,10 +41,12 @@ pub(super) struct Host {
 enum Way {
     /// A connection to that very controller, never through another one.
     Direct(Box<AdminClient>),
+    /// The operator's own files, on this host.
     Local(CredentialStore),
 }
 
 impl Host {
+    /// Reads the operator's own files. The empty request to `install` changes nothing.
     pub(super) fn own(store: &CredentialStore) -> Result<Self, Failure> {
         let role = store.current().leaf().principal.role.clone();
         Ok(Self {
@@ -52,12 +58,15 @@ impl Host {
         })
     }
 
+    /// Connects to the controller `member` at one of the admin addresses `at`, and reads what it has installed.
     pub(super) async fn controller(
         member: &MemberStatus,
         at: &[Endpoint],
         security: &Security,
     ) -> Result<Self, Failure> {
         let id = ControllerId::new(member.id).ok_or_else(|| Failure::new("the status has a member without an id"))?;
+        // `forwarding` gives a client that connects with its first call. Zero hops mark the calls as not forwarded, and
+        // `of` accepts only this controller's certificate.
         let client = AdminClient::forwarding(at, security.clone()).after_hops(0).of(id);
         let mut host = Self {
             name: format!("controller {id}"),
@@ -70,6 +79,7 @@ impl Host {
         Ok(host)
     }
 
+    /// Installs what the request contains, and updates `files`. An empty request only updates `files`.
     pub(super) async fn install(&mut self, request: InstallCertificatesRequest) -> Result<(), Failure> {
         let installed = match &mut self.way {
             Way::Local(store) => certificates::install(store, request).map_err(Failure::of),
@@ -80,6 +90,7 @@ impl Host {
     }
 }
 
+/// Adds a hint for the operator to the errors that are common in a rotation.
 pub(super) fn explained(error: ClientError) -> Failure {
     match error {
         ClientError::Refused {
@@ -97,8 +108,8 @@ pub(super) fn explained(error: ClientError) -> Failure {
 }
 
 impl Rotation<'_> {
-    /// Renews a certificate if it is due, or with `must_move` if a replaced issuer has signed it. Key and names stay the
-    /// same.
+    /// Renews a host's certificate if it is due, or with `must_move` if a predecessor has signed it. Key and names stay
+    /// the same. It also sets `host.is_ours`, even if nothing is due.
     pub(super) async fn renew(&mut self, host: &mut Host, must_move: bool) -> Result<(), Failure> {
         let kind = host.role.kind();
         let chain = &host.files.certificate;
@@ -118,7 +129,8 @@ impl Rotation<'_> {
         if !is_left_behind && !is_due(&held, issuer.not_after(), wanted) {
             return Ok(());
         }
-        // Otherwise a controller could show the certificate of another, and get one for its own key.
+        // The request must have the key of the certificate, and the certificate must name this host. Otherwise a
+        // controller could show another controller's certificate, and get that identity certified for its own key.
         let request = Request::from_der(&host.files.request)
             .ok()
             .filter(|request| request.has_key_of(chain));
@@ -135,10 +147,13 @@ impl Rotation<'_> {
             valid: ValidityPeriod::starting(SystemTime::now(), lifetime),
         };
         let certificate = issuer.sign(&request, &leaf).map_err(Failure::of)?;
+        // Try the operator's new certificate on the controllers first, so that it cannot lock the operator out. A dry
+        // run does not save that certificate, and continues with it in memory.
         if let Way::Local(store) = &host.way {
             let tried = self.try_own(store, &certificate).await?;
             self.stand_in = self.asked.dry_run.then_some(tried);
         }
+        // `step` prints the change, and returns false in a dry run.
         if self.step(format!(
             "renewing {}, whose certificate ends at {}",
             host.name,
@@ -161,6 +176,7 @@ impl Rotation<'_> {
         let applies = match &host.way {
             Way::Direct(_) => true,
             Way::Local(store) => {
+                // The first operator's directory is beside that of the CA.
                 let is_beside = store
                     .files()
                     .certificate
@@ -178,7 +194,8 @@ impl Rotation<'_> {
     }
 }
 
-/// The lifetime of a certificate, and at least the default if the end of one of its `issuers` has cut it.
+/// The lifetime for a renewal if the CA prescribes none: that of the `held` certificate. If that certificate ends
+/// together with one of the `issuers`, it was cut short, so the result is at least the role's default.
 fn lifetime_to_keep(kind: RoleKind, held: &CertificateInfo, issuers: &str) -> Result<Duration, Failure> {
     let issuers = describe(issuers).map_err(Failure::of)?;
     let was_cut = issuers.iter().any(|issuer| issuer.not_after == held.not_after);
@@ -189,13 +206,16 @@ fn lifetime_to_keep(kind: RoleKind, held: &CertificateInfo, issuers: &str) -> Re
     })
 }
 
+/// The lifetime of a certificate, without the `CLOCK_SKEW` by which its start was backdated.
 fn lifetime_of(held: &CertificateInfo) -> Duration {
     (held.not_after - held.not_before)
         .unsigned_abs()
         .saturating_sub(CLOCK_SKEW)
 }
 
-/// Whether a certificate is old, from the future, or has another lifetime than the `wanted` one.
+/// Whether a certificate needs a renewal. It does if it is not valid yet, or has a longer lifetime than the `wanted`
+/// one. If it ends before its issuer, it also does once 40 % of its lifetime have passed, or if that lifetime is
+/// shorter than wanted.
 fn is_due(held: &CertificateInfo, issuer_end: OffsetDateTime, wanted: Option<Duration>) -> bool {
     let from_s = held.not_before.unix_timestamp();
     let until_s = held.not_after.unix_timestamp();

@@ -1,4 +1,4 @@
-//! Replaces an issuer.
+//! Replaces an issuer: the CA certificate and key that sign the certificates of one role.
 //!
 //! ```text
 //! create ──> all trust both ──> move the certificates ──> is anyone cut off? ──> all trust the new one ──> save that
@@ -6,6 +6,11 @@
 //!
 //! Each step skips what is already done. The CA forgets the old issuer last, so a repeated command continues where the
 //! last one stopped.
+//!
+//! The *anchors* are the issuers that hosts trust, and a *predecessor* is a replaced issuer that is still among them.
+//! The CA (`authority`) distributes the anchors in signed, numbered *statements*. The old issuer of controllers also
+//! signs the new one. With that *cross-certificate*, a host with older anchors still verifies the controllers. To
+//! *strand* a router is to leave it without a controller.
 
 use std::time::Duration;
 
@@ -40,6 +45,7 @@ const ROUTERS_FOLLOW_WITHIN: Duration = Duration::from_secs(300);
 const NAMED_MAX: usize = 20;
 
 impl Rotation<'_> {
+    /// Replaces the issuer of the role `kind`, or continues its replacement. `own` is the operator's host.
     pub(super) async fn replace_issuer(
         &mut self,
         kind: RoleKind,
@@ -52,6 +58,7 @@ impl Rotation<'_> {
             self.check_chain(is_begun).await?;
             self.check_sole_voter().await?;
         }
+        // `step` prints the change, and returns false in a dry run.
         if !is_begun && self.step(format!("creating a new issuer of {roles}")) {
             self.authority.begin_replacement(kind, issuer_lifetime(None))?;
         }
@@ -63,6 +70,8 @@ impl Rotation<'_> {
         }
         self.distribute(&self.authority.state_anchors()?, controllers, own, "trust both issuers")
             .await?;
+        // Move the certificates to the new issuer. Routers renew theirs at the controllers, which need the new issuer
+        // for that.
         match kind {
             RoleKind::Admin => self.renew(own, true).await?,
             RoleKind::Router => {
@@ -77,12 +86,15 @@ impl Rotation<'_> {
             }
         }
         self.check_dependents(kind, true, controllers, own).await?;
+        // The CA saves this statement only after the controllers have it. Until then, a repeated command finds the
+        // replacement still in progress.
         let last = self.authority.without_predecessors(kind)?;
         self.distribute(&last, controllers, own, "drop the old issuer").await?;
         if kind == RoleKind::Controller {
             self.report_anchors(last.number()).await?;
         }
         self.authority.save(&last)?;
+        // The CA has a record of each operator of the new issuer, so the next replacement can name them all.
         if kind == RoleKind::Admin {
             self.authority.mark_operators_known()?;
         }
@@ -120,14 +132,17 @@ impl Rotation<'_> {
         )
     }
 
-    /// Checks that routers with their present anchors will verify the new issuer of controllers.
+    /// Checks that routers with their present anchors will verify the new issuer of controllers. The chain of
+    /// cross-certificates reaches back at most `INTERMEDIATES_MAX` issuers. If it has that length, the next replacement
+    /// drops the oldest issuer from it.
     async fn check_chain(&self, is_begun: bool) -> Result<(), Failure> {
         match self.authority.issuer(RoleKind::Controller)?.predecessors_reached() {
             0 if is_begun => Err(Failure::new("the old issuer of controllers has not signed the new one")
                 .hint("complete this replacement by hand: `pilothouse help certificates`")),
             INTERMEDIATES_MAX if !is_begun => {
                 let number = self.authority.statement().map_or(0, |last| last.number());
-                // A replacement takes two statements.
+                // A replacement takes two statements. So a router whose statement has at least the number `reached`
+                // trusts an issuer that the next chain still reaches. A router that reports no number counts as behind.
                 let reached = number.saturating_sub(2 * (INTERMEDIATES_MAX as u64 - 1));
                 let behind = self
                     .routers(|_| false, |router| anchors(router) < Some(reached))
@@ -142,6 +157,8 @@ impl Rotation<'_> {
         }
     }
 
+    /// Installs a statement on the controllers that have an older one, and on the operator's host. `effect` describes
+    /// the change in the output.
     async fn distribute(
         &mut self,
         statement: &Statement,
@@ -167,7 +184,8 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// Gives the new issuer of routers to a controller that proves that it has the old one.
+    /// Gives the new issuer of routers to a controller that proves that it has the old one. The proof is a certificate
+    /// request made with the old issuer's key. A controller without that proof is skipped.
     async fn hand_out_issuer(&mut self, host: &mut Host) -> Result<(), Failure> {
         let old = split_bundle(&self.authority.predecessors(RoleKind::Router)?).map_err(Failure::of)?;
         let proof = Request::from_der(&host.files.router_issuer_request);
@@ -194,6 +212,7 @@ impl Rotation<'_> {
     ) -> Result<(), Failure> {
         let current = self.authority.current(kind)?;
         match kind {
+            // `check_chain` has checked that routers can verify the new issuer through the cross-certificates.
             RoleKind::Controller => Ok(()),
             RoleKind::Admin if is_begun => self.check_admins(&self.authority.predecessors(kind)?, own),
             RoleKind::Admin => self.check_admins(&current, own),
@@ -207,6 +226,7 @@ impl Rotation<'_> {
     /// Waits for the routers that move to the new issuer, and fails if others still need the old issuer. `new_issuer_s`
     /// is when the new issuer became valid; `None` if a dry run has not created it.
     async fn check_routers(&self, new_issuer_s: Option<u64>, controllers: &[Host]) -> Result<(), Failure> {
+        // Routers can renew their certificates only if a controller has an issuer of routers.
         let can_renew = controllers
             .iter()
             .any(|host| !host.files.router_issuer_request.is_empty());
@@ -228,6 +248,8 @@ impl Rotation<'_> {
         self.refuse_to_strand(&left, "may still need the old issuer", remedy)
     }
 
+    /// Fails if other operators may still have a certificate from the issuers in `old` (PEM), unless that risk is
+    /// accepted.
     fn check_admins(&self, old: &str, own: &Host) -> Result<(), Failure> {
         let mut others = self.authority.operators_of(old);
         others.retain(|other| *other != own.name);
@@ -247,6 +269,7 @@ impl Rotation<'_> {
         ))
     }
 
+    /// Fails with their names if `routers` is not empty. With `--accept-risk strand-routers`, it only warns.
     fn refuse_to_strand(&self, routers: &[RouterStatus], why: &str, remedy: &str) -> Result<(), Failure> {
         if routers.is_empty() {
             return Ok(());
@@ -262,6 +285,7 @@ impl Rotation<'_> {
         )))
     }
 
+    /// Waits for connected routers to take the statement with this `number`, and names the routers that still lack it.
     async fn report_anchors(&self, number: u64) -> Result<(), Failure> {
         let behind = self
             .routers(is_following, |router| anchors(router) < Some(number))
@@ -284,7 +308,9 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    /// The routers that meet a condition. Waits for a limited time while one of them `is_awaited`.
+    /// Returns the routers that are not banned and for which `meets` is true. Until a deadline, it asks again while
+    /// `is_awaited` is true for one of them, or while no majority has confirmed the answer. It fails if the answer is
+    /// still unconfirmed at the deadline.
     async fn routers(
         &self,
         is_awaited: impl Fn(&RouterStatus) -> bool,
@@ -325,7 +351,7 @@ fn anchors(router: &RouterStatus) -> Option<u64> {
     router.certificate.as_ref()?.anchors
 }
 
-/// Whether a router is connected, and looks after its files.
+/// Whether a router is connected, and renews its certificate and its anchors by itself.
 fn is_following(router: &RouterStatus) -> bool {
     !router.controllers.is_empty() && anchors(router).is_some()
 }
@@ -336,7 +362,9 @@ fn is_away_with_grace(router: &RouterStatus) -> bool {
     router.controllers.is_empty() && router.certificate.as_ref().is_some_and(has_grace)
 }
 
-/// Whether a certificate is of use now, and would not be with the issuer that began at `new_s` alone.
+/// Whether a router's certificate still works, but is from another issuer than the new one. An issuer is identified by
+/// the time at which it became valid, and `new_s` is `None` if the new issuer does not exist yet. An `issuer_s` of 0
+/// means that the certificate's issuer is not an anchor.
 fn needs_old(known: &RouterCertificate, new_s: Option<u64>) -> bool {
     let is_lost = matches!(known.state.parse(), Ok(Standing::Untrusted | Standing::Expired));
     !is_lost && known.issuer_s != 0 && Some(known.issuer_s) != new_s

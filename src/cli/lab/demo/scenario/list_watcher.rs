@@ -1,4 +1,7 @@
 //! Polls all routers during a scenario, and records which lists they held.
+//!
+//! A router *holds* a list once it has accepted the list. A list's version is `EPOCH.INDEX`, and versions compare as
+//! that pair of numbers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +46,7 @@ impl History {
         }
     }
 
-    /// Whether this list or a newer one was seen.
+    /// Whether the last recorded list is `held` or a newer one. With `None`, any list will do.
     fn includes(&self, held: Option<&HeldSelf>) -> bool {
         let last = self.lists.last().and_then(|(_, last)| version(last.as_ref()?));
         last.is_some() && last >= held.and_then(version)
@@ -85,7 +88,8 @@ impl ListWatcher {
         }
     }
 
-    /// Fails until the histories include the lists that these routers hold. A list can be newer than the last poll.
+    /// Fails unless the histories have caught up with the lists that these routers hold. Callers poll it, because a
+    /// router can get a list after the watcher's last poll.
     pub(super) fn has_seen(&self, routers: &Routers) -> anyhow::Result<()> {
         let histories = self.histories();
         for (name, router) in routers {
@@ -98,6 +102,7 @@ impl ListWatcher {
         Ok(())
     }
 
+    /// A copy of the histories, in which `silent_ms` also covers the time since each router's last response.
     pub(super) fn histories(&self) -> Histories {
         let mut histories = self.histories.lock().clone();
         for history in histories.values_mut() {

@@ -1,5 +1,8 @@
 //! Checks of the tour's steps on the observed state. Pure functions that return a description of the result, or the
 //! reason why the step failed.
+//!
+//! The scenarios use some of these checks too. A `ClusterView` is what the controllers report, and a `RouterSelf` is
+//! what a router reports about itself. A router *holds* a list once it has accepted the list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,11 +11,12 @@ use anyhow::{Context as _, ensure};
 
 use crate::lab::demo::view::{ClusterView, Offers, RouterSelf};
 
-/// Longest allowed gap between acknowledged writes after the leader was killed: twice the longest election
-/// (lease 1 s, then up to 1 s) on a busy machine.
+/// Longest allowed gap between acknowledged writes while a leader is replaced. The old leader's lease and the election
+/// usually take at most 1 s together, and the rest is a margin for busy machines.
 pub(crate) const WRITE_GAP_MAX: Duration = Duration::from_secs(5);
 
-/// Checks that all controllers are voters and respond, that there is a leader, and that a list is committed.
+/// Checks that the cluster has exactly `controllers` members, which are all voters and respond. There must also be a
+/// leader, a committed list, no change of the voters in progress, and the failure tolerance that this size allows.
 pub(crate) fn formed(view: &ClusterView, controllers: usize) -> anyhow::Result<String> {
     let leader = view.leader.context("there is no leader")?;
     let list = view.list.as_ref().context("no list is committed")?;
@@ -46,7 +50,8 @@ pub(crate) fn formed(view: &ClusterView, controllers: usize) -> anyhow::Result<S
     ))
 }
 
-/// Checks that all routers are registered and connected, and hold and have acknowledged the committed list.
+/// Checks that the routers in `selves` are registered and connected, and hold and have acknowledged the committed list.
+/// `selves` has each router's own report, by its name.
 pub(crate) fn agreed(view: &ClusterView, selves: &BTreeMap<String, RouterSelf>) -> anyhow::Result<String> {
     let list = view.list.as_ref().context("no list is committed")?;
     ensure!(!selves.is_empty(), "there are no routers");
@@ -96,7 +101,8 @@ pub(crate) fn failed_over(killed: u64, view: &ClusterView, acks_ms: &[u64], ende
     ))
 }
 
-/// The longest time without an acknowledgement, including the time until the end of the measurement.
+/// The longest time between two acknowledgements, or from the last one to the end of the measurement; `None` if there
+/// was no acknowledgement. The times may be in any order.
 pub(crate) fn longest_gap(acks_ms: &[u64], ended_ms: u64) -> Option<Duration> {
     if acks_ms.is_empty() {
         return None;
@@ -145,7 +151,8 @@ pub(crate) fn removed(view: &ClusterView, name: &str, id: u64, voters: usize) ->
 #[derive(Debug, Clone)]
 pub(crate) struct Restart {
     pub(crate) name: String,
-    /// Names and contents of the files that it set aside after the restart.
+    /// Names and contents of the files that it set aside after the restart. A router sets an unusable list file aside
+    /// by renaming it.
     pub(crate) set_aside: BTreeMap<String, Vec<u8>>,
     /// The damaged content of its newest list file.
     pub(crate) damaged: Vec<u8>,
@@ -185,7 +192,8 @@ pub(crate) fn fell_back(restart: &Restart) -> anyhow::Result<String> {
     ))
 }
 
-/// Checks that all controllers that the router knew were removed, and that it found the new ones.
+/// Checks that all controllers that the router knew were removed, and that it found the new ones. `knew` has the ids in
+/// the list that the router held before it was stopped.
 pub(crate) fn rescued(knew: &BTreeSet<u64>, view: &ClusterView, router: &RouterSelf) -> anyhow::Result<String> {
     let still: Vec<&u64> = knew.iter().filter(|id| view.members.contains_key(id)).collect();
     ensure!(
@@ -216,6 +224,7 @@ pub(crate) fn rescued(knew: &BTreeSet<u64>, view: &ClusterView, router: &RouterS
 pub(crate) struct RefusalObservations {
     pub(crate) before: RouterSelf,
     pub(crate) after: RouterSelf,
+    /// The reason in the NACK, which is a router's refusal of a list; "ack" if the router accepted the list.
     pub(crate) nack: String,
 }
 

@@ -1,5 +1,8 @@
 //! The tour: demonstrates the main features in [`steps`]. For each one, a pure function in [`checks`] decides from the
 //! observed state whether it succeeded.
+//!
+//! A controller has a *number*, which is the demo's name for it, as in `controller-4`, and a member *id* in the
+//! cluster. The two are equal for the *founders*, which form the cluster at the start.
 
 pub(crate) mod checks;
 mod steps;
@@ -27,7 +30,8 @@ pub(crate) struct Tour<'a> {
     demo: &'a mut RunningDemo,
     /// Member ids by the number of the controller.
     members: BTreeMap<u16, u64>,
-    /// Lists that were offered to routers before they were stopped.
+    /// The sum of the routers' counters of offered lists. A router's counters are added before the tour stops it, and
+    /// in the last step.
     offers: Offers,
     /// Number of router processes that are included in `offers`.
     router_runs: usize,
@@ -143,6 +147,7 @@ impl Tour<'_> {
             .members
             .remove(&number)
             .with_context(|| format!("controller-{number} is not a member"))?;
+        // The demo sends no further admin request to the leaving controller.
         self.demo.avoid(number);
         self.demo.change(Change::Remove(id)).await?;
         self.demo.write_client_config(self.members.keys().copied())?;

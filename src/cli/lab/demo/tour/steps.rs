@@ -1,5 +1,9 @@
 //! The steps of the tour in their order. Each performs an action, waits until a check of the result succeeds, and
 //! describes the result.
+//!
+//! `until` repeats a check until it succeeds or a deadline passes. The controllers' own HTTP ports are the servers of
+//! the demo's service, to which router 1 forwards requests. The *imposter* is a fake controller that offers an empty
+//! list.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -63,7 +67,7 @@ async fn form(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     until(async || tour.formed().await).await
 }
 
-/// Waits until all routers are registered and have acknowledged the list.
+/// Waits until router 1 forwards a request, and all routers are registered and have acknowledged the list.
 async fn register(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     until(async || observe::through_router(&tour.demo.layout, &tour.demo.security).await).await?;
     until(async || tour.agreed().await).await
@@ -98,12 +102,14 @@ async fn avoid_unready(tour: &mut Tour<'_>) -> anyhow::Result<String> {
 async fn fail_over(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     let killed = tour.cluster().await?.leader.context("there is no leader")?;
     let number = tour.number_of(killed)?;
+    // The prober keeps registering routers in the background, and records when each of these writes is acknowledged.
     let prober = Prober::of(&tour.demo.layout, tour.members.keys().copied())?;
     until(async || prober.went_on_after(0)).await?;
     tour.demo.avoid(number);
     tour.demo.children.kill(Unit::Controller(number)).await?;
     let before = prober.count();
-    // One more than there are addresses, so that one tries the killed controller first.
+    // Send one request more than the service has servers, so that the forwarder tries the killed controller first for
+    // one of them.
     for _ in 0..=tour.members.len() {
         let through = observe::through_router(&tour.demo.layout, &tour.demo.security).await;
         through.context("a request through the router failed")?;
@@ -123,6 +129,7 @@ async fn fail_over(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     tour.demo.start_controller(number, Entry::Founds)?;
     let again = until(async || tour.formed().await).await;
     again.context("after the restart of the killed controller")?;
+    // Delete the routers that the prober has registered.
     let admin = tour.demo.admin().await?;
     for probe in (1..=tour.members.len()).flat_map(Prober::ids) {
         admin.forget(&probe.parse()?).await?;
@@ -191,6 +198,8 @@ async fn corrupt_file(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     .await
 }
 
+/// Stops the router `VICTIM`, applies `damage` to its newest list file, and starts it again. Waits until the router has
+/// set that file aside and holds the committed list again.
 async fn restart_after(tour: &mut Tour<'_>, damage: impl FnOnce(Vec<u8>) -> Vec<u8>) -> anyhow::Result<String> {
     let unit = Unit::Router(VICTIM);
     tour.stop_router(VICTIM).await?;
@@ -223,7 +232,7 @@ async fn restart_after(tour: &mut Tour<'_>, damage: impl FnOnce(Vec<u8>) -> Vec<
     .await
 }
 
-/// Reads the files that a router set aside.
+/// Reads the files that a router has set aside, by renaming them, because they were unusable.
 fn set_aside(folder: &Path) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
     let entries = std::fs::read_dir(folder).with_context(|| format!("read {}", folder.display()))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
@@ -244,10 +253,12 @@ fn since(log: &Path, offset: u64) -> anyhow::Result<String> {
 
 /// Stops a router, replaces all controllers, and starts the router with one live seed.
 async fn replace_all(tour: &mut Tour<'_>) -> anyhow::Result<String> {
+    // The router with the highest number misses the replacement.
     let away = tour.demo.layout.routers;
     let knew = tour.router(away).await?.held.context("it holds no list")?.controllers;
     tour.stop_router(away).await?;
     let old: Vec<u16> = tour.members.keys().copied().collect();
+    // The step `join` has used the first number after the initial controllers.
     let first = tour.demo.layout.controllers + 2;
     for number in first..first + REPLACEMENTS {
         let id = tour.add(number).await?;
@@ -305,6 +316,7 @@ async fn empty_list(tour: &mut Tour<'_>) -> anyhow::Result<String> {
         Entry::Joins
     };
     tour.demo.start_controller(number, entry)?;
+    // This undoes `avoid`, so that the demo may send admin requests to the controller again.
     tour.demo.asked.insert(number);
     let whole = until(async || tour.formed().await).await;
     whole.context("after the imposter was stopped")?;

@@ -1,4 +1,7 @@
 //! Writes the files that the demo suggests to try. They keep long paths and flags off the screen.
+//!
+//! A *trial* is one of the scripts in the folder `try` of the interactive demo. `./register` and `./request` call this
+//! binary again with the command `demo-trial`, so `run` executes in another process than the demo.
 
 mod register;
 mod request;
@@ -48,6 +51,7 @@ pub(crate) async fn run(arguments: TrialArguments, console: Console) -> Result<E
 
 /// Writes the scripts. `binary` is the path of this program.
 pub(super) fn write_scripts(layout: &Layout, binary: &Path) -> anyhow::Result<()> {
+    // This call issues the certificate whose files `./watch` passes to grpcurl.
     credentials::of_router(layout, MANUAL_ROUTER)?;
     let folder = layout.folder.join(names::TRIALS);
     fs::create_dir_all(&folder).with_context(|| format!("create {}", folder.display()))?;

@@ -18,6 +18,7 @@ pub(super) async fn run(layout: &Layout, console: Console) -> Result<(), Failure
     if layout.routers == 0 {
         return Err(Failure::new("this demo has no router").hint("start a new demo without --routers"));
     }
+    // The running demo has created the certificates already, so this loads the operator's credentials.
     let security = credentials::prepare(layout)?;
     let forwarder = layout.endpoint(layout.forwarder());
     console.data(&format!(
@@ -45,7 +46,8 @@ async fn request(layout: &Layout, security: &Security) -> anyhow::Result<String>
     Ok(format!("the server on {server} answered {:?}", answer.body.trim()))
 }
 
-/// Names the servers that got a connection between two readings. Other clients can make that more than one server.
+/// Names the servers that got a connection between `before` and `after`, which are two readings of the metrics of
+/// router 1. Other clients can make that more than one server.
 fn chosen_servers(layout: &Layout, before: &str, after: &str) -> String {
     let mut names = Vec::new();
     for number in layout.founders() {

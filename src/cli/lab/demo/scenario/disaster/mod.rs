@@ -3,6 +3,9 @@
 //!
 //! The demo runs the same commands as an operator. Each new controller has a new id and certificate, but the addresses
 //! of a lost one, as with fixed addresses or DNS names, so that routers find it with their saved lists.
+//!
+//! Each recovery starts a new *epoch*, the first number of a list's version, so that the new lists count as newer than
+//! all earlier ones. Controllers are given by their numbers in the demo, as in `controller-3`.
 
 mod verdict;
 
@@ -47,6 +50,9 @@ impl Scenario<'_> {
         self.demo
             .println("1/5  three controllers run, and all routers hold their list")?;
         let (_, routers) = self.until_settled(CONTROLLERS).await?;
+        // Two measurements run in the background with the same clock. `load` keeps writing to the cluster, and
+        // `watcher` records the lists that the routers hold. The new controllers reuse the ports to which `load`
+        // writes.
         let load = Prober::of(&self.demo.layout, self.demo.layout.founders())?;
         let watcher = ListWatcher::of(&self.demo.layout, load.began());
         until(async || watcher.has_seen(&routers)).await?;
@@ -124,12 +130,14 @@ impl Scenario<'_> {
         self.report(&format!("there is no leader; {}", still_held(&watcher.histories())?))
     }
 
+    /// Stops the survivor, and starts it again as the only voter of the cluster.
     async fn recover(&mut self) -> anyhow::Result<()> {
         self.demo.avoid(SURVIVOR);
         self.demo.stop(Unit::Controller(SURVIVOR)).await?;
         self.start_new_epoch(SURVIVOR, &["recover", "--yes"]).await
     }
 
+    /// Starts a new controller from the backup, as the only voter of the cluster.
     async fn restore(&mut self, backup: &Path) -> anyhow::Result<()> {
         self.prepare(RESTORED)?;
         self.start_new_epoch(RESTORED, &["restore", "--yes", "--from", &backup.to_string_lossy()])
@@ -142,6 +150,7 @@ impl Scenario<'_> {
         let said = self.demo.children.run_command(&self.demo.layout, unit, command).await?;
         self.report(&format!("pilothouse controller {}: {said}", command[0]))?;
         self.demo.start_again(unit)?;
+        // The demo may send its admin requests to this controller from now on.
         self.demo.asked.insert(number);
         let leads = async || checks::formed(&self.demo.cluster().await?, 1).map(drop);
         until(leads).await.with_context(|| format!("after the start of {unit}"))
@@ -150,12 +159,13 @@ impl Scenario<'_> {
     /// Starts a new controller, adds it and promotes it to a voter.
     async fn join(&mut self, number: u16) -> anyhow::Result<()> {
         self.prepare(number)?;
+        // This is its first start. Unlike `start_controller`, `start_again` keeps the configuration from `prepare`.
         self.demo.start_again(Unit::Controller(number))?;
         let id = self.demo.admit(number).await?;
         self.demo.change(Change::Promote(id)).await.map(drop)
     }
 
-    /// Creates the certificate and configuration of a new controller. It saves automatic backups.
+    /// Creates the certificate and configuration of a new controller. The configuration turns automatic backups on.
     fn prepare(&self, number: u16) -> anyhow::Result<()> {
         let layout = &self.demo.layout;
         let unit = Unit::Controller(number);

@@ -1,4 +1,7 @@
 //! Checks that all routers had a list throughout two disasters, and followed the recovered cluster. Pure functions.
+//!
+//! The *epoch* is the first number of a list's version, and each recovery raises it. A router has *followed* a recovery
+//! once it holds a list with the higher epoch.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,11 +22,14 @@ const SILENT_MAX_MS: u64 = 5_000;
 pub(super) struct Observations {
     /// Times at which the majority of the controllers was lost, and all of them.
     pub(super) lost_ms: [u64; 2],
+    /// The lists that each router held over time.
     pub(super) histories: Histories,
     /// Times of acknowledged writes, and the end of the measurement.
     pub(super) acks_ms: Vec<u64>,
     pub(super) ended_ms: u64,
+    /// The cluster at the end, as its controllers report it.
     pub(super) after: ClusterView,
+    /// Each router at the end, as it reports itself.
     pub(super) routers: Routers,
 }
 
@@ -68,6 +74,7 @@ fn way_back(seen: &Observations, lost_ms: u64, until_ms: u64) -> anyhow::Result<
         .filter(|ack_ms| (lost_ms..=until_ms).contains(ack_ms));
     let mut times_ms: Vec<u64> = acks_ms.collect();
     ensure!(!times_ms.is_empty(), "no write was acknowledged");
+    // The first gap begins at the loss. `longest_gap` sorts the times.
     times_ms.push(lost_ms);
     let writes = longest_gap(&times_ms, until_ms).unwrap_or_default();
     let mut lists_ms = 0;

@@ -103,6 +103,7 @@ impl Scenario<'_> {
         let their_router = UnguardedRouter::start(&configuration).map_err(anyhow::Error::msg)?;
         let baseline = self.wait_until_served(&their_router).await?;
 
+        // This announces step 2/4 itself, because the heading names the controller that it chooses.
         let mut upgrade = self.start_imposter().await?;
         let upgraded = upgrade.claim.controller_id;
         let empty_index = upgrade.claim.flat_index();
@@ -182,6 +183,7 @@ impl Scenario<'_> {
         self.announce(&format!(
             "2/4  an imposter takes the port and the certificate of {unit}"
         ))?;
+        // The demo's own admin requests must go to the other controllers from now on.
         self.demo.avoid(number);
         self.demo.children.stop(unit).await?;
         // The imposter has a valid certificate, so routers must refuse the list because of its content.
@@ -210,7 +212,8 @@ impl Scenario<'_> {
         let nack = answer
             .context("our router did not respond to the empty list")?
             .context("the imposter ended")?;
-        // The router counts the refusal shortly after it has sent the NACK.
+        // Every router of the demo gets the empty list, so the NACK may be another router's. Wait until our router has
+        // counted its own refusal.
         let (ours, line) = until(async || {
             let ours = observe::router(&self.demo.layout, OURS).await?;
             let line = verdict::kept_its_list(&baseline.ours, &nack, &ours).context("our router")?;
@@ -230,7 +233,8 @@ impl Scenario<'_> {
         Ok(Reactions { theirs, ours, nack })
     }
 
-    /// Restarts the other router with the same configuration and its saved list.
+    /// Tries to start the other router with the same configuration and its saved list. Fails unless the router refuses
+    /// to start because that list is empty.
     fn start_theirs(&mut self, configuration: &Configuration) -> anyhow::Result<Start> {
         let start = match UnguardedRouter::start(configuration) {
             Ok(_) => Start::Runs,
@@ -308,7 +312,7 @@ impl Scenario<'_> {
         });
     }
 
-    /// Prints the events of this step, including new log lines of the other router.
+    /// Prints the recorded events, and the new log lines of the other router if `router` is given.
     fn print_entries(&mut self, router: Option<&UnguardedRouter>) -> anyhow::Result<()> {
         let log = router.map(|router| router.seen().log).unwrap_or_default();
         for (at, what) in log.iter().skip(self.lines_printed) {

@@ -1,6 +1,9 @@
 //! **Do not use this code as an example.** It reconstructs a router of version 1.3.1, which failed in the incident,
 //! from reports. It speaks protocol 1 and follows all controllers with `Watch`. MISSING marks each missing safety
 //! check.
+//!
+//! Protocol 1 sends a list as plain addresses with an index (`FlatList`). `Watch` is the gRPC call that streams those
+//! lists.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -20,7 +23,7 @@ use pilothouse_tls::Security;
 
 /// Capacity of the channel for updates.
 const UPDATES_MAX: usize = 64;
-/// Number of log lines to keep. It writes two per list.
+/// Number of log lines to keep. The router writes at most two per list.
 const LOG_LINES_MAX: usize = 64;
 /// Interval between connection attempts.
 const RETRY: Duration = Duration::from_millis(200);
@@ -41,7 +44,9 @@ pub(super) struct UnguardedState {
     pub(super) connected: usize,
     /// Number of controllers in its list; `None` before the first list.
     pub(super) named: Option<usize>,
+    /// The index of its list, which serves as the version; 0 before the first list.
     pub(super) index: u64,
+    /// What the router did and when, for the scenario to print.
     pub(super) log: Vec<(Instant, String)>,
 }
 
@@ -90,6 +95,7 @@ impl Drop for UnguardedRouter {
     }
 }
 
+/// What the task that watches one controller reports: a list, or the end of its stream.
 #[derive(Debug)]
 enum Update {
     List(FlatList),
@@ -99,6 +105,7 @@ enum Update {
 #[derive(Debug)]
 struct Connection {
     handle: AbortHandle,
+    /// Whether a list has arrived, and the stream has not ended since.
     is_open: bool,
 }
 

@@ -1,5 +1,9 @@
 //! Checks that the incident affected only the router without safety checks. Pure functions that return a description of
 //! the result, or the reason why a check failed.
+//!
+//! "They" and "theirs" mean the reconstructed router of OpenZiti 1.3.1, and "we" and "ours" the Pilothouse router. The
+//! *imposter* is the fake controller that sends the empty list to both routers. The scenario runs each check at its
+//! step, and `verdict` repeats the checks on the recorded states.
 
 use std::collections::BTreeSet;
 
@@ -19,16 +23,20 @@ pub(super) enum Start {
 
 #[derive(Debug, Clone)]
 pub(super) struct Observations {
+    /// The cluster before the incident.
     pub(super) before: ClusterView,
     /// Id of the upgraded controller, which the imposter replaces.
     pub(super) upgraded: u64,
+    /// The index of the empty list in protocol 1, which the router of 1.3.1 takes as the list's version.
     pub(super) empty_index: u64,
+    /// The cluster at the end, when the real controller has returned and a fourth one has joined.
     pub(super) after: ClusterView,
     pub(super) theirs: Theirs,
     pub(super) ours: Ours,
 }
 
-/// States of the router of 1.3.1 after each step.
+/// States of the router of 1.3.1: before the incident (`served`), after the empty list (`offered`), after its restart,
+/// and after another start at the end.
 #[derive(Debug, Clone)]
 pub(super) struct Theirs {
     pub(super) served: UnguardedState,
@@ -37,7 +45,8 @@ pub(super) struct Theirs {
     pub(super) end: Start,
 }
 
-/// States of our router after each step.
+/// States of our router: before the incident (`served`), after the empty list (`offered`), after its restart, and at
+/// the end.
 #[derive(Debug, Clone)]
 pub(super) struct Ours {
     pub(super) served: RouterSelf,

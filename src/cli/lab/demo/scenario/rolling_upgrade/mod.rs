@@ -30,6 +30,7 @@ use pilothouse_proto::admin::change_request::Change;
 #[derive(Debug, Clone)]
 pub(crate) struct Binaries {
     older: PathBuf,
+    /// The version of the older binary, then that of this binary.
     versions: [String; 2],
 }
 
@@ -71,6 +72,8 @@ impl Scenario<'_> {
         self.demo
             .println(&format!("all processes run {older} ({})", binaries.older.display()))?;
         let (before, _) = settled(self.demo, CONTROLLERS).await?;
+        // Two measurements run in the background. `load` keeps writing to the cluster, and `watcher` records the lists
+        // that the routers hold.
         let load = Prober::of(&self.demo.layout, self.demo.layout.founders())?;
         until(async || load.went_on_after(0)).await?;
         let watcher = ListWatcher::of(&self.demo.layout, load.began());
@@ -78,11 +81,13 @@ impl Scenario<'_> {
         let mut changed = false;
         for unit in order(&self.demo.layout, before.leader) {
             self.upgrade(unit, newer, &load).await?;
+            // Change the list once, right after the first controller was upgraded.
             if matches!(unit, Unit::Controller(_)) && !changed {
                 self.readdress(before.leader).await?;
                 changed = true;
             }
         }
+        // A new learner causes another list, now that all processes run this binary.
         self.demo.add(CONTROLLERS + 1).await?;
         let acks = load.count();
         until(async || load.went_on_after(acks)).await?;

@@ -16,15 +16,17 @@ pub(super) struct Observations {
     pub(super) before: ClusterView,
     /// Versions of the older binary and of this one.
     pub(super) versions: [String; 2],
-    /// All processes from the start, and those that were upgraded.
+    /// The processes that ran from the start. Each of them must be in `upgraded`.
     pub(super) units: BTreeSet<Unit>,
     pub(super) upgraded: BTreeSet<Unit>,
-    /// Times of acknowledged writes, and the end of the measurement.
+    /// Times of acknowledged writes, in milliseconds since the start of the measurement, which ended at `ended_ms`.
     pub(super) acks_ms: Vec<u64>,
     pub(super) ended_ms: u64,
     /// Descriptions of the times at which a router had no usable list.
     pub(super) without_list: Vec<String>,
+    /// The cluster at the end, as its controllers report it.
     pub(super) after: ClusterView,
+    /// Each router at the end, as it reports itself.
     pub(super) routers: BTreeMap<String, RouterSelf>,
 }
 
