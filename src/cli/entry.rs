@@ -19,6 +19,8 @@ use crate::{commands, help};
 pub(crate) fn run(words: Vec<OsString>) -> ExitStatus {
     let console = Console::detect();
     let mut matches = program(&words, console).try_get_matches_from(&words);
+    // The user may have given a controller's name or host instead of its id. Then the cluster is asked for the id, and
+    // the words are parsed again.
     if matches.as_ref().is_err_and(naming::lacks_an_id) {
         match naming::accepting_names(program(&words, console), &words, console) {
             Ok(program) => matches = program.try_get_matches_from(&words),
@@ -53,6 +55,7 @@ fn print_usage(mut error: clap::Error, console: Console) -> ExitStatus {
     }
 }
 
+/// The parser of the command line. Its help text is the short summary if there are no arguments or the first is `-h`.
 fn program(words: &[OsString], console: Console) -> clap::Command {
     without_empty_variables(match words.get(1) {
         Some(first) if first != "-h" => help::groups::program(console.style()),
@@ -72,9 +75,10 @@ fn report(failure: &Failure, console: Console) -> ExitStatus {
     failure.status()
 }
 
-/// Runs a command with what only the matches know.
+/// Runs a command. `matches` supplies what the parsed command lacks: whether `--dir` and `--if-needed` were typed.
 fn execute(mut command: Command, matches: &clap::ArgMatches, console: Console) -> Result<ExitStatus, Failure> {
-    // The parsed arguments cannot tell the default CA from the same path given on purpose.
+    // Without `--dir`, a command uses the CA that belongs to its configuration. The parsed arguments cannot tell the
+    // default directory from the same path given on purpose.
     if !was_typed(matches, "dir") {
         commands::choose_authority(&mut command)?;
     }

@@ -34,7 +34,8 @@ pub(crate) fn lock(directory: &Path) -> Result<File, Failure> {
     }
 }
 
-/// Repeats an attempt until it succeeds or fails for good. A signal ends the process, which loses nothing.
+/// Repeats an attempt for as long as its failure is marked as `passing`, which means that the cause may end by itself.
+/// After the first such failure, SIGINT or SIGTERM ends the process with status 0, which loses nothing.
 pub(crate) async fn patiently<T>(
     console: Console,
     attempt: impl AsyncFn() -> Result<T, Failure>,
@@ -65,6 +66,8 @@ pub(crate) async fn patiently<T>(
             failures = failures.saturating_add(1);
         }
     };
+    // Meanwhile `keep_waiting` tells systemd that the daemon is ready and alive, so that the host's boot does not wait
+    // for the cluster.
     tokio::select! {
         outcome = attempts => outcome,
         () = manager.keep_waiting() => unreachable!("it never returns"),

@@ -30,7 +30,8 @@ pub(super) fn include_lines() -> String {
     }
 }
 
-/// A warning if the file exists, but is not among the files of the configuration. The last of those is the router's own.
+/// A warning if `fleet.toml` exists, but the router's configuration includes no file. `files` are the files that the
+/// configuration was read from: the included ones, and then the router's own.
 pub(super) fn warn_if_unread(files: &[PathBuf]) -> Option<String> {
     let file = find()?;
     // A configuration that includes another file does so on purpose.

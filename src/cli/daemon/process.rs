@@ -19,8 +19,8 @@ use pilothouse_ops::config::Log;
 use pilothouse_ops::service_manager::ServiceManager;
 use pilothouse_ops::{ReadySignal, descriptors, log_queue};
 
-/// Adds a hint to the failure of a daemon that was started without a configuration file. `flag` is the short way to
-/// start it.
+/// Adds a hint to the failure of a daemon that was started without a configuration file. `flag` is the flag with which
+/// the daemon sets itself up, such as `--invitation FILE`.
 pub(crate) fn without_settings<T: Daemon>(failure: Failure, sources: &Sources, flag: &str) -> Failure {
     if sources.file.is_some() {
         return failure;
@@ -49,8 +49,11 @@ fn log_start(role: &str, config: Option<&Path>) {
     );
 }
 
-/// Runs a daemon until it returns. A signal cancels the token that it receives. It must send the [`ReadySignal`] once
-/// it is ready, and answer the changes. `written` is its configuration as [`Sources::read`] has returned it.
+/// Runs a daemon until it returns. `daemon` receives the [`ReadySignal`], which it must send once it is ready, a token
+/// that SIGINT or SIGTERM cancels, and the requests for a reload or an upgrade, which it must answer.
+///
+/// `written` is its configuration as [`Sources::read`] has returned it. `is_successor` is true for the new process of
+/// `router upgrade`, which takes over from a running router.
 pub(crate) fn run<T: Reloadable, F>(
     log: &Log,
     (sources, written): (Sources, Value),

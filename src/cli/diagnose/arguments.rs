@@ -1,4 +1,4 @@
-//! Arguments of `check` and `debug …`.
+//! Arguments of `check`, `debug …` and `dashboard`.
 
 use std::path::PathBuf;
 

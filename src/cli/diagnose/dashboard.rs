@@ -29,8 +29,8 @@ use pilothouse_net::stagger::{self, Schedule};
 use pilothouse_ops::http::ByteStream;
 use pilothouse_tls::Security;
 
-/// The controllers are tried in a fixed order, so that the same one answers for as long as it is up. Actions need the
-/// token of its page.
+/// The controllers are tried in a fixed order, so that the same one answers for as long as it is up. That matters
+/// because a controller accepts a change from the dashboard only with the token in the page that it has served itself.
 const CONTROLLERS: Schedule = Schedule {
     interval: Duration::from_secs(1),
     concurrent_max: 4,
@@ -39,8 +39,10 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(40);
 
 struct Proxy {
     listen: SocketAddr,
+    /// The random first segment of each path that is served.
     secret: String,
     endpoints: Vec<Endpoint>,
+    /// The admin socket of a controller on this host. If it is set, `endpoints` are not used.
     socket: Option<PathBuf>,
     security: Security,
 }
@@ -71,6 +73,7 @@ pub(crate) async fn serve(asked: &Dashboard, console: Console) -> Result<ExitSta
         console.data(&format!("{url}\n"))?;
         console.note("this address gives your rights to anyone who knows it, until you press Ctrl-C");
     }
+    // The browser opens a temporary file, which is deleted when `_page` is dropped.
     let _page = (!asked.no_open && std::io::stdout().is_terminal()).then(|| open_browser(url));
     stop.run_until_cancelled(listening.serve()).await.transpose()?;
     Ok(ExitStatus::Done)
@@ -81,7 +84,8 @@ pub(crate) async fn listen(asked: &Dashboard) -> Result<Listening, Failure> {
         .await?
         .members;
     let (mut endpoints, socket, security) = open(&asked.reach)?;
-    // A named controller may have been removed, or not be a member yet.
+    // The members are tried first, because a controller that the operator has named may have been removed, or not be a
+    // member yet.
     let is_member = |at: &Endpoint| members.iter().any(|member| member.admin.contains(&at.to_string()));
     endpoints.sort_by_key(|at| !is_member(at));
     let listener = TcpListener::bind((asked.listen, asked.port)).await;
@@ -149,7 +153,8 @@ fn is_own_host(host: &str, listen: SocketAddr) -> bool {
 }
 
 impl Proxy {
-    /// The path behind the secret, if the request is for this address. The controller compares its origin with that.
+    /// Returns the path behind the secret; `None` if the secret is wrong, or the `Host` header does not name this
+    /// listener. The request keeps its headers, so the controller can compare `Origin` with `Host`.
     fn admit(&self, request: &Request) -> Option<Uri> {
         let (secret, path) = request.uri().path_and_query()?.as_str().get(1..)?.split_once('/')?;
         let is_own = is_own_host(request.headers().get(header::HOST)?.to_str().ok()?, self.listen);

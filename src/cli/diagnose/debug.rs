@@ -37,6 +37,8 @@ pub(crate) async fn dispatch(command: DebugCommand, console: Console) -> Result<
     }
 }
 
+/// Sets the log filter of the controller `only`, or of every member. A failure does not stop the other requests, and
+/// the last failure is returned after the successes are printed.
 async fn log_level(
     filter: &str,
     only: Option<ControllerId>,
@@ -86,8 +88,8 @@ async fn log_level(
     outcome
 }
 
-/// The files of a bundle, as names and contents. A bundle is made when something is broken, so what cannot be collected
-/// is only noted in `missing`.
+/// The files of a bundle, as names and contents. A bundle is made when something is broken, so it needs only the
+/// cluster's status. Any other part that cannot be collected is noted in `missing`.
 #[derive(Default)]
 struct Bundle {
     files: Vec<(String, String)>,
@@ -136,6 +138,7 @@ impl Bundle {
                     continue;
                 }
             };
+            // The three texts are taken out of the response first, so that `status.json` does not repeat them.
             let files = [
                 ("metrics.txt", take(&mut own.metrics)),
                 ("log.txt", take(&mut own.log)),

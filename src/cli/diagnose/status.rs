@@ -22,7 +22,9 @@ use pilothouse_proto::admin::InspectRequest;
 
 /// Runs `status`: shows the daemons on this host, or the cluster if the arguments ask for it.
 pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatus, Failure> {
-    // A packaged controller is reached by its socket, without the right to read its configuration.
+    // `own` is the configuration of this host's daemon. If the package's controller has its socket, only a
+    // configuration that a daemon has written itself counts, because the user may lack the right to read the package's
+    // file.
     let own = if Path::new(ADMIN_SOCKET).exists() {
         homes::written_config(homes::CONTROLLER).or_else(|| homes::written_config(homes::ROUTER))
     } else {
@@ -31,6 +33,7 @@ pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatu
     let reach = &asked.reach;
     let file = reach.config.as_deref().or(own.as_deref());
     let asks_for_cluster = asked.all || !reach.endpoints.is_empty();
+    // This chooses the daemon that is shown first and decides the exit code, or shows the cluster instead.
     let role = match (file, detect_role(file)) {
         // A router's file that the user has named overrides PILOTHOUSE_ENDPOINT, because it cannot say how to reach a
         // controller.
@@ -40,6 +43,7 @@ pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatu
         (Some(_), Err(_)) => return of_cluster(asked, console).await,
         _ => homes::CONTROLLER,
     };
+    // A host may run both daemons. The second is shown too, unless the user has named a configuration.
     let other = match reach.config {
         Some(_) => None,
         None => OtherDaemon::besides(file),

@@ -1,4 +1,8 @@
 //! `events`: prints the events of the cluster, and follows new ones.
+//!
+//! One controller gathers the events of all members, and sends them as a stream of responses. A *condition* is a
+//! problem that lasts, with one event when it starts and another when it is resolved. A *gap* is a controller whose
+//! events are missing.
 
 pub(crate) mod arguments;
 pub mod render;
@@ -69,6 +73,7 @@ fn is_wanted(event: &Event, arguments: &EventsArguments) -> bool {
         )
 }
 
+/// Reads a stream to its end, so the stream must have been opened without `follow`.
 pub(crate) async fn all(stream: &mut Stream) -> Result<Vec<EventsResponse>, Failure> {
     let mut responses = Vec::new();
     while let Some(more) = stream.next().await? {
@@ -101,6 +106,8 @@ async fn print_as_they_arrive(
                     if !print(&merged, arguments, console)? {
                         return Ok(ExitStatus::Done);
                     }
+                    // Each response repeats the gaps, so they are reported when they change, or together with evicted
+                    // events.
                     let missing = Some(merged.not_asked.clone());
                     if gaps != missing || merged.dropped > 0 {
                         gaps = missing;
@@ -163,8 +170,8 @@ fn is_final(error: &ClientError) -> bool {
     matches!(error, ClientError::Refused { code, .. } if same.contains(code))
 }
 
-/// Remembers the printed events, to skip duplicates: after a reconnect, a controller sends all the events that it
-/// keeps, and several controllers may report the same event of the cluster.
+/// Remembers the received events, including those that `is_wanted` then hides, to skip duplicates: after a reconnect, a
+/// controller sends all the events that it keeps, and several controllers may report the same event of the cluster.
 #[derive(Debug, Default)]
 struct PrintedEvents {
     names: HashSet<EventKey>,
@@ -192,6 +199,8 @@ impl PrintedEvents {
         if event.source != CLUSTER {
             return true;
         }
+        // Several controllers report a condition of the cluster, each under its own key. So a start is new if the
+        // condition was not active or had another severity, and a resolution is new if the condition was active.
         let condition = (code.clone(), subject.clone());
         match Phase::from_name(phase) {
             Some(Phase::Started) => self.lasting.insert(condition, severity.clone()).as_ref() != Some(severity),
@@ -200,6 +209,7 @@ impl PrintedEvents {
         }
     }
 
+    /// Remembers the event's key, and returns whether that key was unknown.
     fn is_first(&mut self, event: &Event) -> bool {
         let name = (event.source.clone(), event.instance, event.record.number);
         if !self.names.insert(name.clone()) {

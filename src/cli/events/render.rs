@@ -28,8 +28,12 @@ pub struct Events {
 /// An event with its source. It is unique by source, instance and number.
 #[derive(Debug)]
 pub struct Event {
+    /// The process that has raised the event, as in `router edge-7`, or `cluster` for an event that several controllers
+    /// may report.
     pub source: String,
+    /// A random id of that process's start.
     pub instance: u64,
+    /// The id of the controller that has returned the event.
     pub reported_by: u64,
     pub record: ReportedEvent,
 }
@@ -83,6 +87,7 @@ impl Event {
         self.record.code == AUDIT
     }
 
+    /// Whether the event reports the end of a condition, which is a problem that lasts.
     fn is_over(&self) -> bool {
         self.record.phase == Phase::Resolved.as_str()
     }
@@ -138,6 +143,7 @@ pub fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> Events {
         merged
             .events
             .extend(response.events.into_iter().filter_map(Event::of).filter(matters));
+        // Each response names all controllers that were missing when it was gathered, so the last response counts.
         merged.not_asked = response.not_asked;
         merged.dropped += response.dropped;
     }

@@ -10,7 +10,7 @@ use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 
-/// Writes the manual pages to a directory, and replaces older ones.
+/// Writes the manual pages to a directory, and replaces older ones. `changed` is the date that the pages show, if any.
 pub(crate) fn write(dir: &Path, changed: Option<OffsetDateTime>, console: Console) -> Result<ExitStatus, Failure> {
     let failed = |path: &Path, why| {
         Failure::from(anyhow::Error::new(why))

@@ -22,6 +22,7 @@ pub(super) fn readable(markdown: &'static str, style: Style) -> String {
         } else if line.starts_with('#') {
             text += &heading(line, style);
         } else if lines.next_if(|rule| rule.starts_with("|-")).is_some() {
+            // `line` is the header of a table, and the condition has consumed the rule below it.
             let mut table = Table::new(&cells(line).collect::<Vec<_>>());
             while let Some(row) = lines.next_if(|row| row.starts_with('|')) {
                 table.row(Tone::Plain, cells(row).map(plain).collect());
@@ -55,6 +56,7 @@ fn list_marker(line: &str) -> &str {
 
 /// Wraps a paragraph, or an item of a list below its marker.
 fn paragraph(joined: &str, mut style: Style) -> String {
+    // The width of `Style::PLAIN` stands for an output without a width, such as a pipe.
     style.columns = if style.columns == Style::PLAIN.columns {
         PIPE_COLUMNS
     } else {

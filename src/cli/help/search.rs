@@ -6,8 +6,8 @@ use pilothouse_guide::{GROUPS, Page};
 
 const RESULTS_MAX: usize = 8;
 
-/// The pages that have all words of the query. Pages that have them in a heading come first, and then pages with the
-/// most matching lines.
+/// The best few pages that have all words of the query. Pages that have them in their summary or in a heading come
+/// first. Within each of the two groups, pages with more matching lines come first.
 pub(super) fn pages_about(query: &str) -> Vec<&'static Page> {
     let query = query.to_lowercase().replace('-', " ");
     let pages = GROUPS.iter().flat_map(|(_, pages)| *pages);

@@ -30,6 +30,7 @@ pub(crate) fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitS
         Some(role) => role,
         // Any role will do, because loading fails and names the missing file.
         None if show.config.as_ref().is_some_and(|file| !file.exists()) => Role::Router,
+        // Without a file the detection fails, and asks for `--role`.
         None if show.config.is_none() => detect_role(None).map_err(|failure| {
             failure.or_advice(host_daemons::without_settings(&[homes::CONTROLLER, homes::ROUTER]))
         })?,
@@ -65,9 +66,11 @@ fn with_timeouts(mut config: MergedConfig<ControllerFile>) -> Vec<Setting> {
     config.settings
 }
 
-/// Detects the role of a configuration file: the one that knows more of its keys.
+/// Detects which daemon a configuration file is for: the daemon that knows more of the file's top-level keys. A tie is
+/// an error, as it is for a missing or unreadable file.
 pub(crate) fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
     let text = file.and_then(|path| crate::shell::input::decoded(&std::fs::read(path).ok()?));
+    // An enrolled router's file may have the key `http` twice, which would not parse.
     let text = crate::shell::config_layers::without_enrolled_http(&text.unwrap_or_default());
     let Ok(written) = toml_edit::de::from_str::<Map<String, Value>>(&text) else {
         // Any role will do, because loading fails and names the wrong line.

@@ -1,4 +1,8 @@
 //! Asks the cluster whether an invitation may be used on this host.
+//!
+//! The keys in an invitation of `cluster invite` are encrypted. The cluster keeps the *opener*, the secret that
+//! decrypts them, and releases it to the first host that presents the invitation's token and answers at the invited
+//! address. A controller's first start asks for it here, before the host has a key of its own.
 
 use std::time::Duration;
 
@@ -36,8 +40,11 @@ const NOT_READY_RETRIES_MAX: u32 = 6;
 const MESSAGE_CHARS_MAX: usize = 300;
 pub(crate) const INVITE_AGAIN: &str = "create another one with `pilothouse cluster invite`";
 
-/// Asks the controllers for the opener, the secret that decrypts the invitation's keys. Meanwhile `peer_port` answers
-/// their calls, which shows them that they reach this host.
+/// Asks the controllers for the opener, and keeps asking while the failure may end by itself. Success uses the
+/// invitation up, except that a host with the same `host` may ask again.
+///
+/// `host` is the random number that identifies this host. Meanwhile `peer_port` sends the hash of that number to each
+/// caller, which shows a controller that the invited address leads to this host.
 pub(crate) async fn opener(
     file: &InvitationFile,
     host: &[u8],
@@ -61,6 +68,7 @@ pub(crate) async fn opener(
     }
 }
 
+/// Asks the controllers in the token one after the other, until one releases the opener or refuses for good.
 async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Result<Vec<u8>, Failure> {
     let pinned =
         BootstrapClient::with_pinned_issuers(token.trust_domain.clone(), &file.ca_controllers, &token.ca_sha256);
@@ -69,6 +77,8 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
         token_id: token.id.to_bytes().into(),
         secret: token.secret.bytes().into(),
         host: host.into(),
+        // This is the number of the signed statement of trusted CAs in the invitation, or 0 without a statement. A
+        // controller with a newer statement refuses the invitation.
         anchors: Some(Statement::in_file(file.ca_controllers.as_bytes()).map_or(0, |stated| stated.number())),
     };
     let mut attempts = String::new();
@@ -116,6 +126,7 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
     )
 }
 
+/// The failure for an invitation that has expired, or that the cluster does not know.
 fn ended(file: &InvitationFile) -> Failure {
     let is_over = file.expires_s <= unix_now().cast_unsigned();
     let reason = if is_over {

@@ -13,6 +13,8 @@ use pilothouse_tls::authority::{PrivateKey, write_certificates, write_pair};
 use pilothouse_tls::config::file_names as names;
 use pilothouse_tls::invitation::{InvitationFile, Keys};
 
+/// Writes the invitation's certificates and `keys` into the directory `tls`. Fails if `keys` is `None`, which means
+/// that they could not be decrypted or decoded.
 pub(super) fn install(file: &InvitationFile, keys: Option<Keys>, tls: &Path) -> Result<(), Failure> {
     let keys = keys.ok_or_else(|| Failure::new("its keys cannot be opened").hint(INVITE_AGAIN))?;
     make_private(tls)?;
@@ -40,9 +42,11 @@ pub(super) fn install(file: &InvitationFile, keys: Option<Keys>, tls: &Path) -> 
     Ok(())
 }
 
-/// The certificates of an invitation with open keys, installed before the start is checked: other controllers respond
-/// only to a controller with a certificate. A refused start removes them again, if it has created their directory.
+/// The certificates and keys of an invitation whose keys are not encrypted: that of a founder, or of a restore. They
+/// are installed before the start is checked, because other controllers respond only to a controller with a
+/// certificate. Dropping this value without `keep` removes them again, if `begin` has created their directory.
 pub(super) struct TrialInstallation {
+    /// The directory to remove on drop; `None` if it existed before, or after `keep`.
     new_directory: Option<PathBuf>,
 }
 
@@ -52,6 +56,7 @@ impl TrialInstallation {
         let trial = Self {
             new_directory: (!tls.exists()).then(|| tls.clone()),
         };
+        // `None` stands for no decryption secret.
         install(file, file.keys(None), &tls)?;
         Ok(trial)
     }

@@ -1,5 +1,7 @@
 //! `controller join`: creates the key, certificate request and configuration of a new controller, and prints the
 //! remaining steps.
+//!
+//! It belongs to the manual setup without an invitation, and does not contact the cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -35,6 +37,7 @@ pub(crate) fn join(asked: &ControllerJoin, console: Console) -> Result<ExitStatu
         domain: asked.trust_domain.clone(),
         role: Role::Controller(asked.id),
     };
+    // This creates the directory and the key. The key of an earlier attempt is reused.
     let made = match identity::prepare(&tls_dir, &principal).map_err(Failure::of)? {
         Enrolment::Requested(made) => made,
         Enrolment::Complete => {

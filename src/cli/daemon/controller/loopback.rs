@@ -13,6 +13,7 @@ pub(super) fn check(config: &ControllerConfig, findings: &mut Findings) {
     let router = advertised(&config.advertise.router, config.listen.router);
     let admin = advertised(&config.advertise.admin, config.listen.admin);
     let grade = match &config.bootstrap {
+        // One of the initial members is on another host, so the cluster certainly spans several hosts.
         Bootstrap::Found { members, .. } if members.iter().any(|one| is_elsewhere(&one.peer, &peer)) => Grade::Fail,
         // The other members are unknown, but this peer address is meant for other hosts.
         _ if !peer.iter().all(is_loopback) => Grade::Warn,
@@ -55,6 +56,7 @@ pub(super) fn log(config: &ControllerConfig) {
     }
 }
 
+/// The addresses that a port is advertised with: the configured ones, or else its listen address.
 fn advertised(configured: &[Endpoint], listen: SocketAddr) -> Vec<Endpoint> {
     if configured.is_empty() {
         return Vec::from_iter(format!("https://{listen}").parse().ok());

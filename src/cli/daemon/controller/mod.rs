@@ -1,4 +1,8 @@
 //! `controller …`: runs and checks a controller.
+//!
+//! A controller's *home* is the directory with its configuration, certificates and data, which the first start fills
+//! from an invitation. A *founder* is one of the controllers that form a new cluster. `history` keeps a record in the
+//! home, so that a founder that has lost its data does not form a second cluster.
 
 pub(crate) mod accept;
 pub(super) mod history;
@@ -78,6 +82,7 @@ fn restrict_file_modes() {
 
 fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure> {
     restrict_file_modes();
+    // This must be decided before `unpack`, which writes the configuration file.
     let is_first_start = !flags.file().is_some_and(|file| file.exists());
     if let Some(path) = &flags.invitation {
         wait_for(async { unpack::unpack(path, flags, console).await.map(|()| ExitStatus::Done) })?;
@@ -91,6 +96,8 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
     let read = sources.read::<ControllerFile>();
     let (written, config) =
         read.map_err(|why| process::without_settings::<ControllerFile>(why, &sources, "--invitation FILE"))?;
+    // The configuration of a copied or moved home still has the old paths. The start fails if those lack the
+    // controller's files. Otherwise the controller reports a condition, which is a lasting warning.
     let moved = moved_home::<ControllerFile>(flags.file(), flags.values());
     let condition = moved.map(MovedHome::at_start).transpose()?;
     let log = config.log.clone();
@@ -101,6 +108,7 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
         loopback::log(&config);
         let run = async {
             let home = Home::around(flags.file().as_deref(), flags.invitation.is_some(), &config).await?;
+            // At a first start, `unpack` has made the checks for that kind of invitation.
             if let Some(home) = home.as_ref().filter(|_| !is_first_start) {
                 home.check_later_start().await?;
             }
@@ -112,8 +120,11 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
             if let Some(condition) = condition {
                 running.events().raise(condition);
             }
+            // This starts the task that applies reloaded configurations.
             running.follow(changes);
             ready.notify(running.service_status());
+            // The record is kept up to date beside the controller. That future ends only if this controller must stop,
+            // because its cluster already runs without it.
             let recording = home
                 .as_ref()
                 .map(|home| home.keep_record(running.node().clone(), running.removal_probe()));
@@ -130,6 +141,7 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
             }
         }
     };
+    // `false` means that this process does not take over from a running one, as a router can in an upgrade.
     process::run::<ControllerFile, _>(&log, (sources, written), false, console, daemon)
 }
 
@@ -143,7 +155,8 @@ async fn still_running_after_panic(panicked: CancellationToken) {
     tokio::time::sleep(PANIC_NAMED_WITHIN).await;
 }
 
-/// Checks everything that a start needs. It changes nothing.
+/// Checks what a start needs, for `controller check` and `check --pre`. It leaves the controller's data as it is, but
+/// it writes temporary files, and runs the configured health checks.
 pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findings, Failure> {
     let config = configured::<ControllerFile>(file.clone(), flags.clone())?;
     restrict_file_modes();
@@ -226,7 +239,8 @@ async fn check_history(file: Option<&Path>, config: &ControllerConfig, findings:
     }
 }
 
-/// Runs each check with an address of this host. Its application may start later, so a failure is only a warning.
+/// Runs each configured health check against the first server of its service in this configuration. The server may
+/// start later, so a failed run is only a warning. A check that cannot be prepared is a failure.
 async fn try_checks(config: &ControllerConfig, findings: &mut Findings) {
     for (name, check) in &config.checks {
         let what = format!("checks.{name}");
@@ -275,7 +289,8 @@ fn confinement(data_dir: &Path) -> &'static str {
     }
 }
 
-/// Describes the data directory, and returns the process id of the controller that uses it.
+/// Describes the data directory, or says why it is unusable. Also returns the process id of the controller that uses
+/// it, if one does.
 fn describe_directory(config: &ControllerConfig) -> (Result<String, String>, Option<u32>) {
     match inspect_directory(config) {
         Err(OpenError::Locked {

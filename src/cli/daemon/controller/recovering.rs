@@ -1,4 +1,9 @@
-//! `controller recover` and `controller restore`: one controller continues alone. They print how to add the others.
+//! `controller recover` and `controller restore`: make this stopped controller the only member of its cluster after a
+//! disaster, and print how to add the others.
+//!
+//! A recovery starts from the controller's own data, and a restore from a snapshot. Both first compute a `Plan`, which
+//! changes nothing: `plan.from` is the old state, and `plan.recovered` the new one. Carrying the plan out raises the
+//! *epoch*, the first number in a list's version, so that routers count the new lists as newer than all earlier ones.
 
 use std::path::{Path, PathBuf};
 
@@ -22,6 +27,7 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
     let mut accepted = Accepted::default();
     accepted.loss = asked.accept_loss;
     accepted.answers = asked.despite_answers;
+    // A survey only prints how complete the data in each directory is, so that the operator can choose one.
     if !asked.survey.is_empty() {
         let mut found = Vec::new();
         for named in &asked.survey {
@@ -45,8 +51,8 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
     carry_out(plan, &config.tls, asked.yes, console).await
 }
 
-/// The data directory for a path that an operator names. A home has it in `data`, but a data directory may have such a
-/// folder too.
+/// The data directory for a path that an operator names. That path may be a controller's home, which has the data in
+/// `data`, or the data directory itself, which is recognized by its `log`.
 fn data_in(dir: &Path) -> PathBuf {
     let data = dir.join("data");
     let is_home = data.is_dir() && !dir.join("log").exists();
@@ -62,7 +68,8 @@ fn refused(why: RecoveryError) -> Failure {
     }
 }
 
-/// Tells the operator which changes the old state in `source` cannot know, and must be repeated.
+/// Tells the operator which changes are missing from the old state, and must be repeated. `source` is the phrase for
+/// that state's origin, such as "the snapshot".
 fn to_repeat(plan: &Plan, source: &str) -> String {
     let id = plan.member.id;
     let next = next_id(&plan.recovered.used_ids);
@@ -98,7 +105,8 @@ pub(crate) async fn restore(asked: ControllerRestore, console: Console) -> Resul
     Ok(restored)
 }
 
-/// Whether the lost cluster enrolled routers, and this controller cannot. Snapshots do not contain the issuer.
+/// Whether the lost cluster enrolled routers, and this controller cannot. It needs the issuer, the CA certificate and
+/// key that sign the routers' certificates, which snapshots do not contain.
 fn lacks_router_issuer(plan: &Plan, tls: &TlsConfig) -> bool {
     let TlsConfig::Files(files) = tls else {
         return false;
@@ -133,6 +141,7 @@ pub(super) fn explain(plan: &Plan, tls: &TlsConfig, console: Console) {
     }
 }
 
+/// Explains the plan, asks for confirmation unless `yes` is set, and replaces the controller's data.
 async fn carry_out(plan: Plan, tls: &TlsConfig, yes: bool, console: Console) -> Result<ExitStatus, Failure> {
     explain(&plan, tls, console);
     if !yes {
@@ -183,8 +192,8 @@ fn describe(plan: &Plan) -> String {
     text
 }
 
-/// Reads the configuration. It warns an operator who works on a copy of the home that the command would change the
-/// original.
+/// Reads the configuration. In a copied home, its paths still lead to the original, which the command would then
+/// change. So this warns of such a home.
 fn read_config(flags: &ControllerFlags, console: Console) -> Result<ControllerConfig, Failure> {
     if flags.file().is_none()
         && layered::<ControllerFile>(None, flags.values())?

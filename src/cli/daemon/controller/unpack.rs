@@ -1,5 +1,13 @@
 //! Turns an invitation into the certificates and the configuration of a controller. The configuration comes last, and
 //! later starts use it without the invitation.
+//!
+//! `controller run --invitation` calls this before each start. The files go into the controller's directory, its
+//! *home*. There are three kinds of invitations:
+//!
+//! - That of `cluster init` is for a *founder*, one of the controllers that form a new cluster.
+//! - That of `cluster invite` is for a controller that joins. Its keys are encrypted, and the running cluster releases
+//!   the *opener*, the secret that decrypts them.
+//! - That of `cluster restore` is for a controller that restores a snapshot.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -33,6 +41,8 @@ use pilothouse_tls::config::file_names as names;
 use pilothouse_tls::invitation::InvitationFile;
 use pilothouse_tls::store::unix_now;
 
+/// Sets up the home from the invitation at `path`. If the home already has a configuration, this only checks that the
+/// invitation is not for another controller.
 pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Console) -> Result<(), Failure> {
     let home = absolute(&flags.home())?;
     let config = homes::config_in(&home, homes::CONTROLLER);
@@ -104,6 +114,7 @@ async fn unpack_into(
     let mut settings = settings(file, home)?;
     // Find every mistake before the invitation is used up.
     let config = configured::<ControllerFile>(None, [settings.clone(), flags.values()].concat())?;
+    // The lock keeps another first start out of the home until this function returns.
     let _alone = first_start::lock(home)?;
     refuse_existing(&homes::config_in(home, homes::CONTROLLER))
         .map_err(|failure| failure.hint(first_start::OWN_HOME))?;
@@ -125,6 +136,7 @@ async fn unpack_into(
         };
         restoring.run().await?;
     } else if file.founders.is_empty() {
+        // This invitation is from `cluster invite`.
         let peer_port = bind_all(&config).await?;
         let opener = accept::opener(file, &host_number(&host)?, peer_port, console).await?;
         install(file, file.keys(Some(&opener)), &home.join("tls"))?;
@@ -136,10 +148,13 @@ async fn unpack_into(
         &homes::config_in(home, homes::CONTROLLER),
         &(header + &toml_lines(&settings)),
     )?;
+    // The keys are saved, so the number with which this host could ask for the opener again is no longer needed.
     _ = fs::remove_file(host);
     Ok(())
 }
 
+/// Installs a founder's certificates, unless its invitation has expired, it must not found a cluster, or one of its
+/// ports is taken.
 async fn prepare_founder(
     file: &InvitationFile,
     config: &ControllerConfig,
@@ -177,7 +192,9 @@ fn check_clock(file: &InvitationFile) -> Result<(), Failure> {
     }
 }
 
-/// The random number by which the cluster recognizes this host, if a response was lost.
+/// Reads the random number that identifies this host to the cluster, and first creates its file if needed. The cluster
+/// releases the opener again for the same number, so a lost response or an interrupted start does not waste the
+/// invitation.
 fn host_number(path: &Path) -> io::Result<Vec<u8>> {
     if !path.exists() {
         let new = NewFile::begin(path, 0o600)?;

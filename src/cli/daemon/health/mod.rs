@@ -1,4 +1,6 @@
 //! `health`: requests `/readyz` or `/livez` of a daemon, at the HTTP address in its configuration.
+//!
+//! `status` and `router check` read a router's HTTP API through this module too.
 
 pub(crate) mod arguments;
 
@@ -37,7 +39,7 @@ const FAILURES_WITHIN: Duration = Duration::from_secs(1);
 /// The HTTP listener of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum HttpListener {
-    /// A controller; its own files verify it.
+    /// A controller's port on this host. The CA files in its own configuration verify its certificate.
     Controller { at: Endpoint, tls: TlsConfig },
     /// A router's port on this host.
     Router { at: Endpoint },
@@ -55,6 +57,7 @@ impl HttpListener {
         }
     }
 
+    /// Connects for a request of `path`. For `/livez`, the certificate of a configured controller is not verified.
     async fn connect(&self, path: &str) -> Result<Box<dyn ByteStream>, Failure> {
         let unreachable = |why: io::Error| {
             Failure::new(why)
@@ -130,8 +133,8 @@ pub(crate) async fn router_api(config: Option<&Path>, path: &str) -> Result<serd
     serde_json::from_str(&body).map_err(unknown)
 }
 
-/// The latest error of each address that a running router could not use; `None` if the router does not respond,
-/// or has a session: then the errors may be old.
+/// The latest error of each controller address that a running router could not use. Returns `None` if the router does
+/// not respond, and also if it has a session with a controller, because the errors may then be old.
 pub(crate) async fn router_failures(http: &HttpListen) -> Option<BTreeMap<String, String>> {
     let listener = match http {
         HttpListen::Tcp(address) => HttpListener::Router {

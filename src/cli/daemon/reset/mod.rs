@@ -1,4 +1,7 @@
 //! `controller reset` and `router reset`: move a stopped daemon's files aside, so that its host can start over.
+//!
+//! The files are in the daemon's *home*, the directory that its first start has filled. An `Occupant` describes the
+//! daemon that was found there.
 
 pub(crate) mod arguments;
 mod moving;
@@ -42,6 +45,8 @@ fn reset(kind: Kind, asked: &ResetFlags, console: Console) -> Result<ExitStatus,
         }
         return Ok(ExitStatus::Done);
     }
+    // Both locks last until this function returns. A controller's first start locks the home, and a running daemon
+    // locks its data directory.
     let _first_starts = first_start::lock(&occupant.home)
         .map_err(|failure| failure.hint(format!("stop the {role} first, and run this as its user or as root")))?;
     let _later_starts = occupant.lock()?;
@@ -52,6 +57,8 @@ fn reset(kind: Kind, asked: &ResetFlags, console: Console) -> Result<ExitStatus,
         confirm(console)?;
     }
     if kind == Kind::Controller {
+        // The reset is noted in `history.toml`, which stays in the home, so that the old invitation of a former member
+        // cannot found a second cluster.
         let member = occupant.owner.as_ref().filter(|_| occupant.cluster.is_some());
         record_reset(&occupant.home, member)
             .map_err(|why| Failure::from(why).doing(format!("cannot write {} in {home}", homes::HISTORY)))?;

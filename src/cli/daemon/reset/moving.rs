@@ -33,6 +33,7 @@ fn move_entry(path: &Path, aside: &Aside, inner_folders: &mut Vec<PathBuf>) -> i
     let is_link_to_a_directory = path.is_symlink() && path.is_dir();
     if !is_link_to_a_directory {
         match aside.take(path) {
+            // A mount point cannot be renamed, so the code below moves its content instead.
             Err(why) if path.is_dir() && matches!(why.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices) => {}
             moved => return moved,
         }

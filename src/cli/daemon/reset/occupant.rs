@@ -1,4 +1,6 @@
 //! Finds out which daemon lives in a home, and which files are its own. A home may be damaged, or half reset already.
+//!
+//! A *home* is the directory that a daemon's first start fills with `data`, `tls` and the configuration file.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
@@ -59,13 +61,15 @@ impl Kind {
     }
 }
 
+/// The daemon in a home, as far as its files show it. The home may also be empty.
 pub(super) struct Occupant {
     pub(super) kind: Kind,
     pub(super) home: PathBuf,
     /// Whether the configuration was written by hand, and not by a first start.
     pub(super) is_manual: bool,
-    /// The identity in its certificate.
+    /// The identity in its certificate; `None` without a readable certificate for this kind of daemon.
     pub(super) owner: Option<Principal>,
+    /// The cluster that its data belongs to; `None` if the data names no cluster, or cannot be read.
     pub(super) cluster: Option<ClusterId>,
     /// A router's seeds with a DNS name. A new token must have them too, or the router would not find new hosts.
     pub(super) named_seeds: Vec<Endpoint>,
@@ -76,7 +80,7 @@ pub(super) struct Occupant {
     tls_paths: Vec<PathBuf>,
 }
 
-/// Keeps the daemon from starting for as long as it lives.
+/// The locks on the data directories, which keep the daemon from starting until this value is dropped.
 #[derive(Default)]
 pub(super) struct Locks {
     of_controllers: Vec<Stopped>,
@@ -100,7 +104,8 @@ impl Occupant {
         }
         let settings = match settings_in(kind, &config) {
             Err(failure) if is_manual => return Err(failure),
-            // A first start has put everything into the home.
+            // A first start puts everything into the home, so the usual paths serve if its configuration is missing or
+            // damaged.
             settings => settings.unwrap_or_default(),
         };
         let data_dir = paths_of(&settings, "data_dir")
@@ -225,6 +230,7 @@ impl Occupant {
     }
 }
 
+/// Whether an existing configuration lacks the signs of a first start, or the file name that a first start gives it.
 fn is_written_by_hand(kind: Kind, config: &Path, home: &Path) -> io::Result<bool> {
     let mut file = match open_regular(config) {
         Err(why) if why.kind() == ErrorKind::NotFound => return Ok(false),

@@ -27,6 +27,7 @@ const UNIT_DIRECTORIES: [&str; 2] = ["/run/pilothouse-router", "/var/lib/pilotho
 /// Free space that a router should have: many times its largest lists.
 const SPACE_WANTED_BYTES: u64 = 16 * 1024 * 1024;
 
+/// The checks of the host, which a start of the router also runs and logs.
 pub(super) async fn check_host(config: &RouterConfig) -> Findings {
     let mut findings = Findings::default();
     findings.add(
@@ -36,11 +37,13 @@ pub(super) async fn check_host(config: &RouterConfig) -> Findings {
     findings
         .host(&config.tls, &config.data_dir, &config.seeds.iter().collect::<Vec<_>>())
         .await;
+    // No space is required, so a full disk is only a warning.
     findings.space(&config.data_dir, 0, SPACE_WANTED_BYTES);
     findings
 }
 
-/// Checks everything that a start needs. It locks and changes nothing.
+/// Checks what a start needs, for `router check` and `check --pre`. It takes no lock and leaves the router's files as
+/// they are, so the router may be running.
 pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findings, Failure> {
     let config = configured::<RouterFile>(file.clone(), flags.clone())?;
     logging::parse(&config.log.level)?;
@@ -59,6 +62,7 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
     } else {
         findings.creatable("data directory", &config.data_dir);
     }
+    // If the router runs, this is its process, which may hold the ports. That process may also have ended.
     let process = last_lock_holder(&config.data_dir);
     if let Some(HttpListen::Tcp(address)) = config.http {
         findings.port("http port", address, process);
@@ -80,7 +84,8 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
     Ok(findings)
 }
 
-/// Checks that the file of each output can be replaced. The directories in `created_at_start` may still be missing.
+/// Checks that the file of each output can be replaced, and that no two outputs share an existing file. A missing
+/// directory is only a warning if it is in `created_at_start`.
 pub(super) fn check_destinations(config: &RouterConfig, created_at_start: &[&str], findings: &mut Findings) {
     let destinations = config.output.template.iter().map(|template| &template.destination);
     let mut files = BTreeSet::new();
@@ -110,7 +115,8 @@ fn destination(path: &Path, created_at_start: &[&str], findings: &mut Findings) 
     findings.push(grade, "destination", &format!("{} {finding}", path.display()), "");
 }
 
-/// Reports which saved files are usable, and which list the next start uses.
+/// Reports which saved files are usable, and which list the next start uses. Besides its lists, a router saves its
+/// floor, the record of the last list that it accepted, and its reserve, the former controllers that it falls back to.
 fn check_saved_files(inspection: &Inspection, config: &RouterConfig, findings: &mut Findings) {
     for list in &inspection.lists {
         check_file(list.name, &list.state, findings);
@@ -146,6 +152,8 @@ fn check_saved_files(inspection: &Inspection, config: &RouterConfig, findings: &
     }
 }
 
+/// Renders each template with the saved list, and discards the text. A template that fails gets the grade `on_error`.
+/// Without a saved list, nothing is checked.
 pub(super) fn try_templates(inspection: &Inspection, config: &RouterConfig, on_error: Grade, findings: &mut Findings) {
     let Some(held) = inspection.in_use() else { return };
     for template in &config.output.template {

@@ -1,4 +1,8 @@
 //! `router …`: runs and checks the router agent, and shows its saved lists.
+//!
+//! `router upgrade` replaces a running router without cutting its connections. The running process, the *predecessor*,
+//! starts the new binary as `router run --take-over`. That process, the *successor*, receives the sockets over its
+//! standard input.
 
 mod checking;
 pub(crate) mod enroll;
@@ -113,9 +117,11 @@ fn take_over(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failur
 
 fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) -> Result<ExitStatus, Failure> {
     if flags.token_file.is_some() && predecessor.is_none() {
+        // This enrolls the router if needed, and so writes the configuration that is read below.
         wait_for(before_run(flags, console))?;
     }
-    // A successor must use the directory of the running router.
+    // If the configuration names a new, empty `data_dir`, the saved state is copied there from the router's old one. A
+    // successor skips that, because it must use the directory of the running router.
     let copied = match moved_home::<RouterFile>(flags.file(), flags.values()) {
         Some(moved) if predecessor.is_none() => moved.fill_new_data_dir(),
         _ => StateCopy::NotNeeded,
@@ -135,11 +141,14 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
         if let Some(warning) = homes::misplacement(homes::ROUTER, flags.file()) {
             tracing::warn!("{warning}");
         }
+        // The copy was made before the log was set up.
         copied.log();
+        // A successor may fail its checks, because the old router then continues. An ordinary start only logs them.
         match predecessor {
             Some(_) => RouterFile::try_out(&config).await?,
             None => log_checks(config.clone()),
         }
+        // Conditions are lasting warnings, which the router reports once it runs.
         let mut conditions = Vec::from_iter(foreign_token(flags));
         if let Some(moved) = moved_home::<RouterFile>(flags.file(), flags.values()) {
             conditions.push(moved.at_start()?);
@@ -174,7 +183,8 @@ fn already_running(flags: &RouterFlags, id: &RouterId, data_dir: &Path, holder: 
     .hint(attempt.hint_for_taken_home(id.as_str()))
 }
 
-/// Checks the host beside the start. No result, and no disk or nameserver that hangs, may keep a router from starting.
+/// Checks the host in a thread of its own, and logs the results. Neither a failed check nor a disk or nameserver that
+/// hangs may keep a router from starting.
 fn log_checks(config: RouterConfig) {
     let runtime = tokio::runtime::Handle::current();
     let _ = std::thread::Builder::new().name("checks".into()).spawn(move || {
@@ -197,6 +207,8 @@ fn configured_router(flags: &RouterFlags) -> Result<RouterConfig, Failure> {
     configured::<RouterFile>(flags.file(), flags.values())
 }
 
+/// `router trust`: assigns a stopped router to `cluster`. This also drops its floor, the record of the last accepted
+/// list, below whose version it refuses lists.
 fn trust_cluster(
     flags: &RouterFlags,
     cluster: ClusterId,
@@ -206,6 +218,7 @@ fn trust_cluster(
     let config = configured_router(flags)?;
     let trusted = trust(&config.data_dir, cluster, floors).map_err(anyhow::Error::from)?;
     let id = &config.id;
+    // For the router's own cluster, `trust` succeeds only with `FloorPolicy::Reset`.
     if trusted.before == Some(cluster) {
         let floor = trusted
             .floor_before

@@ -1,4 +1,12 @@
 //! Output of `router list`: the lists in a router's data directory.
+//!
+//! The output has these terms:
+//!
+//! - *endorsed*: how the list in use is signed by controllers.
+//! - *floor*: the version below which the router refuses lists.
+//! - *set aside*: files that were renamed, because they were unusable or replaced.
+//! - *kept*: a service that the list lacks without having retired it, so the router keeps its last servers.
+//! - *reserve*: the file with former controllers that the router can fall back to.
 
 use crate::routers::render::endorsement;
 use crate::shell::output::console::{Style, Tone};

@@ -34,6 +34,7 @@ pub(crate) async fn render(
         let reason = format!("{} has no saved list", config.data_dir.display());
         return Err(Failure::new(reason).hint("start the router once with `pilothouse router run`"));
     };
+    // This is the view of the list that the outputs of a router in this zone get.
     let list = held.for_data_plane(config.zone.as_ref());
     for source in &sources {
         if sources.len() > 1 {

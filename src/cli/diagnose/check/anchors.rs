@@ -1,4 +1,6 @@
-//! Compares the issuers that the members trust. Nothing here does I/O.
+//! Compares the members' trust *anchors*, the CA certificates in their `ca-*.pem` files. Nothing here does I/O.
+//!
+//! An anchor is named by the role whose certificates it verifies and by its hash, as in `controllers:SHA-256`.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +11,10 @@ use crate::shell::output::text::listed;
 const HINT: &str =
     "run `pilothouse pki rotate`; unless a CA is being replaced, find out who has changed the ca-*.pem files";
 
-/// Adds a finding about the members' trust anchors. `own` are the operator's anchors, which are only those of
-/// controllers. Members without TLS report none.
+/// Adds a finding about the members' anchors, unless no member has reported any, as without TLS. `own` names the
+/// operator's anchors, which are only those of controllers.
 pub(super) fn compare(members: &[InspectionResult], own: &[String], findings: &mut Findings) {
+    // The members' names are grouped by the anchors that they trust.
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (_, response) in members {
         if let Ok(member) = response

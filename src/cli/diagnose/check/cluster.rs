@@ -1,5 +1,7 @@
 //! The checks of a cluster that only the command can make, because it asks each member and has the operator's
 //! certificate. Nothing here does I/O.
+//!
+//! An `InspectionResult` is a member's label, with that member's report about itself or the reason why it gave none.
 
 use super::host::grade;
 use crate::cluster::render_daemon::InspectionResult;
@@ -15,7 +17,8 @@ fn is_down(member: &MemberStatus) -> bool {
     MemberState::of(member).is_silent()
 }
 
-/// Adds a finding about the certificate that expires first, of the members and the operator.
+/// Adds a finding about the certificate that expires first, of the members and the operator. `operator` is `None` if
+/// the command uses no certificate.
 pub(super) fn certificate_ends(
     members: &[InspectionResult],
     operator: Option<Validity>,
@@ -30,7 +33,8 @@ pub(super) fn certificate_ends(
     });
     let certificates = certificates.chain(operator.map(|own| (own.not_after, "certificate", "this operator")));
     if let Some((end_s, file, owner)) = certificates.min() {
-        // Each controller judges "soon" by the whole lifetime.
+        // What counts as soon depends on a certificate's whole lifetime, which the reports lack. So this relies on the
+        // warning that each controller raises itself.
         let soon = responded()
             .flat_map(|own| &own.conditions)
             .any(|one| one.code == Kind::CertificateExpires.as_str())
@@ -59,6 +63,7 @@ pub(super) fn addresses(status: &StatusResponse, inspected: &[InspectionResult],
             problems.push(why.clone());
         }
     }
+    // Each member has tried to connect to the addresses of the other members, and reports a probe for each.
     for own in inspected.iter().filter_map(|(_, response)| response.as_ref().ok()) {
         let member = status.members.iter().find(|member| member.id == own.id);
         let name = member.map_or_else(|| own.name.clone(), pilothouse_rpc::problems::label);

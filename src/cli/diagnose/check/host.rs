@@ -1,4 +1,6 @@
-//! The checks of a host. They find problems of a start without starting the daemon.
+//! The checks of a host, which find problems of a start without starting the daemon. Each method adds its results to
+//! the `Findings`. `controller check` and `router check` choose among them, and a router runs some of them at a start
+//! or reload too.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -198,8 +200,10 @@ impl Findings {
         );
     }
 
-    /// Measures syncs on the disk of the data directory, and compares them with what an election needs.
+    /// Measures syncs with a temporary file on the disk of the data directory, and compares them with what an election
+    /// needs. Fails if the median is too slow, and warns if the longest sync is.
     pub(crate) fn syncs(&mut self, data_dir: &Path, timing: Timing) {
+        // An election takes several syncs in a row, so each may take only a part of the election timeout.
         let allowed = Duration::from_millis(timing.election_min_ms / ELECTION_PARTS);
         let (grade, finding) = match sync_times(existing(data_dir)) {
             Ok((median, longest)) => (
@@ -225,6 +229,7 @@ impl Findings {
 
     /// Checks the limits of the system that a controller with many routers reaches.
     pub(crate) fn limits(&mut self) {
+        // The daemon raises its limit at the start, so this process does the same to see the result.
         let files = descriptors::raise_limit().unwrap_or_else(|_| descriptors::limit());
         let hint = format!("each of up to {SESSIONS_MAX} sessions needs one: raise LimitNOFILE or ulimit -Hn");
         self.push(
@@ -315,6 +320,7 @@ async fn round_trip_ms(peer: &Endpoint) -> Option<u64> {
     Some(millis(began.elapsed()))
 }
 
+/// Judges whether the Raft timing allows for the round trip to `member`. Both variants are the text of a finding.
 fn suits(timing: Timing, member: &str, round_trip_ms: u64) -> Result<String, String> {
     let allowed_ms = timing.round_trip_ms_max();
     let measured = format!("{member} responds in {round_trip_ms} ms; the configured times allow {allowed_ms} ms");

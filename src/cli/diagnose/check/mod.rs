@@ -1,5 +1,8 @@
 //! `check`: collects what the checks need. `pilothouse_rpc::problems` judges the cluster, as it does for the dashboard.
 //! `cluster` and `anchors` add what only the command can check, and `host` judges this host.
+//!
+//! The members compute a *hash* of their data, which is compared with the leader's. The *fleet* is the cluster's
+//! routers.
 
 mod anchors;
 mod cluster;
@@ -57,6 +60,7 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
         if findings.result == Grade::Fail {
             failed_at = Instant::now();
         }
+        // A missing hash is awaited only for a short time after the last failure, or after the start of this command.
         let awaited = awaited_line(&findings, failed_at.elapsed() < FIRST_HASH_TIMEOUT);
         let may_wait = asked.wait && Instant::now() < deadline;
         let Some(failed) = awaited.filter(|_| may_wait) else {
@@ -68,7 +72,8 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
     }
 }
 
-/// The finding for which `--wait` waits: the first failure, or else, with `awaits_hashes`, a missing hash.
+/// The finding for which `--wait` waits: the first failure, or else, with `awaits_hashes`, the warning that a member's
+/// hash has not been compared yet.
 fn awaited_line(findings: &Findings, awaits_hashes: bool) -> Option<&Line> {
     let unhashed = findings
         .checks
@@ -112,6 +117,7 @@ async fn of_host(reach: &Reach) -> Result<Findings, Failure> {
     }
 }
 
+/// Fetches the counts of the routers, and one router as an example for each of their most common conditions.
 async fn fleet(client: &mut AdminClient) -> Result<Fleet, ClientError> {
     let summary = client.summarize_routers(RouterFilter::default()).await?;
     let asked = problems::routers::questions(&summary).into_iter().map(|question| {
@@ -127,7 +133,7 @@ async fn fleet(client: &mut AdminClient) -> Result<Fleet, ClientError> {
 pub(crate) async fn of_routers(reach: &Reach) -> Findings {
     let findings = request(reach, async |mut client| {
         let mut findings = Findings::of(problems::routers::list(&fleet(&mut client).await?));
-        // Only controllers know of a router that has the id of another, because it gets no session.
+        // If two routers have the same id, one gets no session and cannot report that. So the controllers are asked.
         let status = client.status().await.unwrap_or_default();
         let members = inspect_members(&client, &status, InspectRequest::default()).await;
         let reported = members
@@ -158,6 +164,7 @@ pub(crate) async fn of_cluster(reach: &Reach) -> Findings {
             ..InspectRequest::default()
         };
         let members = inspect_members(&client, &status, probing);
+        // This request upgrades nothing. It returns the members' versions, and how their hashes compare.
         let (upgrade, members) = tokio::join!(other.upgrade(UpgradeRequest::default()), members);
         Ok((client, status, upgrade, members))
     });

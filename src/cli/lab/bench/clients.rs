@@ -1,4 +1,7 @@
 //! What each client of a measurement does until the end.
+//!
+//! A client is a task that acts as a simulated router. It runs one method: `write` for `bench register` and
+//! `bench failover`, `read` for `bench read`, `storm` for `bench storm`, and `stay` for `bench fanout`.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -27,11 +30,14 @@ const RETRY_AFTER_MAX: Duration = Duration::from_millis(500);
 const STORMS: usize = 2;
 
 pub(super) struct Clients {
+    /// The pool of simulated routers. A router that is given back connects to the next controller when it is taken
+    /// again.
     pub(super) routers: Routers,
+    /// The results so far, and the signal that ends the measurement.
     pub(super) load: Load,
 }
 
-/// When the first session got each list.
+/// The time at which the first session got each list, by the list's digest.
 pub(super) type FirstSeen = Mutex<HashMap<Option<Digest>, Instant>>;
 
 impl Clients {
@@ -140,6 +146,7 @@ impl Clients {
         tokio::spawn(async move { opened.wait().await });
         while let Some(next) = self.load.stop.run_until_cancelled(session.next()).await {
             match next {
+                // `next` has answered a message, and returns whether that message was a different list.
                 Ok(false) => {}
                 Ok(true) => {
                     let first = *seen

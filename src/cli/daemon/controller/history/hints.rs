@@ -6,6 +6,7 @@ use crate::shell::homes::{self, CONTROLLER, HISTORY};
 use crate::shell::output::text::shell_word;
 
 pub(super) const MOVED_DATA: &str = "if its data was only moved or is not mounted, put it back";
+/// For a founder, one of the controllers of `cluster init`, that has lost its data and is allowed to start.
 pub(super) const STARTING_OVER: &str = "if no other founder has data, a new, empty cluster forms, which enrolled routers \
     refuse; to keep the former cluster, stop this controller, and put its data back or run `pilothouse cluster restore` \
     as `pilothouse help recovery` describes";
@@ -25,7 +26,7 @@ impl Home {
         )
     }
 
-    /// The same steps in one line, for the log of a running controller.
+    /// The steps by which this host joins as a new controller, in one line for the log of a running controller.
     pub(super) fn how_to_join(&self) -> String {
         format!(
             "to let this host join as a new controller, stop this process; {}",

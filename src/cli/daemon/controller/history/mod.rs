@@ -1,8 +1,15 @@
 //! Keeps a controller from founding a cluster beside its own, and from restoring a snapshot a second time.
 //!
-//! A founder's configuration orders it to form a cluster whenever it has no data. So a home that was made from an
-//! invitation records when that order has become dangerous. It also records each invitation that has restored a snapshot.
-//! The record bars only those old orders, and never a recovery or a new invitation.
+//! A *home* is the directory with a controller's configuration, certificates and data. A *founder* is one of the
+//! controllers that `cluster init` has named. Its configuration makes it form a cluster whenever it has no data, which
+//! is dangerous if its cluster lives on without it.
+//!
+//! So a home that was made from an invitation keeps a *record*, the file `history.toml`. The record has the `Stage`
+//! that the cluster has reached, and some stages *bar* a founder from starting without data. It also lists the
+//! invitations that have restored a snapshot here. It does not block a recovery or a new invitation.
+//!
+//! `controller run` calls `check_first_start` while it unpacks a founder's invitation, `check_later_start` before each
+//! later start, and `keep_record` while the controller runs.
 
 mod hints;
 mod record;
@@ -44,14 +51,16 @@ pub(super) struct Home {
     config: ControllerConfig,
     security: Security,
     trust_domain: String,
-    /// The fingerprint of the first issuer of controllers that it trusts.
+    /// The fingerprint of the first certificate in its `ca-controllers.pem`; empty if that file cannot be read.
     authority: String,
     id: ControllerId,
+    /// This controller's own peer address, for the commands in hints.
     peer: Endpoint,
 }
 
 impl Home {
-    /// The home around a configuration file; `None` after a manual setup.
+    /// The home that contains the configuration `file`; `None` after a manual setup. `has_invitation` says whether the
+    /// command was given `--invitation`.
     pub(super) async fn around(
         file: Option<&Path>,
         has_invitation: bool,
@@ -69,7 +78,8 @@ impl Home {
         Self::at(path, config).await
     }
 
-    /// Returns `None` if the operator has turned TLS off.
+    /// The home in the directory `path`. Returns `None` if TLS is off, if the certificate is not a controller's, or if
+    /// the configuration yields no peer address.
     pub(super) async fn at(path: PathBuf, config: &ControllerConfig) -> Result<Option<Self>, Failure> {
         let security = config.tls.open_with_retry().await.map_err(Failure::of)?;
         let Some(store) = security.store() else { return Ok(None) };
@@ -113,8 +123,9 @@ impl Home {
         })
     }
 
-    /// Fails if the cluster of a founder's invitation already exists. This controller's own address is asked too, because
-    /// the same controller may still run under another user.
+    /// Fails if the record bars a founding, or if the cluster of a founder's invitation already exists. It asks the
+    /// founders, and saves the result in the record. This controller's own address is asked too, because the same
+    /// controller may still run under another user.
     pub(super) async fn check_first_start(&self, console: Console) -> Result<(), Failure> {
         self.forget_another_founding()?;
         self.check_record()?;
@@ -142,8 +153,8 @@ impl Home {
         }
     }
 
-    /// Starts the record anew if it is from an earlier `cluster init`. Such a record bars nothing, even if the operator
-    /// has given both clusters the same trust domain.
+    /// Starts the record anew if it has this trust domain but another CA, and so stems from an earlier `cluster init`.
+    /// The list of restores is kept. A record with another trust domain needs no such step, because `read` ignores it.
     fn forget_another_founding(&self) -> std::io::Result<()> {
         let Ok(Some(saved)) = self.read() else { return Ok(()) };
         if saved.authority.is_empty() || saved.authority == self.authority {
@@ -184,6 +195,8 @@ impl Home {
         }
         let history = self.read().ok().flatten();
         if self.founders().is_empty() {
+            // A controller that joins cannot found a cluster, so it may start. A record with its id shows that it has
+            // been a member.
             if history.is_some_and(|history| history.controller == self.id.get()) {
                 self.warn_of_lost_data();
             }
@@ -203,7 +216,8 @@ impl Home {
         Ok(())
     }
 
-    /// Keeps the record up to date. Returns only if a new home finds that its cluster already runs without it.
+    /// Keeps the record up to date while the controller runs. Returns only if a home that has never been in a cluster
+    /// finds that its cluster already runs without it. The caller then ends the controller with the returned failure.
     pub(super) async fn keep_record(&self, node: Node, is_removed: impl Fn() -> bool) -> Failure {
         if let Some(running) = until_member_or_preceded(&node).await {
             let history = self.read().ok().flatten();
@@ -221,6 +235,7 @@ impl Home {
         let mut is_saved = true;
         loop {
             if let Some(stage) = self.stage_of(&node, is_removed()) {
+                // A new stage is saved, with a warning if that fails. Later rounds retry a failed save silently.
                 if previous.replace(stage) != Some(stage) {
                     is_saved = self.save_or_warn(stage).await;
                     if stage == Stage::Removed {
@@ -234,7 +249,9 @@ impl Home {
         }
     }
 
+    /// The stage that the controller's state shows; `None` while that state has no members yet.
     fn stage_of(&self, node: &Node, is_removed: bool) -> Option<Stage> {
+        // These are the ids of all present and former members.
         let mut used_ids = node.read(|state| state.used_ids.clone());
         if is_removed {
             return Some(Stage::Removed);
@@ -252,6 +269,7 @@ impl Home {
         })
     }
 
+    /// The configured founders, including this controller; empty for a controller that joins.
     fn founders(&self) -> &[InitialMember] {
         match &self.config.bootstrap {
             Bootstrap::Found { members, .. } => members,
@@ -259,12 +277,14 @@ impl Home {
         }
     }
 
+    /// Whether this controller is a founder whose data directory belongs to no cluster.
     fn would_found(&self) -> bool {
         !self.founders().is_empty() && starts_blank(&self.config.data_dir)
     }
 
-    /// Listens for a call from a later member, and describes it. A sole founder has no other founder that it could ask.
-    /// A port that is taken is ignored, because the start then fails anyway.
+    /// If this controller is the only founder, listens on the peer port for a few seconds, and describes a call from a
+    /// member that has joined later. A sole founder has no other founder that it could ask. A port that is taken is
+    /// ignored, because the start then fails anyway.
     async fn call_to_a_sole_founder(&self) -> Option<String> {
         if self.founders().len() != 1 {
             return None;
@@ -300,7 +320,7 @@ impl Home {
         tracing::warn!(hint, "this controller was a member, and cannot return without its data");
     }
 
-    /// Reads the record. The record of another `cluster init` does not count.
+    /// Reads the record; `None` if there is no record, or if it is for another trust domain.
     fn read(&self) -> std::io::Result<Option<History>> {
         Ok(History::read(&self.path)?.filter(|history| history.trust_domain == self.trust_domain))
     }
@@ -315,7 +335,8 @@ impl Home {
         }
     }
 
-    /// Saves a stage. The error is the text of a warning.
+    /// Merges a stage into the record. A stage without a bar does not replace a stage with a bar. The error is the text
+    /// of a warning.
     async fn save(&self, stage: Stage) -> Result<(), String> {
         self.save_history(self.history(stage), "a start without data could found a second cluster")
             .await
@@ -328,6 +349,7 @@ impl Home {
         saved.map_err(|error| format!("cannot write {} ({error}), so {danger}", file.display()))
     }
 
+    /// Returns whether the save has succeeded.
     async fn save_or_warn(&self, stage: Stage) -> bool {
         let saved = self.save(stage).await;
         saved.inspect_err(|warning| tracing::warn!("{warning}")).is_ok()
@@ -371,7 +393,8 @@ fn fingerprint(anchors: &Path) -> String {
         .unwrap_or_default()
 }
 
-/// Waits until the controller has a cluster. Returns early with a founder that has formed the cluster without it.
+/// Waits until the controller has a cluster, and then returns `None`. Returns early with another founder whose response
+/// shows that the cluster was formed without this controller's present data directory.
 async fn until_member_or_preceded(node: &Node) -> Option<RunningFounder> {
     let mut lists = node.lists();
     while node.me().is_blank() {

@@ -1,5 +1,8 @@
 //! The file `history.toml` in a controller's home. It is separate from the configuration, which older builds must still
 //! read, and outside `data`, which an operator may wipe.
+//!
+//! A *founder* is one of the controllers that `cluster init` has named, and forms a cluster when it starts without
+//! data. A *bar* is a reason to refuse such a start, because the founder's cluster may still exist.
 
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
@@ -15,7 +18,7 @@ const HISTORY_BYTES_MAX: u64 = 4 * 1024;
 /// The record keeps the ids of this many restores. Their invitations last only a day.
 const RESTORES_MAX: usize = 64;
 
-/// What a home has seen of its cluster. The names are stored.
+/// What a home has seen of its cluster. The file stores the names of the variants, so they must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -26,6 +29,7 @@ pub(super) enum Stage {
     Founded,
     /// Its cluster has had other members, or was recovered.
     Grown,
+    /// The controller was removed from its cluster.
     Removed,
     /// The cluster of its invitation was already running without this home.
     Preceded,
@@ -46,17 +50,19 @@ impl Stage {
     }
 }
 
-/// Later builds may add keys.
+/// The content of the file. Unknown keys are ignored, because later builds may add keys.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(super) struct History {
     /// The trust domain of the controller's certificate. Each `cluster init` chooses another by default.
     pub(super) trust_domain: String,
+    /// The id of the controller that has reached `stage`.
     pub(super) controller: u64,
     pub(super) stage: Stage,
-    /// The fingerprint of the CA at the first record. It tells two `cluster init` with the same trust domain apart.
+    /// The fingerprint of the CA at the first record; empty if it is unknown. It tells two `cluster init` with the same
+    /// trust domain apart.
     #[serde(default)]
     pub(super) authority: String,
-    /// The ids of the invitations that have restored a snapshot here, the oldest first.
+    /// The controller ids in the invitations that have restored a snapshot here, the oldest first.
     #[serde(default)]
     pub(super) restores: Vec<u64>,
 }
@@ -72,7 +78,7 @@ impl History {
         Ok(Some(history))
     }
 
-    /// Merges this record into the file, unless the file already says as much.
+    /// Merges this record into the file, and writes nothing if that changes nothing. An unreadable file is replaced.
     pub(super) fn save(&self, home: &Path) -> io::Result<()> {
         let Ok(Some(saved)) = Self::read(home) else {
             return self.write(home);
@@ -81,6 +87,7 @@ impl History {
         if merged == saved { Ok(()) } else { merged.write(home) }
     }
 
+    /// Replaces the file without merging, which can lift a bar.
     pub(super) fn write(&self, home: &Path) -> io::Result<()> {
         let new = NewFile::begin(&home.join(HISTORY), 0o600)?;
         inherit_owner(new.file(), new.temporary());

@@ -1,8 +1,13 @@
-//! The first start with an invitation of `cluster restore`, which fills the home's data directory from a snapshot.
+//! The first start with an invitation of `cluster restore`, which fills the controller's data directory from a
+//! snapshot.
 //!
-//! A restore has a higher epoch than the cluster that it comes from, so routers follow it even if that cluster lives.
-//! Most of this module therefore makes sure that it does not. The steps are the certificates, the data and the record,
-//! and the caller then writes the configuration. A start that was interrupted after the data does not restore again.
+//! A restored cluster has a higher epoch, so its lists count as newer than those of the snapshot's cluster, even if
+//! that cluster still runs. Most of this module therefore checks that the old cluster is gone, and that the invitation
+//! has not been used before.
+//!
+//! The steps are: install the certificates, restore the data, and note the invitation in the *record*, the file
+//! `history.toml` in the controller's home directory. The caller then writes the configuration. If a start is
+//! interrupted after it has restored the data, the next start does not restore it again.
 
 pub(crate) mod flags;
 mod survivors;
@@ -52,6 +57,8 @@ pub(super) struct Restoring<'a> {
 impl Restoring<'_> {
     pub(super) async fn run(&self) -> Result<(), Failure> {
         let has_restored = self.has_restored_data()?;
+        // The certificates are needed to ask other controllers. A return before `trial.keep()` removes them again,
+        // unless their directory existed before.
         let trial = TrialInstallation::begin(self.invitation, self.home)?;
         let home = Home::at(self.home.to_owned(), self.config).await?;
         let home = home.ok_or_else(|| Failure::new("a restore with an invitation needs TLS"))?;
@@ -67,7 +74,7 @@ impl Restoring<'_> {
         home.record_restore().await.map_err(Failure::new)
     }
 
-    /// Whether an earlier start has got as far as the data. Fails if the data belongs to another controller.
+    /// Whether an earlier start has already restored the data. Fails if the data belongs to another controller.
     fn has_restored_data(&self) -> Result<bool, Failure> {
         match assignment_of(&self.config.data_dir) {
             None => Ok(false),
@@ -146,6 +153,7 @@ impl Restoring<'_> {
         let Some(address) = peer.ok().and_then(|peer| peer.address()) else {
             return;
         };
+        // The socket is bound only to find out whether this host has the address.
         if UdpSocket::bind((address, 0)).is_err_and(|why| why.kind() == ErrorKind::AddrNotAvailable) {
             self.console.note(&format!(
                 "warning: the invitation is for {address}, which is no address of this host; unless that address is \
@@ -154,6 +162,8 @@ impl Restoring<'_> {
         }
     }
 
+    /// Fails if a controller of the snapshot's cluster may still run, unless `--despite-answers` is given. Even with
+    /// that flag, it fails if a cluster already knows the id of this invitation.
     async fn refuse_a_living_cluster(&self, home: &Home, state: &ClusterState) -> Result<(), Failure> {
         let peer_port = bind_all(self.config).await.map_err(|failure| {
             failure.hint("if a controller still runs on this host, stop it, and run `pilothouse controller reset`")

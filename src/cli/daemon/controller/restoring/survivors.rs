@@ -30,6 +30,8 @@ const CALLS_MAX: usize = 512;
 
 #[derive(Debug, Default)]
 pub(super) struct Survivors {
+    /// The controllers that have responded as members of a cluster, or have dialed this host. The caller decides
+    /// whether they forbid the restore.
     pub(super) answers: Vec<Answer>,
     /// A sign that a cluster knows the id of this invitation, which must then have been used before.
     pub(super) earlier_use: Option<String>,
@@ -41,16 +43,21 @@ pub(super) struct Survivors {
 struct Call {
     caller: ControllerId,
     from: SocketAddr,
-    /// A member checks the id in this host's certificate, and hangs up without a request if it wanted another.
+    /// Whether the caller has sent data after the handshake, which shows that it knows this host's id. A member checks
+    /// the id in this host's certificate, and hangs up without a request if it wanted another controller.
     has_request: bool,
 }
 
 enum Response {
     Member(ControllerId, ClusterId),
+    /// The cluster has had a member with the id in this host's certificate, and has removed it.
     HasRemovedThisId,
 }
 
+/// Asks `peers` for their cluster, and listens on `peer_port` for a few seconds. `security` has the invitation's
+/// certificate.
 pub(super) async fn find(security: &Security, peers: BTreeSet<Endpoint>, peer_port: TcpListener) -> Survivors {
+    // A connection does not reveal the caller's own peer port, so callers are asked at the same port as this host's.
     let usual_port = peer_port.local_addr().map_or(0, |address| address.port());
     let (responses, calls) = tokio::join!(ask_all(security, &peers), listen(security, peer_port));
     let mut survivors = Survivors::default();

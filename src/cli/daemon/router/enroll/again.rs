@@ -26,7 +26,8 @@ pub(super) const fn router_of(owner: &Principal) -> Option<&RouterId> {
     }
 }
 
-/// Gets a certificate and replaces the files.
+/// Exchanges the token for a new certificate, and replaces the certificate and the trusted CAs in `tls_dir`. The key is
+/// replaced too with `with_new_key`, or if an unfinished attempt has left a new key there.
 pub(super) async fn replace(
     token: &JoinToken,
     tls_dir: &Path,
@@ -68,9 +69,11 @@ pub(super) async fn try_briefly(
     let text = asked.token.clone();
     let file = asked.token_file.clone();
     let (sender, read) = tokio::sync::oneshot::channel();
+    // Reading the token may block forever, so it gets a thread that nothing waits for after the timeout.
     std::thread::spawn(move || drop(sender.send(token(text, file))));
     let trying = async {
         let mut token = read.await.map_err(Failure::of)??;
+        // A token for several routers names only the prefix of their ids, so the id comes from the old certificate.
         if let Some(id) = router_of(owner).filter(|_| token.is_prefix) {
             token.router = id.clone();
         }

@@ -1,7 +1,7 @@
 //! Makes a new router take its first list only from the cluster that has accepted its token.
 //!
-//! The cluster goes into the data directory, where the first list would put it. In the configuration, it would contradict
-//! a later `router trust`.
+//! The cluster's id is saved in the data directory, where the first list would put it. In the configuration, it would
+//! contradict a later `router trust`, which moves the router to another cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -13,8 +13,9 @@ use pilothouse_domain::ids::ClusterId;
 use pilothouse_router::config::RouterFile;
 use pilothouse_router::list_store::{OpenError, TrustError, trust_if_new};
 
+/// Where an enrollment saves the cluster's id.
 pub(super) struct FirstCluster {
-    /// `None` if the operator has configured a `cluster`.
+    /// `None` if the operator has configured a `cluster`, so that nothing is saved.
     data_dir: Option<PathBuf>,
 }
 
@@ -36,7 +37,8 @@ impl FirstCluster {
         })
     }
 
-    /// Saves the cluster that has accepted the token. A failure only warns, because a router must also start without a
+    /// Saves the cluster that has accepted the token, unless the router has already adopted a list. `cluster` is `None`
+    /// if the controller is too old to name it. A failure only warns, because a router must also start without a
     /// writable data directory.
     pub(super) fn save(&self, cluster: Option<ClusterId>, console: Console) {
         let Some(data_dir) = &self.data_dir else { return };

@@ -46,7 +46,9 @@ pub(super) fn places(asked: &RouterEnroll) -> Result<RouterPaths, Failure> {
     })
 }
 
-/// Sets the directories of `asked` to those of the router that its flags name.
+/// If the flags name a router by its home directory or its configuration, sets the paths in `asked` to that router's.
+/// An existing configuration also supplies the id, unless `--id` is given. `--again` without any path means this host's
+/// router.
 pub(super) fn locate(asked: &mut RouterEnroll) -> Result<(), Failure> {
     if let Some(home) = &asked.home {
         asked.data_dir = home.join("data");
@@ -88,13 +90,14 @@ pub(crate) fn identity(config: &RouterConfig) -> Option<String> {
     Some(owner.to_string())
 }
 
-/// The process that last locked a router's data directory.
+/// The id of the process that last locked a router's data directory. That process may have ended.
 pub(crate) fn last_lock_holder(data_dir: &Path) -> Option<u32> {
     let holder = files::lock_holder(&data_dir.join(LOCK))?;
     holder.strip_prefix("process ")?.parse().ok()
 }
 
-/// Fails if a directory without a certificate is probably not the one that the operator means.
+/// Checks an enrollment into a directory without a certificate. Fails if the operator probably means another directory:
+/// with `--again`, or if a router with the identity `router` already runs on this host.
 pub(super) fn check_first(asked: &RouterEnroll, paths: &RouterPaths, router: &Principal) -> Result<(), Failure> {
     let tls_dir = paths.tls_dir.display();
     if asked.again {

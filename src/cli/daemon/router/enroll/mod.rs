@@ -1,5 +1,9 @@
 //! `router enroll`: exchanges a join token for a certificate, writes a configuration and fetches the first list, using
 //! `router::enrolling`.
+//!
+//! `router run --token-file` shares `write_files` and `enrolled_before`, through `settings::before_run`. A token is
+//! either for one router id, or for several routers: then `is_prefix` is set, and `token.router` is the prefix of their
+//! ids until `token_for` replaces it with this router's id.
 
 mod again;
 mod first_cluster;
@@ -83,6 +87,7 @@ async fn write_files(
     console: Console,
 ) -> Result<(JoinToken, RouterPaths, RouterConfig), Failure> {
     let places = places(asked)?;
+    // `owner` is `None` without a certificate, and `Some(None)` for a certificate that names no identity of Pilothouse.
     let owner = identity::certificate_owner(&places.tls_dir).map_err(Failure::of)?;
     let mut token = token_for(asked, owner.clone().flatten())?;
     let principal = principal(&token).map_err(Failure::of)?;
@@ -105,8 +110,11 @@ async fn write_files(
     };
     let within = Duration::from_secs(asked.timeout.get().into());
     let _alone = first_start::lock(&places.tls_dir)?;
+    // Without a certificate, this creates the key or reuses that of an earlier attempt, and returns `Requested`. With
+    // this router's certificate it returns `Complete`, and with another certificate it fails.
     let enrolment = identity::prepare(&places.tls_dir, &principal).map_err(Failure::of)?;
     let is_first = owner.is_none() && asked.config.is_none();
+    // The seeds are the controllers' addresses for the configuration, in addition to those in the token.
     let seeds = match enrolment {
         Enrolment::Requested(made) => {
             if asked.config.is_none() {
@@ -160,6 +168,8 @@ fn attempt_of(asked: &RouterEnroll) -> Attempt<'_> {
     }
 }
 
+/// Fails with a hint for a second router if the directory has the certificate of `owner`, but the token is used for
+/// another id. In the cases that this skips, `identity::prepare` refuses that certificate.
 fn check_not_taken(
     asked: &RouterEnroll,
     places: &RouterPaths,
@@ -188,7 +198,9 @@ fn taken_directory(asked: &RouterEnroll, tls_dir: &Path, taken: &RouterId, wante
     .hint(format!("{hint}; do the same if this disk is a clone"))
 }
 
-/// Reads the token, and sets the id that it is used for. `enrolled` owns the router's certificate.
+/// Reads the token, and sets `router` to the id that it is used for. `--id` decides if it is given. Otherwise a token
+/// for several routers gets the id of `enrolled`, the owner of the existing certificate, or else an id from the host
+/// name.
 fn token_for(asked: &RouterEnroll, enrolled: Option<Principal>) -> Result<JoinToken, Failure> {
     let mut token = token(asked.token.clone(), asked.token_file.clone())?;
     let enrolled = enrolled.filter(|_| token.is_prefix);
@@ -200,7 +212,8 @@ fn token_for(asked: &RouterEnroll, enrolled: Option<Principal>) -> Result<JoinTo
     Ok(token)
 }
 
-/// Whether the router has a certificate, even an expired one, because the router can still start from its saved list.
+/// Returns whether the router has a certificate, and tries for a few seconds to replace an expired one with the token.
+/// An expired certificate counts even if that fails, because the router can still start from its saved list.
 async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool, Failure> {
     let RouterPaths { tls_dir, config, .. } = places(asked)?;
     let path = identity::certificate(&tls_dir);
@@ -245,7 +258,7 @@ async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool,
     Ok(true)
 }
 
-/// Gets a certificate and writes it next to its key. Returns the router addresses of the cluster.
+/// Gets a certificate and writes it next to its key. Returns the addresses at which the controllers serve routers.
 async fn get_certificate(
     asked: &RouterEnroll,
     token: &JoinToken,
@@ -270,6 +283,8 @@ async fn get_certificate(
     Ok(token.controllers.iter().cloned().chain(granted.controllers).collect())
 }
 
+/// Runs the router without its outputs until it has a session and a saved list. If the router already runs, this
+/// returns the list that it has saved.
 async fn fetch_first_list(
     config: RouterConfig,
     places: &RouterPaths,
@@ -348,7 +363,8 @@ fn router_file(token: &JoinToken, places: &RouterPaths, seeds: &[Endpoint]) -> R
     }
 }
 
-/// Formats the configuration as TOML with comments. It has no table header, which would capture an appended key.
+/// Formats the configuration as TOML with comments, including the further lines in `more`. It has no table header,
+/// which would capture an appended key.
 fn text(file: &RouterFile, more: &str) -> String {
     let path = |path: &Option<PathBuf>| path.as_deref().and_then(Path::to_str).map(quoted).unwrap_or_default();
     let seeds: String = file
@@ -369,6 +385,7 @@ fn text(file: &RouterFile, more: &str) -> String {
     )
 }
 
+/// The time at which the certificate in this file expires.
 fn until(certificate: &Path) -> Result<time::OffsetDateTime, Failure> {
     let text = read_certificates(certificate).map_err(Failure::of)?;
     let leaf = describe(&text).map_err(Failure::of)?.into_iter().next();
@@ -391,7 +408,8 @@ fn refused(error: EnrollError) -> Failure {
         EnrollError::NotIssued(attempts) => {
             let attempts: String = attempts.iter().map(|attempt| format!("\n  {attempt}")).collect();
             let failure = Failure::new(format!("no controller issued a certificate{attempts}"));
-            // An attempt names the clock or the MTU itself, if its error points to them.
+            // `passing` makes a daemon's first start try again. The hint mentions neither the clock nor the MTU,
+            // because an attempt names them itself if its error points to them.
             failure.passing().hint(
                 "unless the error names a remedy, check that a controller runs and is reachable, and that any proxy or \
                  load balancer passes TLS through unchanged; the key is kept, so the same token can be used again, unless \

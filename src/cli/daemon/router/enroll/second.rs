@@ -33,13 +33,15 @@ impl Attempt<'_> {
         self.hint(taken, &numbered(home, number), number)
     }
 
-    /// Suggests all flags at once, because each of them alone leads to another refusal.
+    /// Suggests all flags at once, because each of them alone leads to another refusal. `taken` is the first router's
+    /// id, `home` the directory to suggest, and `number` the suffix for a new id and a new token file.
     fn hint(&self, taken: &str, home: &Path, number: u32) -> String {
         let needs = format!("the id {taken} is taken, and a second router needs a directory and an --id of its own");
         let home = shell_word(home);
         let wanted = self.id.map(RouterId::as_str).filter(|id| *id != taken);
         let suggested = format!("{taken}-{number}");
         match self.token() {
+            // This token is for several routers, whose ids must begin with `token.router`.
             Some(token) if token.is_prefix => {
                 let prefix = token.router.as_str();
                 let id = wanted.unwrap_or(&suggested);
@@ -59,13 +61,15 @@ impl Attempt<'_> {
         }
     }
 
-    /// The token as it was created. A pipe cannot be read a second time.
+    /// Reads the token file again, to get the id or prefix that the token was created for. Returns `None` if the token
+    /// is not in a regular file, because a pipe cannot be read a second time.
     fn token(&self) -> Option<JoinToken> {
         let file = self.token_file.filter(|file| file.is_file())?;
         token(None, Some(file.to_owned())).ok()
     }
 
-    /// Adds the ids to the refusal of an enrollment. Controllers send a fixed text for each reason.
+    /// Turns the error of an enrollment into a failure that names the ids involved, because controllers send a fixed
+    /// text for each reason. `used` is the token with the id that this router has asked for.
     pub(super) fn explain(&self, error: EnrollError, used: &JoinToken) -> Failure {
         let refusal = match &error {
             EnrollError::Refused { reason, .. } => TokenRefusal::from_public_code(reason),

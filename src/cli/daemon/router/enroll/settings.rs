@@ -24,7 +24,8 @@ use pilothouse_tls::identity::certificate_owner;
 /// The keys that the enrollment writes itself, or that have a flag for their whole table.
 const OWN_KEYS: [&str; 6] = ["id", "data_dir", "seeds", "renew_certificate", "tls", "labels"];
 
-/// Enrolls the router unless it has its files. It fetches no list, because the router does that.
+/// Enrolls the router of `router run --token-file`, unless it has its configuration and a certificate. If that
+/// certificate has expired, this briefly tries to replace it. It fetches no list, because the router does that.
 pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
     let home = flags.home();
     let id = flags.id.as_deref().map(RouterId::new).transpose();
@@ -58,7 +59,7 @@ pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<
     Ok(ExitStatus::Done)
 }
 
-/// The condition of an enrolled router that was started with a token of another cluster.
+/// The lasting warning for an enrolled router whose `--token-file` has another trust domain than its certificate.
 pub(crate) fn foreign_token(flags: &RouterFlags) -> Option<Event> {
     // A pipe may never end.
     let file = flags.token_file.clone().filter(|file| file.is_file())?;
@@ -116,7 +117,8 @@ pub(super) fn values(asked: &RouterEnroll, data_dir: &Path) -> Result<Vec<FlagVa
     Ok(settings)
 }
 
-/// Finds mistakes before the token is used up. Returns all settings.
+/// Validates `values` as a router's configuration, to find mistakes before the token is used up. Returns the parsed
+/// configuration, in which the keys that the enrollment supplies may have placeholders.
 fn check(values: Vec<FlagValue>) -> Result<Value, Failure> {
     let required = [
         ("id", "any"),
