@@ -36,7 +36,7 @@
 //! | [`starts`] | Does a controller run on its latest data, or on an older copy of its disk? |
 //! | [`feature`] | Which formats can every member read? |
 //! | [`token`] | Which client without a certificate may request one? |
-//! | [`invitation`] | Which new controller may open its key, and when does it become a voter? |
+//! | [`invitation`] | Which new controller may decrypt the key in its invitation, and when does it become a voter? |
 //! | [`certificates`] | Which certificate does a router have, and can it still return with it? |
 //! | [`access`] | Which callers may call an RPC? |
 //! | [`command`] | What can a log entry change? |
@@ -48,7 +48,7 @@
 //! |---|---|
 //! | [`membership_change`] | Is this membership change safe, and which steps does it take? |
 //! | [`placement`] | Which controller should lead, where should sessions be, and which routers depend on one controller? |
-//! | [`crowding`] | When does a controller send routers on, and to which others? |
+//! | [`crowding`] | When does a controller with many sessions redirect routers, and to which other controllers? |
 //! | [`state_change`] | Which effects of a log entry do operators want to know? |
 //! | [`state_digest`] | Do all controllers have the same state? |
 //! | [`upgrade`] | Can the cluster enable newer formats, what prevents it, and which routers does it affect? |

@@ -1,12 +1,16 @@
-//! What this controller knows about the applications behind the list. None of it enters the log.
+//! What this controller knows about the health and the use of the services in the list. None of it enters the Raft log.
 //!
 //! ```text
 //! list ── checks ─── verdicts ──> sessions ──> routers ── reports ──> sessions ── usage
 //!            └──────────────── overview, of all controllers ─────────────────────────┘
 //! ```
 //!
-//! The overview has the judgement of each service. `wording` puts it into words, and `watch` raises its conditions.
-//! `situation` makes the input of the guard from it.
+//! A verdict is the controllers' decision on a server's health check. A report is what a router's forwarders have seen
+//! of the servers, and `usage` sums up the reports.
+//!
+//! The overview has the judgement of each service: whether a new client would be served, and if not, why. `wording`
+//! puts the judgement into words, and `watch` raises its problems as conditions. `situation` prepares the overview for
+//! the guard, which refuses a command that could take a service down.
 
 pub(crate) mod checks;
 pub(crate) mod overview;
@@ -40,19 +44,20 @@ use pilothouse_rpc::convert::verdicts::bounded;
 use pilothouse_rpc::session::LiveSession;
 use pilothouse_storage::SideFile;
 
-/// After a report has changed, the old sums are still used for this long, multiplied by the number of sessions.
+/// The sums are kept for this long, multiplied by the number of sessions, before new reports cause another count.
 const SUMS_LAST_PER_SESSION: Duration = Duration::from_micros(100);
 
 /// This controller's services, its checks of them, and the sums of what its routers report about them.
 pub(crate) struct Applications {
     pub(crate) checker: Arc<Checker>,
-    /// The configured services. The leader copies them into the list.
+    /// The services in this controller's configuration file. The leader copies them into the list.
     services: Mutex<ServiceAddresses>,
-    /// The judgement of all services at the last check; empty while this controller follows a leader.
+    /// The overview from the last round of `admin/placement.rs`; empty while this controller follows a leader.
     pub(crate) overview: Mutex<Overview>,
     publisher: Arc<ListPublisher>,
     /// The sums of the routers' reports, with the list that they are for and the time of their count.
     sums: Mutex<(relay::Applications, Option<ListVersion>, Instant)>,
+    /// Whether a report has arrived, or a session that counts has begun or ended, so that `sums` is out of date.
     has_new_reports: AtomicBool,
 }
 
@@ -84,19 +89,22 @@ impl Applications {
         self.services.lock().clone()
     }
 
+    /// Stores a router's report in its session, in place of the previous one, and marks the sums as out of date.
     pub(crate) fn report(&self, session: &LiveSession, report: Forwarding) {
         let report = Arc::new(bounded(report));
         session.hear(|facts| facts.forwarding = Some(report));
         self.has_new_reports.store(true, SeqCst);
     }
 
-    /// Has the sums counted again. This must be called after a session has begun or ended.
+    /// Marks the sums as out of date, unless the router has no outputs and so does not count. This must be called after
+    /// a session has begun or ended.
     pub(crate) fn count_again(&self, session: &LiveSession) {
         if session.read(|facts| facts.outputs.is_some()) {
             self.has_new_reports.store(true, SeqCst);
         }
     }
 
+    /// This controller's contribution to the overview: the sums of its routers' reports, and the state of its checks.
     pub(crate) fn to_wire(&self) -> relay::Applications {
         let mut applications = self.sums();
         applications.ineffective = self.ineffective_checks();
@@ -133,6 +141,7 @@ impl Applications {
         };
         let (sums, version, counted_at) = &mut *self.sums.lock();
         let lasts = SUMS_LAST_PER_SESSION * u32::try_from(self.publisher.occupied()).unwrap_or(u32::MAX);
+        // `swap` clears the flag. It comes second, so that the flag stays set until a count is due.
         let is_due = counted_at.elapsed() >= lasts && self.has_new_reports.swap(false, SeqCst);
         if is_due || *version != Some(newest.held().list.version()) {
             let catalog = Catalog::of(&newest.held().list);

@@ -1,5 +1,8 @@
-//! Joins what all controllers know about the applications into one overview, for operators and guards. Routers never
-//! get it. Nothing here does I/O.
+//! Joins what all controllers know about the services into one overview, for operators and for the guard that refuses
+//! risky commands. Routers never get it. Nothing here does I/O.
+//!
+//! Each controller contributes an `Applications` message, with its verdicts (the decisions on the health checks), its
+//! probes of ports, and the sums of its routers' reports. `known` is the messages of the controllers that sent one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +29,7 @@ pub(crate) type Answers = BTreeMap<ControllerId, Option<SessionsResponse>>;
 #[derive(Debug, Default)]
 pub(crate) struct Overview {
     pub(crate) services: Vec<Service>,
-    /// Routers with outputs that cannot follow verdicts.
+    /// Routers that have outputs, but are too old to follow verdicts.
     pub(crate) outdated: Option<RouterGroup>,
     /// Routers whose connections are not all counted.
     pub(crate) unreporting: Option<RouterGroup>,
@@ -34,7 +37,7 @@ pub(crate) struct Overview {
     pub(crate) differing: BTreeSet<ServiceName>,
     /// The controllers whose results differ from the decisions, and how.
     pub(crate) dissenting: BTreeMap<ControllerId, String>,
-    /// The checks that have no effect, and why.
+    /// The services whose checks have no effect, and why.
     pub(crate) ineffective: BTreeMap<ServiceName, String>,
     /// The servers whose names some controller cannot resolve, with the first such controller and its reason.
     pub(super) unresolved: BTreeMap<Address, (ControllerId, String)>,
@@ -44,8 +47,11 @@ pub(crate) struct Overview {
 #[derive(Debug)]
 pub(crate) struct Service {
     pub(crate) name: ServiceName,
+    /// Whether a controller reports verdicts on it.
     pub(crate) checked: bool,
+    /// The controllers that have a check for it.
     pub(crate) checked_by: BTreeSet<ControllerId>,
+    /// Whether it sends all clients to one server, its primary.
     pub(crate) primary: bool,
     /// Its verdicts do not rest on a majority.
     pub(super) is_unconfirmed: bool,
@@ -56,28 +62,31 @@ pub(crate) struct Service {
     pub(super) unusable_by_router: BTreeSet<UnusableServers>,
 }
 
-/// What they know about one of its servers.
+/// What the controllers and their routers know about one server of a service.
 #[derive(Debug)]
 pub(crate) struct ListedServer {
     pub(crate) address: Address,
-    /// The members that list the address.
+    /// The members under which the list names the address. A drained address that has left the list has none.
     pub(crate) members: BTreeSet<ControllerId>,
     pub(crate) state: ServerState,
     pub(crate) facts: ServerFacts,
-    /// Routers that connect to it, but to no other member in service.
+    /// The number of routers that connect to it, while the servers of the other undrained members are down for them.
     pub(crate) dependent: u64,
     pub(crate) connections: u64,
+    /// When the address itself was drained, in milliseconds since 1970; `None` if it is not, even on a drained host.
     pub(super) drained_since_ms: Option<u64>,
+    /// The number of routers whose reports name it.
     pub(super) routers: u64,
     pub(super) verdict_age_ms: u64,
+    /// Why it fails its check, according to the newest verdict.
     pub(super) reason: String,
     /// Whether the controllers have found its port open since its verdict last changed.
     pub(super) is_still_open: bool,
 }
 
 impl Overview {
-    /// The published services of the state, with the hosts that are drained now. The services' own record of those
-    /// follows a drain only a moment later.
+    /// The services as routers get them, but with the hosts that are drained now. The leader copies a host's drain into
+    /// the services only a moment later.
     pub(crate) fn listed(state: &ClusterState) -> Services {
         state.services().published().with_drained(state.drained.clone())
     }
@@ -104,6 +113,7 @@ impl Overview {
         overview.add_unreporting(&known, answers);
         overview.add_checks(answers);
         overview.add_lost_checks(definitions);
+        // An older controller does not send routers to a primary in place of failed replicas.
         if known.iter().all(|applications| applications.sends_fallback) {
             overview.mark_fallbacks();
         }
@@ -189,6 +199,7 @@ impl Overview {
         }
     }
 
+    /// Adds what each controller says about its checks: which it has, where it dissents, and what does not work.
     fn add_checks(&mut self, answers: &Answers) {
         for (id, answer) in answers {
             let Some(applications) = answer.as_ref().and_then(|answer| answer.applications.as_ref()) else {
@@ -219,6 +230,7 @@ impl Overview {
         }
     }
 
+    /// Marks a check as ineffective if a stored service with a primary relies on files that no longer have it.
     fn add_lost_checks(&mut self, definitions: &Definitions) {
         for service in self.services.iter().filter(|service| service.checked_by.is_empty()) {
             let stored = definitions.services.get(&service.name);
@@ -241,6 +253,7 @@ impl Overview {
         }
     }
 
+    /// Judges each service, and sets the state of its servers. The fallbacks must be marked before.
     fn add_states(&mut self) {
         let primaries = self.primaries();
         for service in &mut self.services {
@@ -316,6 +329,7 @@ impl Service {
             .services
             .get(&name)
             .map_or(&[][..], |definition| &definition.addresses);
+        // A drained address may have left the list, but the overview still shows it.
         for address in stored
             .iter()
             .filter(|address| definitions.drained.contains_key(address))
@@ -336,6 +350,7 @@ impl Service {
             }
             addresses.push(listed);
         }
+        // Stored addresses keep the operator's order, and the others are sorted by member.
         addresses.sort_by_key(|listed| {
             (
                 stored.iter().position(|address| *address == listed.address),
@@ -412,7 +427,8 @@ const fn checked(verdict: &Verdict) -> MajorityResult {
 }
 
 impl ListedServer {
-    /// Whether a router contradicts the check, or a new probe might let a controller confirm what the routers see.
+    /// Whether the server's port should be probed again: a router finds the server down, or a router connects although
+    /// the check gets no response or the probes do not show the port as open.
     fn is_doubted(&self) -> bool {
         let ServerFacts {
             up,
@@ -432,6 +448,7 @@ impl ListedServer {
         views: &[&ServiceVerdicts],
         known: &[&Applications],
     ) -> Self {
+        // The term rises with each new primary, so this view names the newest one.
         let named = views.iter().max_by_key(|view| view.primary_term);
         let text = address.to_string();
         let verdicts = views

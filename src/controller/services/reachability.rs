@@ -1,5 +1,9 @@
 //! Joins the evidence about servers that does not come from checks: the controllers' probes of ports, and what single
 //! routers cannot use. Nothing here does I/O.
+//!
+//! `known` has one message from each controller that sent its part of the overview. A viewpoint is the set of a
+//! service's servers that one router cannot use, because they are down for it, or mute: they accept connections but
+//! send nothing.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +23,8 @@ pub(super) fn whole(sum: f64) -> u64 {
     u64::from((sum.round() as u32).max(has_share.into()))
 }
 
-/// What most of the probes within this time have found. With a tie the port counts as open, as a tie of checks passes.
+/// What most controllers have found in their last probe of a port. Probes older than `within_ms` do not count. With a
+/// tie the port counts as open, as a tie of checks passes.
 pub(super) fn port(address: &str, within_ms: u64, known: &[&Applications]) -> Port {
     let probes = known
         .iter()
@@ -35,7 +40,7 @@ pub(super) fn port(address: &str, within_ms: u64, known: &[&Applications]) -> Po
     }
 }
 
-/// The routers that can use no healthy server of a service.
+/// The routers that can use no healthy server of a service; `None` if there are none.
 pub(super) fn cut_off(service: &str, known: &[&Applications]) -> Option<RouterGroup> {
     let uses = known
         .iter()

@@ -1,5 +1,7 @@
 //! Remembers what has lately happened to each server, so that a switchover or a flapping server does not flood the
 //! events.
+//!
+//! `watch` records each overview here, and asks before it reports a failing server.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +12,7 @@ use super::overview::Overview;
 use pilothouse_domain::services::judgement::ServerState;
 use pilothouse_ops::events::Event;
 
-/// A server flaps if it has failed and recovered this often, each time within the interval of the time before.
+/// A server flaps if it has recovered this often, with less than `FLAP_INTERVAL` between one recovery and the next.
 const RECOVERIES_MIN: u32 = 3;
 const FLAP_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a former primary may take to restart as a replica before it is reported.
@@ -28,11 +30,13 @@ pub(super) struct Recent {
 #[derive(Default)]
 struct Course {
     state: ServerState,
+    /// How often it has gone from failing to working. The count starts again after `FLAP_INTERVAL` without a recovery.
     recoveries: u32,
     recovered_at: Option<Instant>,
 }
 
 impl Recent {
+    /// Notes the current state of each server. The history of a server that is drained or gone is dropped.
     pub(super) fn record(&mut self, overview: &Overview) {
         self.primaries.retain(|_, at| at.elapsed() < DEMOTION_TIMEOUT);
         for address in overview.primaries() {
@@ -68,6 +72,7 @@ impl Recent {
         fails && self.primaries.contains_key(address)
     }
 
+    /// Whether the server has recovered within the last `FLAP_INTERVAL`.
     pub(super) fn has_just_recovered(&self, service: &str, address: &str) -> bool {
         self.course(service, address)
             .is_some_and(|course| course.recoveries > 0)

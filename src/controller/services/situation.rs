@@ -1,4 +1,8 @@
-//! Builds the situation of a service, on which the guard of every command decides. Nothing here does I/O.
+//! Builds the input of the guard (`domain::services::guard`), which refuses a command that could take a service down.
+//! Nothing here does I/O.
+//!
+//! The situation of a service joins two things for each server: what the overview knows, and its trial, in which the
+//! controllers have just tried the server once.
 
 use super::overview::Overview;
 use pilothouse_domain::services::definitions::Definition;
@@ -44,7 +48,8 @@ impl Overview {
 }
 
 /// The situation as it would be without a drain that the command has begun itself. A command needs that when it checks
-/// again after a wait. `is_taken` says which servers it has drained.
+/// again after a wait. `is_taken` says which servers it has drained. `recheck` is `None` in the first check, and then
+/// the situation is returned unchanged.
 pub(crate) fn before_drain(
     mut now: Situation,
     recheck: Option<Recheck>,
@@ -55,6 +60,7 @@ pub(crate) fn before_drain(
     for server in now.servers.iter_mut().filter(|server| is_taken(&server.address)) {
         server.facts.drain.take_if(|current| *current == drain);
     }
+    // Some routers could use no server even before the drain, so their trouble must not stop the command.
     if recheck.ignore_single_routers {
         now.unusable_by_router.clear();
     }

@@ -1,4 +1,8 @@
 //! Sums up what the routers of this controller report about their forwarders. Nothing here does I/O.
+//!
+//! A router reports the health of each server as its own clients have found it: up, down, unknown, or mute, which means
+//! that the server accepts connections but sends nothing. A viewpoint is the set of a service's servers that are down
+//! or mute for one router. The sums are fractions, because several controllers each count a share of a router.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,23 +16,27 @@ use pilothouse_proto::router::{ForwardedAddress, Forwarding};
 use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::fleet::EXAMPLES;
 
-/// Most different sets of unusable servers that a controller reports for a service. It keeps the largest.
+/// Most viewpoints that a controller reports for a service. It keeps those with the most servers.
 pub(super) const VIEWPOINTS_MAX: usize = 32;
 
 /// The sums for the servers of a list and of the definitions. A report about any other address is ignored.
 pub(super) struct Usage<'a> {
     services: BTreeMap<&'a str, ServiceSums<'a>>,
+    /// The routers that are too old to send a report.
     outdated: Option<RouterGroup>,
+    /// The routers that also have outputs whose connections they cannot count.
     partial: Option<RouterGroup>,
 }
 
 #[derive(Default)]
 struct ServiceSums<'a> {
-    /// The servers in the list, by address. Drained servers are missing here, but their open connections are still
-    /// counted.
+    /// The servers in the list, by address. A drained server may be missing here, but its open connections are still
+    /// counted in `uses`.
     listed: BTreeMap<String, &'a Backend>,
     uses: BTreeMap<String, AddressUse>,
+    /// The routers that can use no healthy server of the service.
     cut_off: f64,
+    /// The ids of the first few of those routers.
     examples: BTreeSet<String>,
     viewpoints: Vec<Viewpoint>,
 }
@@ -70,6 +78,7 @@ impl<'a> Usage<'a> {
         }
         // The router sends the same report to several controllers, so each of them counts only a share of it.
         let share = 1.0 / f64::from(report.copies);
+        // `verdicts::bounded` has sorted the report by service, and has made `copies` at least 1.
         for seen in report.addresses.chunk_by(|server, next| server.service == next.service) {
             if let Some(sums) = self.services.get_mut(seen[0].service.as_str()) {
                 sums.add_servers(seen, share);
@@ -104,7 +113,10 @@ impl<'a> Usage<'a> {
 }
 
 impl ServiceSums<'_> {
+    /// Adds one router's `share` to the sums of each server in `seen`, its report on this service.
     fn add_servers(&mut self, seen: &[ForwardedAddress], share: f64) {
+        // The router depends on a server that it reaches if no other undrained member has a server that may work for
+        // it. `members` are the undrained members that have such a server.
         let may_work = seen.iter().filter(|server| health(server) != Health::Down);
         let serving = may_work
             .filter_map(|server| self.listed.get(&server.address))
@@ -133,6 +145,7 @@ impl ServiceSums<'_> {
         }
     }
 
+    /// If a server is down or mute for the router, records the router's viewpoint, and whether the router is cut off.
     fn add_faults(&mut self, router: &str, seen: &[ForwardedAddress], share: f64) {
         if !seen.iter().any(|server| health(server).is_faulty()) {
             return;
@@ -182,7 +195,7 @@ fn is_cut_off(servers: &[&ForwardedAddress]) -> bool {
     !healthy.is_empty() && healthy.iter().all(|server| health(server).is_faulty())
 }
 
-/// Adds routers to a group.
+/// Adds `count` routers to a group, which is created if it is `None`. `examples` fill up the few names that it keeps.
 pub(crate) fn join<'a>(group: &mut Option<RouterGroup>, count: u64, examples: impl IntoIterator<Item = &'a str>) {
     let group = group.get_or_insert_default();
     group.count = group.count.saturating_add(count);

@@ -1,4 +1,6 @@
-//! Raises the problems of services as conditions, and resolves each when its subject works or is gone.
+//! Raises the problems of services as conditions, and resolves each when its subject works or is gone. A finding is a
+//! problem in the current overview. It becomes a condition, which operators see start and end, once it has lasted for a
+//! while. `admin/placement.rs` calls `look` in each of its rounds, which are a second apart.
 //!
 //! The controller that has raised a condition follows it to its end, so a change of leader resolves nothing.
 
@@ -22,7 +24,9 @@ const RELAPSE_REPORTED_AFTER: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(crate) struct ServiceWatch {
     recent: Recent,
+    /// Since when each current finding has been present without a break.
     found_since: BTreeMap<(Kind, Subject), Instant>,
+    /// The conditions that this controller has raised and not resolved yet.
     reported: BTreeMap<(Kind, Subject), Event>,
 }
 
@@ -32,6 +36,7 @@ impl ServiceWatch {
     }
 
     /// Raises and resolves conditions according to the overview. Only a controller that `is_in_charge` raises new ones.
+    /// That is the leader, or each voter while it knows no leader.
     pub(crate) fn look(&mut self, overview: &Overview, is_in_charge: bool, events: &Events) {
         let before = std::mem::take(&mut self.found_since);
         self.recent.record(overview);
@@ -55,6 +60,8 @@ impl ServiceWatch {
         });
     }
 
+    /// How long a finding must last before it is raised. A former primary is not reported while it may still be
+    /// restarting as a replica.
     fn patience(&self, finding: &Event) -> Duration {
         match finding {
             Event::RoutersCutOff { .. } => CUT_OFF_REPORTED_AFTER,

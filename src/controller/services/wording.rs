@@ -1,4 +1,8 @@
 //! Puts the judgement of a service into words, so that events and all views say the same. Nothing here does I/O.
+//!
+//! The judgement is `Service::health`: whether a new client would be served, and the problems, with the gravest first.
+//! The numbers in a `Problem` are indexes into `Service::addresses`. A mute server accepts connections but sends
+//! nothing.
 
 use super::overview::{ListedServer, Service};
 use pilothouse_domain::services::judgement::{MajorityResult, Port, Problem, ServerState};
@@ -106,6 +110,8 @@ impl Service {
         }
     }
 
+    /// One line on the service, which follows its name: its gravest problem or its headline, and what else is wrong or
+    /// drained.
     fn summary(&self) -> String {
         let mut parts = match self.health.problems.first().copied() {
             Some(Problem::Down { blamed, spare }) => return format!("has {}", self.outage(blamed, spare)),
@@ -123,6 +129,7 @@ impl Service {
         parts.join("; ")
     }
 
+    /// Says whether the service works, and on which servers.
     fn headline(&self) -> String {
         let serving = counted(self.health.serving, "server");
         let in_use: Vec<_> = self.addresses.iter().filter(|listed| self.is_in_use(listed)).collect();
@@ -145,6 +152,8 @@ impl Service {
         }
     }
 
+    /// Whether the headline takes the server into account. With a primary, that is the named primary if it passes, or
+    /// any passing server while none is named. Otherwise it is each server whose own address is not drained.
     fn is_in_use(&self, listed: &ListedServer) -> bool {
         if self.primary {
             let is_named = self.addresses.iter().any(|other| other.facts.is_primary);
@@ -154,7 +163,8 @@ impl Service {
         }
     }
 
-    /// A server that only some routers cannot reach counts as working in the headline, so it is not called broken here.
+    /// The phrases about the faulty servers that are not drained. A server that only some routers cannot reach counts
+    /// as working in the headline, so it is not called broken here.
     fn faults(&self) -> Vec<String> {
         let mut broken = Vec::new();
         let mut mute = Vec::new();
@@ -209,6 +219,7 @@ impl Service {
         )
     }
 
+    /// The addresses that pass the check, except backups, with commas between them.
     fn passing(&self) -> String {
         let passing = self
             .addresses
@@ -217,6 +228,7 @@ impl Service {
         Vec::from_iter(passing.map(|listed| listed.address.to_string())).join(", ")
     }
 
+    /// The suffix for a statement whose verdicts do not rest on a majority of the voters; otherwise empty.
     const fn doubt(&self) -> &'static str {
         if self.is_unconfirmed { " (unconfirmed)" } else { "" }
     }

@@ -1,7 +1,7 @@
 //! Limits the calls of each connection, and notes when it exceeds the limits, so that the server closes it.
 //!
-//! Calls that the client cancels early have a separate limit, because a client that resets streams right after opening
-//! them (CVE-2023-44487) causes far more work than it has itself.
+//! Calls that the client cancels early have a separate limit, because resetting streams right after opening them
+//! (CVE-2023-44487) costs the server far more than the client.
 //!
 //! All connections with one certificate share the limit of cancelled calls, because each new connection would otherwise
 //! bring a new burst. The connections of a router also share the limit of all calls.
@@ -63,11 +63,13 @@ pub(crate) struct CallLimits {
     calls: Rate,
     begun: Mutex<Bucket>,
     cancelled: Mutex<Bucket>,
+    /// Set by the first call above a limit, and never cleared.
     is_exceeded: AtomicBool,
 }
 
 impl CallLimits {
-    /// `calls` limits the number of calls of a client that is no router.
+    /// `bearer` is the client's certificate; `None` if it has no valid one. `calls` is the rate for this connection. It
+    /// does not apply to a router's certificate, whose calls are counted in `shared`.
     pub(crate) fn new(shared: Arc<CertificateCalls>, bearer: Option<Bearer>, calls: Rate) -> Arc<Self> {
         Arc::new(Self {
             shared,
@@ -83,6 +85,8 @@ impl CallLimits {
         self.is_exceeded.load(Ordering::Relaxed)
     }
 
+    /// Counts a new call. A call above the limit is not rejected here: the server sees `is_exceeded`, and closes the
+    /// connection.
     pub(crate) fn begin(self: &Arc<Self>) -> PendingCall {
         // Only routers share this limit among their connections. An operator's scripts may run many commands at once.
         let router = self
@@ -93,7 +97,8 @@ impl CallLimits {
         PendingCall(Some(self.clone()))
     }
 
-    /// Counts a call for a certificate, or else for this connection.
+    /// Counts a call in `shared` if there is a `bearer`, and otherwise in `own` at `rate`. Above the limit, it marks
+    /// the connection as exceeded.
     fn count(&self, bearer: Option<&Bearer>, shared: &Mutex<KeyedLimiter<Bearer>>, own: &Mutex<Bucket>, rate: Rate) {
         let now_ms = millis(self.shared.since.elapsed());
         let allowed = match bearer {
@@ -114,6 +119,7 @@ impl CallLimits {
 pub(crate) struct PendingCall(Option<Arc<CallLimits>>);
 
 impl PendingCall {
+    /// Ends the call without counting it as cancelled.
     pub(crate) fn answered(mut self) {
         self.0 = None;
     }

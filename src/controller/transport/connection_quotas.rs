@@ -20,8 +20,10 @@ const LARGEST_SHARE: usize = 16;
 pub(crate) struct ConnectionQuotas {
     pub(crate) routers: usize,
     pub(crate) admins: usize,
+    /// The Unix socket for operators on this host.
     pub(crate) socket: usize,
     pub(crate) peers: usize,
+    /// The HTTP port, for health probes and metrics.
     pub(crate) probes: usize,
 }
 

@@ -13,6 +13,7 @@ use pilothouse_tls::Security;
 pub struct Dialer(pub Security);
 
 impl Dial for Dialer {
+    /// `whom` is the controller that must answer. With `None`, or over plain text, its id is not checked.
     fn dial(&self, to: &Endpoint, whom: Option<ControllerId>) -> DialFuture {
         let security = self.0.clone();
         let to = to.clone();

@@ -35,6 +35,8 @@ pub(crate) fn guarded(routes: Routes, judge: Judge) -> Routes {
     routes.into_axum_router().layer(layer).into()
 }
 
+/// Asks `judge` about one call, and turns a denial into the response. The router port calls this directly for
+/// `RouterControl`, whose calls bypass the routes of `guarded`.
 pub(crate) fn check(judge: &Judge, path: &str, caller: &Caller) -> Result<(), Status> {
     judge(path, caller).map_err(|why| {
         if let Some(count) = LOG_LIMIT.allow(why.code()) {

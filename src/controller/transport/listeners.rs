@@ -21,7 +21,8 @@ pub const BACKLOG: u32 = 4_096;
 /// Where Linux reports that cap.
 const SOMAXCONN: &str = "/proc/sys/net/core/somaxconn";
 
-/// Whether the system lets fewer connections wait than [`BACKLOG`]; `None` also if it does not report its cap.
+/// Returns a finding if the system lets fewer connections wait than [`BACKLOG`]; `None` if its cap is high enough, or
+/// cannot be read.
 pub fn backlog_shortage() -> Option<Finding> {
     shortage(&fs::read_to_string(SOMAXCONN).ok()?)
 }
@@ -91,6 +92,7 @@ impl Listeners {
     }
 }
 
+/// `key` is the address's key in the configuration file, for the error.
 fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, ControllerError> {
     let listen = || {
         let socket = if address.is_ipv4() {
@@ -119,6 +121,7 @@ fn advertised(configured: &[Endpoint], bound: &TcpListener, scheme: Scheme) -> R
 #[derive(Debug)]
 pub struct AdminSocket {
     path: PathBuf,
+    /// Tells this process's socket file from a later one at the same path.
     inode: u64,
     listener: Option<UnixListener>,
 }

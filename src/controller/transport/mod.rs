@@ -1,4 +1,4 @@
-//! Ports and connections with their limits, and requests to peers. Nothing here knows the services.
+//! Ports and connections with their limits, and requests to peers. The gRPC services are implemented elsewhere.
 
 pub mod accept;
 pub mod call_limits;

@@ -1,4 +1,7 @@
 //! Sends requests to other controllers outside Raft, on their peer ports. `daemon/relay.rs` serves them.
+//!
+//! In the functions here, `within` is the time that the other controller has to respond. `hops` is how often a request
+//! has been forwarded, which keeps it from circling between controllers.
 
 use std::time::Duration;
 
@@ -39,7 +42,7 @@ fn unreachable(id: ControllerId, why: &dyn std::fmt::Display) -> Status {
     Status::unavailable(format!("controller {id} cannot be reached: {why}"))
 }
 
-/// A request that only a member may send.
+/// A request of the gRPC service `Relay`, which only a member may send. `ask` fills in its header.
 pub(crate) trait Relayed: Sized {
     type Answer;
 
@@ -155,7 +158,8 @@ pub(crate) async fn redeem_token(
     }
 }
 
-/// The live sessions of a controller, or only their number.
+/// The live sessions of a controller, or only their number. A full listing may take longer than `within`, up to
+/// `LISTING_TIMEOUT`.
 pub(crate) async fn sessions(
     node: &Node,
     member: ControllerId,
@@ -170,13 +174,14 @@ pub(crate) async fn sessions(
         tokio::time::sleep(within / 4).await;
         first_page(node, member, count_request(), within * 3 / 4).await
     };
+    // If the short request succeeds, its pattern does not match, and the listing goes on.
     tokio::select! {
         listed = all_pages(node, member, request) => listed,
         Err(silent) = probing => Err(silent),
     }
 }
 
-/// Asks a controller only about itself.
+/// The request for a controller's description of itself, which has the number of its sessions but does not list them.
 pub(crate) fn count_request() -> SessionsRequest {
     SessionsRequest {
         count_only: true,
@@ -211,8 +216,8 @@ async fn first_page(
     page.await?.ok_or_else(|| unreachable(member, &"its response is empty"))
 }
 
-/// How many routers are connected to a controller, and how many of them hold a list. Both are 0 for an older build,
-/// which does not report them. `None` if the controller does not respond.
+/// How many routers are connected to a controller, and how many of them hold the list with the index `list_index` or a
+/// newer one. Both are 0 for an older build, which does not report them. `None` if the controller does not respond.
 pub(crate) async fn holders(
     node: &Node,
     member: ControllerId,
@@ -244,7 +249,7 @@ pub(crate) async fn checkpoints(node: &Node, member: ControllerId, within: Durat
     Ok(upgrade::checkpoints_from_wire(answer.await?))
 }
 
-/// Whether another controller reports that this one was removed.
+/// Whether another controller reports that this one was removed; `false` also if it cannot be asked.
 pub(crate) async fn reports_removal(node: &Node, other: ControllerId, within: Duration) -> bool {
     let me = node.me();
     let (Some(id), Some((cluster, _))) = (me.id, me.cluster) else {

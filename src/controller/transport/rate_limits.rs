@@ -1,5 +1,8 @@
 //! Limits how often routers and clients without a certificate may call this controller. The limits are not replicated:
 //! a client that calls several controllers is limited by each.
+//!
+//! Each method that decides on an attempt also counts the attempt if it allows it, so it is called once for each
+//! attempt. That includes the methods that return a `bool`.
 
 use std::time::Instant;
 
@@ -111,7 +114,8 @@ impl RateLimits {
         failed.of_token.take(&token, now_ms)
     }
 
-    /// Takes back the attempt of an invitation that was accepted.
+    /// Gives back the attempt that `enrolment` has counted for an invitation, the secret with which a new controller
+    /// joins. An invitation is counted before its secret is checked, and a success must not use up the limit.
     pub(crate) fn invitation_did_not_fail(&self, token: TokenId) {
         self.failed.lock().of_token.give_back(&token);
     }

@@ -1,5 +1,5 @@
 //! The controller's background tasks. A panic in one of them ends the controller: an unknown state is worse than a
-//! restart.
+//! restart. The panic is only recorded here, and the daemon learns of it through `Tasks::panicked`.
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -67,7 +67,7 @@ impl Tasks {
         });
     }
 
-    /// Ends all tasks but those that were started to run until they end by themselves.
+    /// Ends the tasks of `spawn_until_stop` and `follow`. Those of `spawn` and `spawn_in_connection` keep running.
     pub fn stop(&self) {
         self.stop.cancel();
     }

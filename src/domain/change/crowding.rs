@@ -1,7 +1,10 @@
 //! Decides when a controller with many sessions redirects routers, and to which other controllers.
 //!
-//! Each controller decides by itself. All controllers see the same numbers, and each fills only its share of the room
-//! that the others have.
+//! To redirect a router is to ask it to move its session to another controller. A controller's fair share is the number
+//! of sessions that it would have if all were equally full, and its room is what it lacks of that number.
+//!
+//! Each controller decides by itself. Several crowded controllers do not overfill another one, because they work from
+//! the same numbers, and each fills only its part of the room.
 
 use crate::identity::ids::{ControllerId, Zone};
 
@@ -55,8 +58,8 @@ impl Load {
     }
 }
 
-/// Returns how many sessions `own` redirects to each of the `others`. While a member is down, only a nearly full
-/// controller redirects any, because that member's routers are still moving.
+/// Returns how many sessions `own`, this controller, redirects to each of the `others`. While a member is down
+/// (`is_one_down`), only a nearly full controller redirects any, because that member's routers are still moving.
 #[must_use]
 pub fn sent_on(own: &Load, others: &[Load], is_one_down: bool) -> Vec<(ControllerId, u64)> {
     let is_urgent = own.reaches(NEARLY_FULL_PERCENT);

@@ -18,14 +18,15 @@ const NEAR_PERCENT: u64 = 80;
 /// The report stays until the number falls below this percentage, so that a fluctuating number raises only one alert.
 const NEAR_UNTIL_PERCENT: u64 = 75;
 
-/// Whether a router that has `reached` these controllers would have no controller left without `leaving`. Only the
-/// `serving` controllers count, which are the members that are up and not drained.
+/// Whether a router would be stranded, which is left without a controller, if `leaving` went away. `reached` are the
+/// controllers that the router is known to reach. Only the `serving` controllers count as a way out, which are the
+/// members that are up and not drained.
 #[must_use]
 pub fn strands(reached: &BTreeSet<ControllerId>, leaving: ControllerId, serving: &BTreeSet<ControllerId>) -> bool {
     reached.contains(&leaving) && reached.intersection(serving).all(|id| *id == leaving)
 }
 
-/// The members that stay `present` when one is drained, whose host is then expected to go down.
+/// Returns the `present` members without the one that is being `drained`, whose host is then expected to go down.
 ///
 /// # Errors
 /// Returns [`Refusal::LosesQuorum`] if they are not a majority of the voters.
@@ -44,15 +45,18 @@ pub fn without(
 /// Decides when a leader hands over to a voter with a higher priority.
 #[derive(Debug, Default)]
 pub struct LeaderPreference {
+    /// Since when each voter has been fit to lead without a break.
     fit_since: BTreeMap<ControllerId, Duration>,
 }
 
 impl LeaderPreference {
-    /// Returns the voter that should lead instead of the leader.
+    /// Returns the voter that should lead instead of the leader; `None` if the leader should stay, or no voter is fit.
+    /// Each call also records since when the voters have been fit, so the leader must call this regularly.
     ///
-    /// `own` is the leader's priority, or `None` if the leader must leave. `fit` has the priorities of the other voters
-    /// that are live, caught up and not drained. A successor must have been fit for the time `steady`. Otherwise a
-    /// controller that keeps crashing would take the leadership with it each time.
+    /// `own` is the leader's configured priority. `fit` has the priorities of the other voters that are live, caught up
+    /// and not drained. A successor needs a higher priority, and must have been fit for the time `steady`. Otherwise a
+    /// controller that keeps crashing would take the leadership with it each time. `own` is `None` if the leader must
+    /// leave, and then the fit voter with the highest priority takes over at once.
     pub fn successor(
         &mut self,
         own: Option<u32>,
@@ -86,7 +90,8 @@ impl LeaderPreference {
 /// A leadership that ends sooner counts as short.
 const SHORT_REIGN: Duration = Duration::from_secs(60);
 
-/// Remembers which voters keep losing the leadership soon after they get it.
+/// Remembers which voters keep losing the leadership soon after they get it. A reign lasts from when a voter is seen to
+/// lead until another voter is.
 #[derive(Debug, Default)]
 pub struct Reigns {
     /// The current leader, and since when it leads.

@@ -1,7 +1,8 @@
 //! Recovers a cluster that lost its majority for good, from the data of one controller or from a snapshot.
 //!
-//! That controller continues alone in a later epoch, which routers prefer. All other former members stay removed, so
-//! that none of them can act for the cluster if it returns.
+//! That controller, the survivor, continues alone in a later epoch. The epoch is the first number of a list's version,
+//! so routers prefer the survivor's lists to all earlier ones. All other former members stay removed, so that none of
+//! them can act for the cluster if it returns.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +14,10 @@ use crate::replicated::state::{ClusterState, LogPosition};
 /// The controller that continues alone.
 #[derive(Debug, Clone)]
 pub struct Survivor {
-    /// Its new membership entry.
+    /// Its record in the new membership.
     pub member: Member,
-    /// The incarnation of the data directory that the state comes from; `None` if it comes from a snapshot alone.
+    /// The id of the data directory that the state comes from; `None` if it comes from a snapshot alone. The survivor
+    /// may keep a member's id only if this is that member's directory.
     pub before: Option<Incarnation>,
     /// Current time in seconds since 1970.
     pub now_s: u64,
@@ -71,6 +73,7 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
     // The time serves as the epoch, so that a later recovery from an older snapshot still gets a later epoch.
     let next_epoch = identity.epoch.get().checked_add(1).ok_or(NotRecoverable::NoRoom)?;
     let epoch = Epoch::new(next_epoch.max(u32::try_from(now_s).unwrap_or(0))).ok_or(NotRecoverable::NoRoom)?;
+    // The new membership is applied as if it were the next log entry, in a new term.
     let position = LogPosition {
         term: applied.term.checked_add(1).ok_or(NotRecoverable::NoRoom)?,
         index: applied.index.checked_add(1).ok_or(NotRecoverable::NoRoom)?,
@@ -99,15 +102,16 @@ const SKIPPED_IDS_MIN: u64 = 50;
 
 /// Prepares a state that may be old, such as that of a snapshot.
 ///
-/// It is unknown which tokens were used or revoked since, so all tokens are dropped. It is also unknown which ids were
-/// used since, so the next id follows a gap, and is 101 for a small cluster. Routers that were gone may have returned,
-/// so their silence counts anew.
+/// It is unknown which tokens and invitations were used or revoked since, so all of them are dropped. It is also
+/// unknown which ids were used since, so the next id follows a gap, and is 101 for a small cluster. Routers that were
+/// gone may have returned, so the times since which they were gone are cleared.
 #[must_use]
 pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
     state.tokens = Default::default();
     let last_skipped = (state.next_id().get() + SKIPPED_IDS_MIN).next_multiple_of(100);
     state.invitations.clear();
     state.routers.clear_gone_times();
+    // New ids follow the highest used one, so marking one id as used skips those below it.
     state.used_ids.extend(ControllerId::new(last_skipped));
     state
 }

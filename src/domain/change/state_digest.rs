@@ -1,8 +1,8 @@
 //! Detects controllers whose states differ, by comparing hashes of their states at the same log position.
 //!
-//! Every controller computes a hash when it applies an announcement. Builds of all feature levels can read
-//! announcements, so they all compute hashes at the same positions. The snapshot codec defines how a state is encoded.
-//! Hashes of different schemes are not compared.
+//! Every controller computes a hash when it applies an announcement, which is the log entry that states a member's
+//! build. Builds of all feature levels can read announcements, so they all compute hashes at the same positions. The
+//! snapshot codec defines how a state is encoded. Hashes of different schemes are not compared.
 
 use std::collections::VecDeque;
 

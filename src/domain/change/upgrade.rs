@@ -1,4 +1,6 @@
-//! Checks whether the feature level can be raised, and how that affects routers.
+//! Checks whether the feature level can be raised, and how that affects routers. The feature level is the version of
+//! the data formats that the cluster writes. An announcement states a member's build and the levels that it reads, and
+//! the leader stores it in the log.
 //!
 //! [`ClusterState::judge_raise`] decides from the replicated state alone, also when the entry is applied. Before the
 //! leader proposes that entry, [`blockers`] also checks the current situation: which members respond, with which build,
@@ -161,6 +163,7 @@ fn blocker_of_member(
         return Some(Blocker::Down { controller });
     };
     let version = build.software_version.clone();
+    // `raised_by` is the level itself, but at least level 3, which has the log entry that raises a level.
     if !build.reads(level.raised_by()) {
         return Some(Blocker::CannotRead {
             controller,
@@ -203,7 +206,7 @@ pub enum RouterEffect {
 }
 
 /// How a router that supports the protocols `speaks` is affected when the cluster serves `then` instead of `now`;
-/// `None` if it is not affected.
+/// `None` if its protocol stays the same, or if it has a common protocol only afterwards.
 #[must_use]
 pub fn router_effect(speaks: ProtocolRange, now: ProtocolRange, then: ProtocolRange) -> Option<RouterEffect> {
     let Some(to) = then.intersect(speaks) else {

@@ -1,4 +1,4 @@
-//! The address of a service: `http://HOST:PORT` (plain text) or `https://HOST:PORT`.
+//! The address of a listener, such as a controller's port: `http://HOST:PORT` (plain text) or `https://HOST:PORT`.
 //!
 //! An [`Endpoint`] is always well-formed. That does not mean that anything listens there.
 
@@ -63,7 +63,7 @@ impl Hash for Absolute {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
-/// The address of a service, compared by its canonical text with the host in lower case.
+/// The address of a listener, compared by its canonical text with the host in lower case.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Endpoint {

@@ -1,12 +1,13 @@
-//! The names of invited controllers. A controller is named after its first host, and keeps that name when it moves.
+//! The names of controllers that join with an invitation file. Such a controller is named after its first host, and
+//! keeps that name when it moves.
 
 use std::net::IpAddr;
 
 use super::endpoint::Endpoint;
 use super::ids::NAME_BYTES_MAX;
 
-/// Makes a controller's name from its peer address. The name is the host as the operator wrote it, followed by the port
-/// unless that is the usual one.
+/// Makes a controller's name from its peer address. The name is the host, followed by the port unless that is 7001.
+/// Colons become hyphens, so `10.0.0.3:7011` gives `10.0.0.3-7011`.
 #[doc(hidden)]
 #[must_use]
 pub fn name(peer: &Endpoint) -> String {
@@ -32,6 +33,7 @@ pub fn name_with_id(peer: &Endpoint, id: u64) -> String {
 #[doc(hidden)]
 #[must_use]
 pub fn with_current_address(own_name: &str, peers: &[Endpoint]) -> String {
+    // `name` turns the `::` of an IPv6 address into `--`, and `name_with_id` appends `_ID`.
     let looks_like_an_address = own_name.contains('.') || own_name.contains("--");
     let without_id = own_name.rsplit_once('_').map_or(own_name, |(host, _)| host);
     let is_current = peers.iter().any(|peer| {

@@ -210,7 +210,7 @@ fn listed(names: &BTreeSet<String>) -> String {
 }
 
 /// Selects the newest common version and the common features. `ours` is the controller's side, and `theirs` is the
-/// router's side.
+/// router's side. Only the router's `needs` are checked.
 ///
 /// # Errors
 /// Returns [`Incompatible`] with what both sides support.

@@ -81,7 +81,7 @@ pub enum RoleKind {
     Controller,
     /// A client of the cluster.
     Router,
-    /// An operator.
+    /// An operator. This kind includes viewers, who may only read.
     Admin,
 }
 

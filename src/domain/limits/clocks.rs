@@ -2,6 +2,8 @@
 //!
 //! A clock is represented by its offset: its time minus that of this controller's monotonic clock, in milliseconds.
 //! Offsets can be compared even if the clocks were read at different moments.
+//!
+//! To follow a clock is to take the time for the log from it. `now_ms` is a time of the monotonic clock.
 
 use std::collections::BTreeMap;
 
@@ -55,6 +57,7 @@ impl OwnClock {
     /// more than [`FOLLOWED_MS_MAX`], it keeps returning the earlier offset for [`JUMP_FOLLOWED_AFTER_MS`].
     pub fn look(&mut self, offset_ms: i64, now_ms: u64) -> i64 {
         let held_ms = self.held_ms.unwrap_or(offset_ms);
+        // A clock that had never been set is followed at once when it jumps, because that jump sets it.
         let was_set = shown_ms(held_ms, now_ms) >= CLOCK_SET_MS;
         let jumped = was_set && held_ms.abs_diff(offset_ms) > FOLLOWED_MS_MAX.unsigned_abs();
         let since_ms = self.jumped_at_ms.unwrap_or(now_ms);

@@ -17,7 +17,9 @@ pub struct DebounceDelays {
 /// The state of one condition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Debounce {
+    /// When the condition was first present. An absence shorter than `ends_after` does not reset it.
     present_since: Option<Duration>,
+    /// When the current absence began.
     absent_since: Option<Duration>,
     lasts: bool,
 }

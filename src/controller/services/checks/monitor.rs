@@ -1,4 +1,7 @@
 //! Checks one address for as long as it is listed, in a task of its own, so that a check that hangs delays no other.
+//!
+//! An attempt is one run of the service's health check at the address. `History` turns the attempts into this
+//! controller's result, which goes from passing to failing, or back, when two attempts in a row agree.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +20,8 @@ use pilothouse_domain::services::checks::{CheckOutcome, CheckResult, History};
 use pilothouse_domain::timing::millis;
 use pilothouse_net::ServerName;
 
-/// A result that differs from the last one is confirmed after the interval divided by this.
+/// An attempt that differs from the one before is repeated early, at the latest after the check's interval divided by
+/// this.
 const CONFIRMATION_DIVISOR: u32 = 4;
 /// Time between the first two attempts, whatever the interval.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -37,8 +41,9 @@ struct Shared {
 }
 
 impl Monitor {
-    /// The first two attempts come at once, because clients may be waiting for a primary. The regular ones begin `phase`
-    /// later. `changed` is notified of each new result.
+    /// Starts the checks. The first two attempts come in quick succession, because clients may be waiting for a
+    /// primary. The regular attempts begin `phase` later; the caller picks it at random, to spread the checks over the
+    /// interval. `changed` is notified when the result changes.
     pub(super) fn start(attempts: Attempts, address: Address, phase: Duration, changed: Arc<Notify>) -> Self {
         let shared = Arc::new(Shared {
             attempts,
@@ -57,6 +62,7 @@ impl Monitor {
         &self.shared.attempts.check
     }
 
+    /// This controller's result for the address; `None` until two attempts in a row have agreed.
     pub(super) fn result(&self) -> Option<CheckResult> {
         self.shared.history.lock().result()
     }
@@ -75,6 +81,8 @@ impl Shared {
             while listening.try_join_next().is_some() {}
             let began = Instant::now();
             let mut attempt = Box::pin(self.clone().attempt());
+            // `None` means that the check's timeout has passed, so the attempt counts as failed. A command is ended at
+            // the timeout by the code that runs it.
             let in_time = match check.method {
                 Method::Http { .. } | Method::Tcp(_) => timeout(check.timeout, &mut attempt).await.ok(),
                 Method::Command(_) => Some((&mut attempt).await),
@@ -89,6 +97,7 @@ impl Shared {
                 }
                 needs_confirmation
             });
+            // The request stays open, because a late response tells a slow server from a dead one.
             if in_time.is_none() {
                 let shared = self.clone();
                 listening.spawn(async move {
@@ -116,11 +125,14 @@ impl Shared {
         self.attempts.ask(&self.address, self.attempts.patience()).await
     }
 
+    /// Requests the check's `liveness_url`, after an attempt has failed. A bad status there too shows that the server
+    /// is broken, and not just shutting down.
     async fn check_liveness(self: Arc<Self>, url: String) {
         let response = self.attempts.get(&url, &self.address, self.attempts.patience()).await;
         self.update(|history| history.checked_liveness(response.is(CheckOutcome::Rejected)));
     }
 
+    /// Records how the attempt that started at `began` has ended. The history's times count from the monitor's start.
     fn record(&self, history: &mut History, response: &Response, began: Instant) {
         let now_ms = millis(self.began.elapsed());
         match response {
@@ -132,7 +144,7 @@ impl Shared {
         }
     }
 
-    /// Changes the history, and notifies the decisions if its result has changed.
+    /// Changes the history, and wakes the task in `deciding` if that changes the result.
     fn update<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {
         let mut history = self.history.lock();
         let before = history.result();

@@ -1,4 +1,8 @@
-//! Finds servers whose host names no longer resolve. Their last IP addresses may lead to a stranger by now.
+//! Finds servers whose host names no longer resolve. Such a server is still dialled at its last IP addresses, which may
+//! belong to another host by now.
+//!
+//! A name is "denied" if the nameservers answer that it has no address, as opposed to failing to answer. The task in
+//! `deciding` looks at the names before each decision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +27,7 @@ impl UnresolvedNames {
         )
     }
 
-    /// The reason for each server in service whose name has not resolved for a while.
+    /// For each undrained server whose name has not resolved for `UNRESOLVED_TIMEOUT`, its address and the reason.
     pub(super) fn lasting(&self, scope: &Scope) -> BTreeMap<String, String> {
         let in_service = self.0.iter().filter(|(address, _)| !scope.drained.contains(address));
         let lasting = in_service.filter(|(_, name)| name.since.elapsed() >= UNRESOLVED_TIMEOUT);
@@ -32,8 +36,11 @@ impl UnresolvedNames {
             .collect()
     }
 
-    /// Fails the servers whose names the nameservers deny. A faulty resolver must neither stop a switchover nor fail a
-    /// whole service. So this applies only to a service without a primary in which another server passes.
+    /// Turns a pass in `own`, this controller's report, into a failure if the server's name has been denied for
+    /// `UNRESOLVED_TIMEOUT`.
+    ///
+    /// A faulty resolver must neither stop a switchover nor fail a whole service. So this applies only to a service
+    /// without a primary, in which an undrained server passes whose name is not denied.
     pub(super) fn fail_denied(&self, own: &mut Report, scope: &Scope) {
         for service in own.services.values_mut().filter(|service| !service.policy.primary) {
             let mut passing = service
@@ -51,6 +58,7 @@ impl UnresolvedNames {
         }
     }
 
+    /// For how long the server's name has been denied; `None` if it is not denied.
     fn denied_for(&self, address: &Address) -> Option<Duration> {
         Some(self.0.get(address)?.denied_since?.elapsed())
     }

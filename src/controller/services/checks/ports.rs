@@ -1,8 +1,10 @@
-//! Probes the ports that clients use, as a second witness beside the routers. The results change no verdict.
+//! Probes the ports that clients use, by opening a TCP connection. When routers report that they cannot connect to a
+//! server, the probes show whether the fault is the server's or theirs. The results change no verdict, which is the
+//! controllers' decision on a health check.
 //!
-//! A controller tries a server's port when it learns of the server, and again every few seconds until it connects. Its
-//! failure to connect counts only if it has reached that port since its start, so a firewall that always blocks it
-//! raises no alarm.
+//! A controller tries a server's port when it learns of the server, and again every few seconds until it connects.
+//! After a success, it probes again only on request. A failure counts only if the controller has reached that port
+//! before, so a firewall that always blocks the controller raises no alarm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,6 +34,7 @@ pub(crate) struct Ports(Mutex<BTreeMap<Address, Arc<Probed>>>);
 struct Probed {
     /// Whether the last probe connected, and when it began; `None` until one has connected.
     last: Mutex<Option<(bool, Instant)>>,
+    /// Notified when a controller asks for a new probe.
     requested: Notify,
 }
 
@@ -39,7 +42,8 @@ struct Probed {
 pub(super) type ProbeTasks = BTreeMap<Address, AbortOnDropHandle<()>>;
 
 impl Ports {
-    /// Probes the new servers among these, and forgets all others.
+    /// Starts to probe those `servers` that have no task yet, and ends the probes of addresses that are not among them.
+    /// `random` spreads the retries.
     pub(super) fn set_servers(&self, servers: &BTreeSet<&Address>, tasks: &mut ProbeTasks, random: impl Fn() -> u32) {
         let mut ports = self.0.lock();
         ports.retain(|address, _| servers.contains(address));
@@ -81,6 +85,8 @@ impl Probed {
             let began = Instant::now();
             let result = dial::probe(&address).await;
             let has_connected = self.last.lock().is_some();
+            // A failure says nothing about the server if this controller has never reached the port, or has run out of
+            // file descriptors.
             let is_inconclusive = result
                 .as_ref()
                 .is_err_and(|error| !has_connected || descriptors::is_exhausted(error));

@@ -6,7 +6,8 @@ use pilothouse_domain::text::excerpt;
 
 pub(super) enum Response {
     Result(CheckResult),
-    /// Nothing came back, for this reason.
+    /// Nothing came back, not even a refusal; the text is the reason. A server that stays silent for long enough counts
+    /// as dead.
     Silence(String),
 }
 

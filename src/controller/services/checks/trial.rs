@@ -1,4 +1,8 @@
-//! Tries a definition once, with the check that this controller would use for it.
+//! Runs this controller's part of a trial, in which the controllers try each server of a service once, for an
+//! operator's command. `cluster/trials.rs` asks the members and combines their findings.
+//!
+//! The service comes as a definition: its addresses and its check, which the cluster need not have stored yet. "File"
+//! means this controller's configuration file, whose check applies if the definition has none.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -37,13 +41,15 @@ impl Checker {
         }
     }
 
-    /// Probes an address and runs the check at it. Returns `None` if this controller cannot run the check.
+    /// Probes an address and runs the check at it. `attempts` is `None` for a service without a check. Returns `None`
+    /// if this controller cannot run the check.
     async fn try_address(&self, address: &Address, attempts: Option<&Attempts>) -> Option<AddressTrial> {
         let checking = async { Some(self.try_check(address, attempts?).await) };
         let (probed, result) = tokio::join!(dial::probe(address), checking);
         let outcome = result.as_ref().map_or(CheckOutcome::Passed, |result| result.outcome);
         let finding = match (&probed, result) {
             _ if outcome == CheckOutcome::CannotRun => return None,
+            // `dial::probe` reports a name that does not resolve as `ErrorKind::Other`.
             (Err(error), _) if error.kind() == ErrorKind::Other => format!("accepts no connections: {error}"),
             (Err(_), _) => format!("accepts no connections{}", resolution_of(address.endpoint())),
             (Ok(()), None) => "accepts connections".to_owned(),

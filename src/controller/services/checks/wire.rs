@@ -1,5 +1,8 @@
 //! Converts the reports, primaries and decisions of checks to and from their messages. Malformed parts of a message are
 //! left out.
+//!
+//! A report holds one controller's own results, and goes to the other controllers. A decision is what a controller
+//! concludes about a service from the reports. The functions named `from_…` make messages, and the others read them.
 
 use std::collections::BTreeMap;
 
@@ -35,6 +38,7 @@ fn result(wire: &relay::CheckResult) -> Option<(Address, CheckResult)> {
     Some((wire.address.parse().ok()?, result))
 }
 
+/// `sequence` rises with each change of the sender's report.
 pub(super) fn from_report(report: &Report, sequence: u64) -> relay::CheckReport {
     let services = report
         .services
@@ -89,7 +93,7 @@ pub(super) fn from_primaries(primaries: &BTreeMap<ServiceName, Primary>) -> stor
 }
 
 /// The verdicts for operators. Unlike those for routers, they have reasons, and name each address that passes instead
-/// of only the primary.
+/// of only the primary. `now_ms` is on the clock of the `Checker`, like the times in the decision.
 pub(in crate::services) fn from_decision(
     name: &ServiceName,
     decision: &Decision,

@@ -3,9 +3,9 @@
 //! floods delays only itself. A connection that has waited half as long as clients do is rejected, before any work is done
 //! for it. Rejecting it at once would only bring it back sooner.
 //!
-//! A turn covers the response to what the peer has sent, but no wait for the peer, who may be far away or hostile. Each
-//! later step of a handshake needs a turn as well. Otherwise a peer could spend its turn on a single byte, and then get
-//! the expensive signature without a turn.
+//! A turn is the right to run one step of a handshake. It covers the response to what the peer has sent, but no wait
+//! for the peer, who may be far away or hostile. Each later step of a handshake needs a turn as well. Otherwise a peer
+//! could spend its turn on a single byte, and then get the expensive signature without a turn.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -20,7 +20,7 @@ use tokio::sync::{Notify, oneshot};
 /// Most handshakes that advance in one round of the runtime's tasks. The rounds thus stay short however many clients come,
 /// and what has begun is finished soon.
 pub const HANDSHAKES_MAX: usize = 32;
-/// Longest wait for a handshake: clients try an address for two seconds in all.
+/// Longest wait for the first turn of a handshake: clients try an address for two seconds in all.
 pub const WAITS_MAX: Duration = Duration::from_secs(1);
 
 /// The source of a connection: an IPv4 address, or an IPv6 /64 network, which belongs to one customer.
@@ -83,7 +83,7 @@ impl<T> Queues<T> {
         Arrival::Waits
     }
 
-    /// Ends a turn and returns the next connection. If none waits, its place becomes free.
+    /// Ends a turn, and returns the waiting connection that gets it next. If none waits, the turn becomes free.
     fn leave(&mut self) -> Option<T> {
         let Some(source) = self.order.pop_front() else {
             self.free += 1;
@@ -117,6 +117,7 @@ enum Arrival {
 pub(super) struct Admission(Arc<Mutex<Queues<oneshot::Sender<Turn>>>>);
 
 impl Admission {
+    /// `at_work` is the number of turns that can be held at the same time.
     pub(super) fn new(at_work: usize) -> Self {
         Self(Arc::new(Mutex::new(Queues::new(at_work))))
     }
@@ -137,6 +138,8 @@ impl Admission {
             if let Poll::Ready(ended) = handshake.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return ended;
             }
+            // The turn is kept while the other tasks run once. That limits the steps in one round of the runtime's
+            // tasks.
             tokio::task::yield_now().await;
             drop(turn);
             can_advance.0.notified().await;
@@ -157,7 +160,8 @@ impl Admission {
         while let Some(next) = { self.0.lock().leave() } {
             match next.send(Turn(Some(self.clone()))) {
                 Ok(()) => return,
-                // The receiver is gone and returned its turn, which goes to the next one.
+                // This connection has stopped waiting. The returned turn is emptied, so that dropping it passes nothing
+                // on, and the loop tries the next connection.
                 Err(mut turn) => turn.0 = None,
             }
         }
@@ -174,7 +178,7 @@ impl Wake for CanAdvance {
     }
 }
 
-/// The right to one step of a handshake. Dropping it passes it on.
+/// The right to one step of a handshake. Dropping it passes it on, unless it holds `None`.
 #[derive(Debug)]
 pub(super) struct Turn(Option<Admission>);
 

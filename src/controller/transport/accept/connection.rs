@@ -1,5 +1,6 @@
-//! One open connection as a byte stream. It ends when its time or its bytes are used up, or when it is closed by its
-//! handle.
+//! One connection after its handshake, as a byte stream. Reads and writes fail once the port's registry (`open`) has
+//! closed the connection, or the peer has taken too long to send its first bytes or to accept data. On some ports, a
+//! TLS client without a valid certificate also has an allowance of time and bytes.
 
 use std::future::Future;
 use std::io;
@@ -21,15 +22,17 @@ use pilothouse_domain::access::Caller;
 pub struct Connection<Io> {
     io: Io,
     caller: Caller,
+    /// Completes when the registry closes the connection.
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Runs until the first bytes arrive.
+    /// The deadline for the first bytes after the handshake; `None` once they have arrived.
     silent: Option<Pin<Box<Sleep>>>,
-    /// What a connection without a certificate may still use.
+    /// What a connection without a valid certificate may still use; `None` if no such limit applies.
     allowance: Option<Allowance>,
-    /// Runs while the peer accepts no data.
+    /// The deadline for a write that cannot proceed; `None` while writes make progress.
     stuck: Option<Pin<Box<Sleep>>>,
     /// How long the peer may accept no data.
     patience: Duration,
+    /// The connection's registration, which holds its place in the port's limit until it is dropped.
     entry: Entry,
 }
 
@@ -41,8 +44,10 @@ struct Allowance {
 
 impl<Io> Connection<Io> {
     pub(super) fn new(io: Io, caller: Caller, entry: Entry, limits: &Limits) -> Self {
+        // This may close the oldest connection with the same certificate, or the oldest one without any.
         entry.identify(&caller);
-        // Connections with a certificate are bounded by the limit for each identity, so a flood need not displace them.
+        // Until it sends something, a connection without a certificate may be closed to make room for a new one. Those
+        // with a certificate (a `bearer`) are exempt, because the limit for each identity bounds them.
         if caller.bearer().is_some() {
             entry.settle()
         } else {
@@ -71,6 +76,7 @@ impl<Io> Connection<Io> {
         &self.caller
     }
 
+    /// The limits on this connection's calls. `shared` has the counts that the connections of one certificate share.
     pub(crate) fn call_limits(&self, shared: Arc<CertificateCalls>) -> Arc<CallLimits> {
         let calls = if self.allowance.is_some() {
             ANONYMOUS_CALLS
@@ -118,6 +124,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
         let read = Pin::new(&mut self.io).poll_read(cx, buf);
         let bytes = buf.filled().len() - before;
         if bytes > 0 {
+            // The peer has sent its first bytes, so the connection no longer counts as silent.
             if self.silent.take().is_some() {
                 self.entry.settle();
             }

@@ -81,8 +81,8 @@ impl Gate for SecuredTcp {
     }
 }
 
-/// Fails if the peer has closed its side, even behind unread bytes: a client that gave up in the backlog or in the queue
-/// is not worth a signature. This asks the kernel, because tokio only assumes the state of a socket that is new to it.
+/// Fails if the peer has closed its side, even behind unread bytes: a client that gave up in the backlog or in the
+/// queue is not worth the signature of a TLS handshake. If `security` has no certificate, nothing is checked.
 pub(crate) fn check_present(security: &Security, io: &TcpStream) -> io::Result<()> {
     if security.store().is_some() && has_left(io) {
         return Err(io::Error::new(
@@ -93,6 +93,8 @@ pub(crate) fn check_present(security: &Security, io: &TcpStream) -> io::Result<(
     Ok(())
 }
 
+/// Whether the peer has closed its side. This asks the kernel, because tokio only assumes the state of a socket that is
+/// new to it.
 pub(super) fn has_left(io: &TcpStream) -> bool {
     let closed = PollFd::new(io.as_fd(), PollFlags::from_bits_retain(nix::libc::POLLRDHUP));
     poll(&mut [closed], PollTimeout::ZERO) == Ok(1)

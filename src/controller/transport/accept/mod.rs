@@ -1,7 +1,8 @@
 //! Accepts the connections of one port. Each counts against a limit, and must authenticate and send a first request
 //! before a deadline. Connections can be closed all together, or by identity.
 //!
-//! A [`Gate`] identifies the peer. The service that takes the connection handles its bytes.
+//! A [`Gate`] identifies the peer. The server that takes the connection handles its bytes. An identity is a `Bearer`,
+//! which is a certificate's owner together with its issue time. A place is one of the port's `Limits::connections`.
 //!
 //! | module | what it is |
 //! |---|---|
@@ -10,9 +11,10 @@
 //! | `open` | the open connections, and which of them is closed to make room |
 //! | `connection` | one connection as a byte stream |
 //!
-//! A flood of silent connections closes the oldest silent one of the source that has most, never an active one. A
-//! real client sends its first bytes within milliseconds, and a flood would have to renew itself faster than that to keep
-//! clients out. Unfinished handshakes are limited likewise, but displace only each other.
+//! In a flood of connections that send nothing, each new one displaces a silent connection, never an active one: the
+//! oldest from the source address that has the most is closed. A real client sends its first bytes within milliseconds,
+//! and a flood would have to renew itself faster than that to keep clients out. Unfinished handshakes are limited
+//! likewise, but displace only each other.
 
 pub mod admission;
 mod connection;
@@ -59,7 +61,7 @@ pub const CONNECTIONS_PER_ROUTER: Rate = Rate {
 };
 /// Most identities whose connection rate is tracked: twice as many as can have sessions here.
 pub const PACED_IDENTITIES_MAX: usize = 32_000;
-/// Longest delay of a connection that comes too soon after others; a longer one closes it.
+/// Longest wait of an identity that connects more often than `Limits::pace` allows. After it, the connection is closed.
 pub const TURN_WITHIN: Duration = Duration::from_secs(1);
 /// Most connections without a certificate to the router port. One more closes the oldest.
 pub const ANONYMOUS_CONNECTIONS_MAX: usize = 64;
@@ -80,10 +82,12 @@ pub struct Limits {
     pub connections: usize,
     /// Most of them that have sent nothing yet.
     pub silent: usize,
+    /// Most handshakes that run a step at the same time.
     pub handshakes: usize,
     /// Most handshakes that wait for their turn, and most that wait for their peer.
     pub unfinished: usize,
     pub per_identity: usize,
+    /// Longest wait for the first bytes of a handshake, and also the longest time for the handshake itself.
     pub handshake: Duration,
     /// Longest time from the handshake to the first bytes.
     pub first_bytes: Duration,
@@ -243,6 +247,7 @@ struct Incoming<L: Listen, G: Gate> {
     gate: G,
     /// Accepted, but waiting for a free place.
     waiting: Option<L::Io>,
+    /// The connections that are being authenticated. A task returns `None` if its connection was rejected or closed.
     opening: JoinSet<Option<Connection<G::Io>>>,
 }
 
@@ -267,6 +272,8 @@ impl<L: Listen, G: Gate<From = L::Io>> Incoming<L, G> {
                 }
                 io = accept(&self.listener, &self.connections), if self.waiting.is_none() => {
                     self.waiting = Some(io);
+                    // The port is full. If a connection is still silent or in its handshake, one is closed, and the
+                    // branch above gets its place.
                     if self.connections.places.available_permits() == 0 {
                         self.connections.open.make_room();
                     }
@@ -295,7 +302,8 @@ async fn accept<L: Listen>(listener: &L, connections: &Connections) -> L::Io {
 }
 
 impl Connections {
-    /// Runs the handshake when its turn comes. Returns `None` if the client would have given up by then.
+    /// Runs the handshake when its turn comes. Returns `None` if the client would have given up by then, or if the
+    /// connection was displaced. The outer error is a timeout, and the inner one comes from the gate.
     async fn handshake<G: Gate>(
         &self,
         gate: G,
@@ -333,8 +341,9 @@ impl Connections {
         };
         match opened {
             Ok(Ok((io, caller))) => {
-                // The connection is delayed rather than closed: a client that floods would come back at once, and
-                // handshakes are the expensive part.
+                // This waits if the identity connects more often than `Limits::pace` allows. The connection is delayed
+                // rather than closed: a client that floods would come back at once, and handshakes are the expensive
+                // part.
                 let turn = tokio::time::timeout(TURN_WITHIN, self.open.turn(&caller));
                 tokio::select! {
                     () = closed.cancelled() => None,

@@ -1,4 +1,8 @@
 //! Keeps track of the open connections of one port, and decides which of them is closed to make room for another.
+//!
+//! A new connection passes through the stages of `Stage`. While it is in a stage, it can be displaced, which means
+//! closed to make room. It settles when it leaves the stages. An identity is a `Bearer`, which is a certificate's owner
+//! together with its issue time.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,16 +26,19 @@ pub(super) struct Open {
     registry: Mutex<Registry>,
     /// Origin of the limiter's timestamps.
     began: Instant,
+    /// Limits how often each identity connects; `None` on a port without that limit.
     paced: Option<Mutex<KeyedLimiter<Bearer>>>,
 }
 
 /// Connections are numbered in order, so the first in a set is the oldest.
 #[derive(Debug, Default)]
 struct Registry {
+    /// The counter that numbers the connections, and also their entries into a stage.
     next: u64,
     handles: BTreeMap<u64, Handle>,
     /// One entry for each [`Stage`], which is the index.
     stages: [Displaceable; 3],
+    /// The TLS connections without a valid certificate, on a port that limits them.
     anonymous: BTreeSet<u64>,
     identities: BTreeMap<Bearer, BTreeSet<u64>>,
 }
@@ -75,7 +82,8 @@ impl Displaceable {
         }
     }
 
-    /// Removes the oldest connection of the sources that have most. Age breaks a tie, because an attacker chooses addresses.
+    /// Removes the oldest connection of the source that has the most, and returns its number. Among such sources, the
+    /// oldest connection decides and not the address, because an attacker chooses addresses.
     fn pop(&mut self) -> Option<u64> {
         let (source, theirs) = self
             .by_source
@@ -91,6 +99,7 @@ impl Displaceable {
 #[derive(Debug)]
 struct Handle {
     close: CancellationToken,
+    /// `None` until the peer is identified.
     caller: Option<Caller>,
     /// The connection's key in its stage.
     since: u64,
@@ -106,6 +115,7 @@ impl Registry {
         }
     }
 
+    /// Moves a connection into a stage. If that exceeds the stage's limit, one of its connections is closed.
     fn enter_stage(&mut self, stage: Stage, source: Source, number: u64, limits: &Limits) {
         self.settle(source, number);
         let most = if matches!(stage, Stage::Silent) {
@@ -125,6 +135,7 @@ impl Registry {
         self.cancel(oldest);
     }
 
+    /// Tells the connection with this number to close; `None` closes nothing.
     fn cancel(&self, number: Option<u64>) {
         if let Some(handle) = number.and_then(|number| self.handles.get(&number)) {
             handle.close.cancel();
@@ -132,7 +143,7 @@ impl Registry {
     }
 }
 
-/// Removes the oldest connection from a set that exceeds its limit. The connection itself ends a moment later.
+/// Removes the oldest connection from a set that exceeds its limit, and returns its number for the caller to close it.
 fn excess(set: &mut BTreeSet<u64>, limit: usize) -> Option<u64> {
     if set.len() > limit { set.pop_first() } else { None }
 }
@@ -150,7 +161,7 @@ impl Open {
         }
     }
 
-    /// Waits until this identity may connect again.
+    /// Waits until this identity may connect again, and counts the connection against its rate.
     pub(super) async fn turn(&self, caller: &Caller) {
         let (Some(paced), Some(bearer)) = (&self.paced, caller.bearer()) else {
             return;
@@ -168,7 +179,7 @@ impl Open {
         self.registry.lock()
     }
 
-    /// Registers a connection whose peer is not known yet.
+    /// Registers a connection whose peer is not known yet, as silent. That may displace another silent connection.
     pub(super) fn enter(self: &Arc<Self>, place: OwnedSemaphorePermit, source: Source) -> Entry {
         let mut registry = self.lock();
         let number = registry.next;
@@ -192,7 +203,7 @@ impl Open {
         }
     }
 
-    /// Closes a connection of the fullest stage, where a flood would be.
+    /// Closes a connection of the fullest stage, where a flood would be. If the stages are empty, nothing is closed.
     pub(super) fn make_room(&self) {
         let mut registry = self.lock();
         let oldest = registry
@@ -268,7 +279,7 @@ impl Entry {
         self.source
     }
 
-    /// From now on, no new connection displaces this one.
+    /// Takes the connection out of its stage, so that it is not displaced. The limits of `identify` still apply to it.
     pub(super) fn settle(&self) {
         self.open.lock().settle(self.source, self.number);
     }

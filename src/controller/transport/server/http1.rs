@@ -19,7 +19,8 @@ use pilothouse_ops::http::ByteStream;
 /// How a client of HTTP/2 begins (RFC 9113, section 3.4). No other request has this method.
 const HTTP2_BEGINS: [u8; 4] = *b"PRI ";
 
-/// Serves one connection in the protocol that its first bytes show.
+/// Serves one connection in the protocol that its first bytes show. HTTP/2 goes to `handler` as gRPC, and HTTP/1.1 goes
+/// to `pages`.
 pub(super) async fn serve_both(
     mut io: Box<dyn ByteStream>,
     context: ConnectionContext,
@@ -43,6 +44,8 @@ pub(super) async fn serve_both(
 
 async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, pages: axum::Router) -> hyper::Result<()> {
     let service = service_fn(|mut request: Request<Incoming>| {
+        // This counts the request against the connection's limit of calls. `answered` keeps it from also counting as
+        // cancelled.
         context.limits.begin().answered();
         request.extensions_mut().insert(context.caller.clone());
         let answer = (!context.limits.is_exceeded()).then(|| timeout(ANSWER_WITHIN, pages.clone().call(request)));

@@ -46,12 +46,14 @@ pub(super) async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, h
         if stop.poll_unpin(cx).is_ready() {
             connection.graceful_shutdown();
         }
+        // A shutdown does not end the loop by itself. The connection is polled on, until `poll_accept` reports its end.
         loop {
             let is_exceeded = context.limits.is_exceeded();
             if is_exceeded {
                 connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
             }
             match connection.poll_accept(cx)? {
+                // The client has exceeded its limit of calls, so further calls are dropped unanswered.
                 Poll::Ready(Some(_)) if is_exceeded => {}
                 Poll::Ready(Some((request, response))) => {
                     if let Some(call) = Call::new(request, response, &context).only_grpc() {
@@ -97,7 +99,8 @@ struct Keepalive<'a> {
 }
 
 impl Keepalive<'_> {
-    /// Whether the client has just failed to respond to a ping.
+    /// Advances the keepalive: pings the client after `KEEPALIVE` of silence, and returns `true` if the client then
+    /// stays silent for as long again. It also arranges for `cx` to be woken at the next deadline.
     fn has_expired(&mut self, cx: &mut Context<'_>) -> bool {
         if self.has_received.swap(false, Ordering::Relaxed) {
             self.has_pinged = false;
@@ -120,6 +123,7 @@ impl Keepalive<'_> {
 struct Socket {
     io: Box<dyn ByteStream>,
     has_received: Arc<AtomicBool>,
+    /// Whether any read has completed. Unlike `has_received`, it is never cleared; see `is_write_vectored`.
     has_read: bool,
 }
 

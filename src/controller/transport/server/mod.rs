@@ -1,4 +1,5 @@
-//! The server for routers and operators, with all its limits. It does not know the services.
+//! The gRPC server for routers and operators, with all its limits. It passes each call to a `Handler`, and does not
+//! know the gRPC services.
 //!
 //! h2 implements HTTP/2. The gRPC servers of hyper and tonic are not used: they put a channel, a buffer and two futures
 //! between a session and its stream, and none of these is in the processor's cache when a list goes to 10,000 routers.
@@ -49,7 +50,8 @@ struct ConnectionContext {
 }
 
 /// Serves connections until `stop`, and then waits for their open streams. Connections have no maximum age, because a
-/// session lives as long as its router. Clients of HTTP/1.1 get `pages`, if there are any.
+/// session lives as long as its router. Clients of HTTP/1.1 get `pages`, which is the dashboard. With `None`, the port
+/// speaks only HTTP/2.
 pub(crate) async fn serve<Io: ByteStream>(
     incoming: impl Stream<Item = io::Result<Connection<Io>>>,
     handler: Handler,

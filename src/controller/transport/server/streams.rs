@@ -29,6 +29,7 @@ impl From<h2::Error> for StreamEnded {
 /// The body of a request. Reading it lets the client send more.
 pub(super) struct RequestBody {
     stream: RecvStream,
+    /// Set by `expect_one_message`; `None` does not limit the number of messages.
     only: Option<OnlyMessage>,
 }
 
@@ -81,9 +82,10 @@ impl Body for RequestBody {
     }
 }
 
-/// The messages of a response. Dropping it ends the call successfully.
+/// The messages of a response. Dropping it ends the call, by sending the trailers with the status.
 pub(crate) struct Replies {
     stream: SendStream<Bytes>,
+    /// The status with which the call ends; `None` means success.
     error: Option<Status>,
     deadline: Option<Instant>,
 }
@@ -129,11 +131,13 @@ impl Replies {
         let _ = self.stream.send_data(framed(message), false);
     }
 
+    /// Ends the call with this error, which `drop` sends.
     pub(crate) fn fail(mut self, error: Status) {
         self.error = Some(error);
     }
 
-    /// Returns when the client has cancelled the call, its deadline has passed, or its connection has ended.
+    /// Returns when the client has cancelled the call, its deadline has passed, or its connection has ended. After the
+    /// deadline, the call ends with `DeadlineExceeded`.
     pub(crate) async fn cancelled(&mut self) {
         tokio::select! {
             _ = poll_fn(|cx| self.stream.poll_reset(cx)) => {}
@@ -174,6 +178,7 @@ async fn until_deadline(deadline: Option<Instant>) {
 fn framed(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + length);
+    // The flag 0 says that the message is not compressed.
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(length).expect("messages to routers have less than a megabyte"));
     message.encode_raw(&mut bytes);

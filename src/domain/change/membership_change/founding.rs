@@ -24,7 +24,8 @@ pub struct Unfoundable {
     pub reason: Refusal,
 }
 
-/// Creates the first membership, in which all initial members are voters.
+/// Creates the first membership, in which all initial members are voters. `judge` says whether routers would accept its
+/// list.
 ///
 /// # Errors
 /// Returns [`Unfoundable`] if two controllers share a name or an endpoint, one lacks an endpoint, or routers would
@@ -39,6 +40,7 @@ pub fn found(identity: &ClusterIdentity, members: Vec<Member>, judge: &Judge<'_>
         })?;
         membership = membership.with_member(member);
     }
+    // The membership has no log entry yet, so its list is checked with the position 0.
     let applied = AppliedFacts {
         identity: Some(identity),
         term: 0,

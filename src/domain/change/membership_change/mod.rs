@@ -1,7 +1,7 @@
 //! Safe changes of the membership. [`plan`] turns a request into steps, or rejects it with the reason.
 //!
 //! `plan` derives the controller list of every membership that the steps would commit, including the joint ones, and
-//! checks these lists before anything is proposed. The caller carries out the steps.
+//! checks these lists before anything is proposed. The caller carries out the steps. A member's record is its `Member`.
 
 mod founding;
 mod refusal;
@@ -26,12 +26,13 @@ pub const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 128;
 /// A membership change that an operator requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// Adds a controller as a learner. The record comes from the controller itself (`Identify`), and its id must be
-    /// unused.
+    /// Adds a controller as a learner. The controller supplies its record in the peer call `Identify`, and its id must
+    /// be unused.
     Add(Member),
     /// Makes a learner a voter. It must have caught up with the log.
     Promote(ControllerId),
     /// Makes several learners voters in one change, so that a cluster goes from one voter to three without having two.
+    /// The first learner stands apart from the others, so that there is at least one.
     PromoteAll(ControllerId, BTreeSet<ControllerId>),
     /// Makes a voter a learner.
     Demote(ControllerId),
@@ -48,7 +49,7 @@ pub enum Request {
         /// New admin addresses.
         admin: Option<Vec<Endpoint>>,
     },
-    /// Changes the zone of a member.
+    /// Changes the zone of a member; `None` takes it out of any zone.
     SetZone(ControllerId, Option<Zone>),
     /// Replaces the services of all members. Only a retired service may lose its last address.
     SetServices(Services),
@@ -76,7 +77,7 @@ pub enum Step {
     ConfirmAddresses {
         /// The member that must respond.
         id: ControllerId,
-        /// Incarnation that must respond.
+        /// The id of the member's data directory, which tells it from another controller at these addresses.
         incarnation: Incarnation,
         /// Peer addresses, at which this member must identify itself.
         peer: Vec<Endpoint>,
@@ -170,6 +171,7 @@ pub fn plan(current: &Current<'_>, request: &Request, judge: &Judge<'_>) -> Resu
 type Steps = (Vec<Step>, Vec<Membership>);
 
 fn add(current: &Current<'_>, member: &Member) -> Result<Steps, Refusal> {
+    // An incarnation identifies a data directory, so this finds the same controller under any id.
     if let Some(known) = current
         .membership
         .members()

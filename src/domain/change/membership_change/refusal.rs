@@ -1,4 +1,4 @@
-//! Reasons to reject a membership change.
+//! Reasons to reject a membership change. A member's record is its `Member`, with its id, name and addresses.
 
 use super::CAUGHT_UP_LAG_ENTRIES_MAX;
 use crate::identity::endpoint::Endpoint;
@@ -63,7 +63,7 @@ pub enum Refusal {
     /// The controller is already a learner.
     #[error("controller {id} is already a learner")]
     AlreadyLearner { id: ControllerId },
-    /// The learner has not caught up with the log.
+    /// The learner has not caught up with the log, or the leader has had no recent contact with it.
     #[error(
         "controller {id} lags by {} entries, {CAUGHT_UP_LAG_ENTRIES_MAX} is the limit for a promotion",
         lag_entries.map_or_else(|| "an unknown number of".to_owned(), |lag| lag.to_string())
