@@ -51,7 +51,8 @@ pub fn shortage(before: bool, free_bytes: impl IntoIterator<Item = (ControllerId
     })
 }
 
-/// Returns the voter with the least free space, if the `live` voters with enough space are no majority.
+/// Returns the voter of `short` with the least free space, if the `live` voters with enough space are no majority.
+/// `short` has the members that lack space. If no voter is among them, the result is `None` even without a majority.
 #[must_use]
 pub fn of_majority(membership: &Membership, live: &BTreeSet<ControllerId>, short: &[Shortage]) -> Option<Shortage> {
     let with_room = live - &short.iter().map(|short| short.controller).collect();

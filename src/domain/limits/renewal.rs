@@ -2,6 +2,9 @@
 //!
 //! SPIRE's agents renew halfway through the lifetime. Here renewals are also spread over a tenth of the lifetime,
 //! because a fleet is often enrolled within an hour. The caller passes in time and random numbers.
+//!
+//! A new certificate first has a trial: the router tests which controllers accept it. A router whose clock is wrong
+//! assumes the controllers' time when it judges certificates.
 
 use std::time::Duration;
 
@@ -55,7 +58,8 @@ pub fn pause_if_clock_is_ahead(issued: i64, not_after: i64, now: i64) -> Option<
 /// Whether a new certificate replaces the present one. `accepted` controllers accept the new certificate, and
 /// `rejected` controllers reject it although they accept the present one.
 ///
-/// A single controller can neither prevent the replacement nor bring it about, unless `one_suffices`.
+/// A single controller can neither prevent the replacement nor bring it about, unless `one_suffices`. The router sets
+/// that flag if the cluster has one voter, if the present certificate has lapsed, or if it knows the new issuer.
 #[must_use]
 pub const fn passes_trial(accepted: usize, rejected: usize, one_suffices: bool) -> bool {
     accepted > rejected && (accepted > 1 || one_suffices)
@@ -64,7 +68,9 @@ pub const fn passes_trial(accepted: usize, rejected: usize, one_suffices: bool) 
 /// Returns the seconds that a router adds to its own clock. `ahead_s` says how far the clock of each controller is
 /// ahead of the router's clock.
 ///
-/// The result is `None` unless two controllers agree. A single controller cannot set the time, unless `one_suffices`.
+/// The result is `None` unless two controllers agree, and 0 if the router's clock is right. With `one_suffices`, a lone
+/// answer counts too. The router sets that flag if the cluster has one voter, or if the router's certificate is not
+/// valid by its own clock.
 #[must_use]
 pub fn clock_correction(ahead_s: &[i64], one_suffices: bool) -> Option<i64> {
     let mut sorted = ahead_s.to_vec();

@@ -21,7 +21,7 @@ impl Backoff {
         base: Duration::from_millis(200),
         cap: Duration::from_secs(5),
     };
-    /// For connections between controllers, which are short because Raft waits for them.
+    /// For connections between controllers. The delays are short, because Raft waits for these connections.
     pub const PEER: Self = Self {
         base: Duration::from_millis(50),
         cap: Duration::from_secs(1),

@@ -29,6 +29,7 @@ impl Window {
     /// The next window, after a response that took `took_ms` while `under_way_bytes` were in flight.
     #[must_use]
     pub fn after(self, under_way_bytes: u64, took_ms: u64) -> Self {
+        // A quick response to a few bytes does not show that the link can carry more.
         let used = under_way_bytes >= self.bytes / 2;
         let bytes = match took_ms {
             0..QUICK_MS if used => self.bytes.saturating_mul(2),

@@ -3,6 +3,8 @@
 //! Each controller signs the list that it derived from its own applied log. If a majority of the voters signed a list,
 //! the list is therefore committed, whichever controller sends it. The callers verify the signatures and pass in the
 //! ids of the signers.
+//!
+//! To *endorse* a list is to sign it. A list has one voter set, or two while Raft changes the voters.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -65,8 +67,8 @@ impl fmt::Display for Rank {
     }
 }
 
-/// The rank of a list for a router that holds another list or none. Signatures only count if the signer is a voter of
-/// either list.
+/// The rank of a list for a router. `held` is the list that the router uses, with its rank, or `None` if it has no
+/// list. Signatures only count if the signer is a voter of either list.
 ///
 /// A cluster that shrinks to one voter keeps its rank: a second voter of the previous list also signs the list that
 /// shrinks the cluster. After that, the remaining voter signs alone.
@@ -88,6 +90,7 @@ pub fn rank(list: &ControllerList, held: Option<(&ControllerList, Rank)>, signer
     if signers.intersection(&counted).count() >= SIGNERS_MIN {
         return Rank::Majority;
     }
+    // The list has one voter, who signed alone. It inherits the rank of a held list with the same only voter.
     match held {
         Some((held, rank)) if held == voters => rank.max(Rank::Single),
         _ => Rank::Single,
@@ -112,7 +115,7 @@ pub fn is_enough(
     rank(list, published, signers) >= needed
 }
 
-/// Fewest voters that must sign a list: a majority of its largest voter set.
+/// Fewest signers for the highest rank: a majority of the list's largest voter set, and at least `SIGNERS_MIN`.
 #[must_use]
 pub fn signers_needed(list: &ControllerList) -> usize {
     list.voter_sets()
@@ -132,6 +135,7 @@ pub fn signers_sent(list: &ControllerList, signers: &BTreeSet<ControllerId>) -> 
         let majority = set.len() / 2 + 1;
         sent.extend(set.intersection(signers).take(majority + 1));
     }
+    // A small voter set is filled up with other signers, such as a voter of the previous list.
     let others: Vec<_> = signers.difference(&sent).copied().collect();
     sent.extend(others.into_iter().take((SIGNERS_MIN + 1).saturating_sub(sent.len())));
     sent

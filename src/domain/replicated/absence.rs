@@ -2,6 +2,9 @@
 //!
 //! Operators delete routers by their silence. So every time here is one that the cluster can vouch for: a router may
 //! have been silent for longer, but never for less. The caller passes in all times, in milliseconds.
+//!
+//! Sessions are not stored, so a controller remembers its contacts with routers only since its own start. To outlast
+//! restarts, the leader stores in the log since when a router is gone. That stored time is the router's *mark*.
 
 /// Two readings of one contact differ by the delay of the responses, which is no reason for another log entry.
 const SAME_CONTACT_MS: u64 = 5_000;
@@ -10,17 +13,18 @@ const SAME_CONTACT_MS: u64 = 5_000;
 #[derive(Debug, Clone, Copy)]
 pub struct ContactWindow {
     now_ms: u64,
-    /// For this long, the controllers together know of every session.
+    /// For this long, the controllers together know of every session. It is 0 while a member does not report.
     complete_ms: u64,
     /// Whether the leader has had the chance to clear the stored times of routers that are back.
     trusts_stored: bool,
+    /// After this much silence, a router counts as gone.
     lost_after_ms: u64,
 }
 
 /// What is known about one router.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LastSeen {
-    /// Time since the last message that any controller remembers.
+    /// Time since the last message that any controller remembers; `None` if no controller remembers one.
     pub heard_ms: Option<u64>,
     /// When the router's registration last changed, in milliseconds since 1970.
     pub registered_at_ms: u64,
@@ -47,6 +51,7 @@ impl ContactWindow {
     #[must_use]
     pub fn new(now_ms: u64, members_ms: &[Option<u64>], no_removal_ms: u64, lost_after_ms: u64) -> Self {
         let all_report = members_ms.iter().all(Option::is_some);
+        // `None` is the least value, so one member that does not report makes this 0.
         let shortest_ms = members_ms.iter().min().copied().flatten().unwrap_or(0);
         let longest_ms = members_ms.iter().max().copied().flatten().unwrap_or(0);
         Self {

@@ -130,7 +130,7 @@ pub enum Access {
     Member,
     /// Operators, the local socket, and controllers that forward an operator's request.
     Admin,
-    /// The same callers, and viewers: for RPCs that change nothing.
+    /// The callers of `Admin`, and viewers: for RPCs that change nothing.
     Viewer,
 }
 
@@ -301,8 +301,10 @@ pub struct IdentityStatus {
     pub replaced: bool,
 }
 
-/// Decides whether a caller may call an RPC.
+/// Decides whether a caller may call an RPC, and returns the RPC's rule. `status` is what the applied state says about
+/// the caller's identity.
 pub fn judge(path: &str, caller: &Caller, status: IdentityStatus) -> Result<Access, Denial> {
+    // The renewal itself checks for a ban, in `grace::Policy::renews`.
     if matches!(caller, Caller::Lapsed(_)) && path == RENEW {
         return Ok(Access::Router);
     }

@@ -2,6 +2,10 @@
 //!
 //! Membership changes are not commands: they are Raft's own membership entries. The storage format defines how a
 //! command is encoded.
+//!
+//! The leader writes a command to the Raft log, and each controller applies it to its copy of the state. The *applied
+//! time* is the state's own clock: the latest `time_ms` of any command since the last `ResetTime`. A *feature level* is
+//! the version of the data formats that the cluster writes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -86,7 +90,8 @@ pub enum Change {
     },
     /// Deletes a join token.
     RevokeToken(TokenId),
-    /// Merges observations into the records of those routers that are registered.
+    /// Merges what controllers have observed of routers, such as their certificates, into the records of those routers
+    /// that are registered.
     NoteRouters(BTreeMap<RouterId, RouterNotes>),
     /// Invites a controller with the next free id. It is redeemed and revoked like a join token.
     Invite(TokenId, Box<Invitation>),
@@ -242,7 +247,7 @@ pub enum CommandRefusal {
     /// The cluster already has an identity.
     #[error("the cluster already has an identity")]
     AlreadyFounded,
-    /// The announcing controller is not a member, or has another incarnation.
+    /// The announcing controller is not a member, or has another data directory than the member with its id.
     #[error("the announcement is not from a member of the cluster")]
     NotAMember,
     /// The version is longer than [`SOFTWARE_VERSION_BYTES_MAX`].

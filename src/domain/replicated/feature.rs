@@ -78,7 +78,7 @@ impl fmt::Display for FeatureLevel {
 pub struct Announcement {
     /// The controller that runs the build.
     pub controller: ControllerId,
-    /// Incarnation of its data directory.
+    /// Random id of its data directory. A wiped directory gets a new one.
     pub incarnation: Incarnation,
     /// Version of its build, such as `0.1.0`; at most [`SOFTWARE_VERSION_BYTES_MAX`] bytes.
     pub software_version: String,
@@ -88,7 +88,8 @@ pub struct Announcement {
     pub level_max: FeatureLevel,
     /// Router protocols that the build serves.
     pub protocols: ProtocolRange,
-    /// The current start on its data directory; `None` below [`FeatureLevel::FOUR`].
+    /// The number and random id of this start, which expose a controller that runs on an older copy of its data
+    /// directory; `None` below [`FeatureLevel::FOUR`].
     pub start: Option<Start>,
 }
 

@@ -1,7 +1,9 @@
 //! Invitations, which let a new controller open its key and join without a further command.
 //!
-//! The operator signs the certificate and seals its key. The cluster keeps what opens that key, and releases it to one
-//! host. The leader then adds that controller, and promotes it when the number of voters stays odd.
+//! An invitation file has the new controller's certificate, which the operator has signed, and its private key in
+//! encrypted form. The cluster keeps the *opener*, the secret that decrypts that key. It releases the opener to one
+//! host, which thereby *redeems* the invitation. The leader then adds that controller as a learner, and promotes it to
+//! a voter when the number of voters stays odd.
 
 use std::fmt;
 
@@ -26,15 +28,16 @@ pub struct Invitation {
     pub controller: ControllerId,
     /// Where the controller will listen for its peers.
     pub peer: Endpoint,
-    /// Hash of the secret in the file.
+    /// Hash of the secret in the file, which a host presents to get the opener.
     pub secret_sha256: Sha256,
     /// What opens the key in the file.
     pub opener: Opener,
-    /// Expiry in milliseconds since 1970 of applied time; 0 if it was revoked.
+    /// Expiry in milliseconds since 1970, by the time of the applied log entries; 0 if the invitation was revoked.
     pub expires_ms: u64,
-    /// Whether the controller is still to be promoted. That ends with its first vote.
+    /// Whether the controller is still to be promoted. It is `false` for an invitation of a learner, once the
+    /// controller is a voter, and after a revocation.
     pub is_promoted: bool,
-    /// The hash of the random number of the host that has used the invitation.
+    /// The hash of the random number by which the redeeming host has identified itself; `None` while it is unused.
     pub used_by: Option<Sha256>,
 }
 
@@ -66,7 +69,7 @@ impl Invitation {
     }
 
     /// Checks whether a host may use the invitation at this time. The same host may ask again, because a response may
-    /// get lost.
+    /// get lost. For an invitation, `redemption.key_sha256` is the hash of the host's random number.
     pub fn judge(&self, redemption: &Redemption, now_ms: u64) -> Result<RedemptionKind, TokenRefusal> {
         match self.used_by {
             _ if !equal_in_constant_time(&self.secret_sha256, &redemption.secret_sha256) => {
@@ -79,11 +82,13 @@ impl Invitation {
         }
     }
 
+    /// Binds the invitation to a host, and extends it if the controller would have too little time to start.
     pub(crate) fn redeem(&mut self, host: Sha256, now_ms: u64) {
         self.used_by = Some(host);
         self.expires_ms = self.expires_ms.max(now_ms.saturating_add(JOINS_WITHIN_MS));
     }
 
+    /// Ends the invitation, and erases the opener from the state.
     pub(crate) const fn revoke(&mut self) {
         self.expires_ms = 0;
         self.is_promoted = false;

@@ -1,4 +1,9 @@
 //! What a router holds: the list in use, the floor below which it rejects lists, and what it reports about both.
+//!
+//! A list's *rank* says how well it is signed: by too few controllers, by the only voter, or by a majority of the
+//! voters. A *sole voter* is the only voter of a cluster. If a cluster shrinks to a sole voter, that voter's lists
+//! *inherit* the rank of the earlier lists. A list is *cosigned* if at least two controllers have signed it, so that it
+//! has the highest rank without inheriting it.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -19,7 +24,7 @@ pub struct Floor {
     pub version: ListVersion,
     /// The only voter of the list at the floor, if it had only one. Its signature alone is enough for the next list.
     pub sole_voter: Option<ControllerId>,
-    /// The recovery that began the epoch of the floor.
+    /// The recovery that began the epoch of the floor; `None` if the cluster was never recovered.
     pub recovery: Option<RecoveryId>,
     /// Digest of the list at the floor.
     pub digest: Digest,
@@ -30,7 +35,7 @@ pub struct Floor {
 pub struct Held {
     /// The cluster that the router belongs to; `None` before the first list, or after `router trust`.
     pub cluster: Option<ClusterId>,
-    /// Offers below the floor are rejected.
+    /// Offers below the floor are rejected. `None` rejects nothing, but the held list counts as a floor too.
     pub floor: Option<Floor>,
     /// The list in use.
     pub list: Option<HeldList>,
@@ -67,7 +72,8 @@ impl Cosigned {
         Self { version, retired }
     }
 
-    /// Returns the state after a list was adopted. If the state was lost, any list of the highest rank restores it.
+    /// Returns what the router keeps after it has adopted a list. `before` stays unless that list is cosigned. If
+    /// `before` is `None`, as after the loss of its file, any list of the highest rank is taken.
     #[must_use]
     pub fn after(before: Option<Self>, adopted: &HeldList) -> Option<Self> {
         if adopted.rank < Rank::Majority || (before.is_some() && !adopted.is_cosigned()) {
@@ -83,6 +89,7 @@ impl Cosigned {
     /// `list`, and only one signed the list at the floor.
     #[must_use]
     pub fn overrules(&self, floor: &Floor, list: &HeldList) -> bool {
+        // A floor above the last cosigned list comes from a list that one controller signed alone.
         floor.version > self.version && list.is_cosigned() && list.list.version() > self.version
     }
 }

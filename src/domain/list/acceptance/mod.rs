@@ -1,6 +1,10 @@
 //! Decides whether an offered controller list may replace the held one. Routers check this before they adopt a list,
 //! and controllers before they send one.
 //!
+//! An *offer* is a list as a router receives it, and the *held* list is the one that the router uses. A list's *rank*
+//! says how well it is signed. Protocol 1 offers plain addresses instead of a list. The router keeps those as *hints*,
+//! which are further addresses at which it may find a controller.
+//!
 //! The checks come in this order:
 //!
 //! 1. The offer can be decoded and is within its limits.
@@ -160,6 +164,7 @@ fn judge_list(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Dig
     // The floor's file may be lost or outdated, so the held list counts as a floor too.
     let current_floor = current.map(HeldList::floor);
     let floors: Vec<Floor> = held.floor.into_iter().chain(current_floor).collect();
+    // This is the rank that the signatures give. An earlier list may raise it.
     let own_rank = rank(&list, current.map(|current| (&*current.list, current.rank)), &signers);
     let rank = inherited_rank(&floors, &list, &digest, own_rank);
     let offered = HeldList {
@@ -173,6 +178,7 @@ fn judge_list(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Dig
             check_floor(floor, &offered)?;
         }
     }
+    // An offer with the version of the held list is news only if it is better signed, or if it overrules that list.
     if let Some(floor) = current_floor
         && !is_overruled(cosigned, &floor, &offered)
         && floor.version == offered.list.version()
@@ -204,10 +210,14 @@ fn inherited_rank(floors: &[Floor], list: &ControllerList, digest: &Digest, own_
     rank
 }
 
+/// Whether a floor does not apply to the offer, because one controller signed the list at the floor and two signed the
+/// offer. `cosigned` is the last list that two controllers signed.
 fn is_overruled(cosigned: Option<&Cosigned>, floor: &Floor, offered: &HeldList) -> bool {
     cosigned.is_some_and(|last| last.overrules(floor, offered))
 }
 
+/// Rejects a list that is below the floor, or that contradicts the list at the floor. A higher rank passes with any
+/// version.
 fn check_floor(floor: &Floor, offered: &HeldList) -> Result<(), Refusal> {
     let version = offered.list.version();
     if offered.rank > floor.rank {

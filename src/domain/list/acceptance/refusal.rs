@@ -1,4 +1,7 @@
 //! Reasons to reject an offered list.
+//!
+//! The *held* list is the one that the router uses. A list's *rank* says how well it is signed. The *floor* is the rank
+//! and version of the best list that the router has adopted, and the router rejects lists below it.
 
 use std::time::Duration;
 
@@ -130,8 +133,9 @@ impl Refusal {
             .find(|code| *code == stated)
     }
 
-    /// Whether the offer was only delayed: a newer list of the same epoch was adopted `ago`. After a membership change,
-    /// the slower of two controllers sends the older list. It is rejected too, but does not raise an alert.
+    /// Whether the offer was only delayed. `adopted` is the version of the list that the router adopted last, and `ago`
+    /// is the time since then. After a membership change, the slower of two controllers sends the older list. That list
+    /// is rejected too, but does not raise an alert.
     #[must_use]
     pub fn is_late(&self, adopted: ListVersion, ago: Duration) -> bool {
         let Self::Stale { floor, offered } = self else {

@@ -1,7 +1,11 @@
 //! Additional checks for lists that no majority of their voters signed.
 //!
 //! Such lists come over plain text, from clusters with an older feature level, and from clusters with one controller.
-//! These checks prevent that a single faulty controller cuts a router off.
+//! These checks prevent that a single faulty controller cuts a router off. `check_distance` applies to signed lists
+//! too.
+//!
+//! A list's version is an *epoch* and an *index*. The index is a position in the Raft log. The epoch changes when the
+//! cluster is recovered or restored. The *held* list is the one that the router uses.
 
 use super::{Held, HeldList, Offerer, Refusal};
 use crate::list::controller_list::{ControllerList, Epoch};
@@ -59,7 +63,8 @@ pub(super) fn check_distance(held: &Held, current: Option<&HeldList>, offered: &
 }
 
 /// Rejects senders that are not in the held list while a member of that list responds. A removed controller is accepted
-/// only with a later epoch, which comes from restoring a snapshot that is older than its removal.
+/// only with a later epoch, which comes from restoring a snapshot that is older than its removal. `current` is the held
+/// list. `epoch` is that of the offered list, or `None` for protocol 1, whose offers have none.
 pub(super) fn check_offerer(
     held: &Held,
     current: &ControllerList,

@@ -1,5 +1,8 @@
-//! The services that a router gives its data plane. They are the services of its list, and the last addresses of the
-//! services that the list has lost.
+//! The services that a router passes on to its outputs, such as forwarders and templates.
+//!
+//! They are the services of its list, and the *kept* services. A router keeps the last addresses of a service that a
+//! new list lacks, so that a bad list cannot take a service away. The exception is a *retired* service, which the list
+//! names as ended by an operator. The list files each address under a *member*, which is a controller.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +47,7 @@ impl Backend {
     }
 
     /// A key that orders addresses for a router in `zone`. The router's own zone comes first, then other zones, and
-    /// drained members come last.
+    /// drained members come last. For a router without a zone, all zones are equal.
     #[must_use]
     pub fn rank(&self, zone: Option<&Zone>) -> impl Ord + Copy + use<> {
         (self.drained, zone.is_some() && self.zone.as_ref() != zone)

@@ -40,7 +40,7 @@ pub enum Defect {
     /// The role is missing, or this build does not know it.
     #[error("controller {id} has no role, or one that this version does not know")]
     NoRole { id: ControllerId },
-    /// The incarnation is missing.
+    /// The incarnation is missing, which is the random id of the controller's data directory.
     #[error("controller {id} has no incarnation")]
     NoIncarnation { id: ControllerId },
     /// A controller has no endpoint, so routers could not connect to it.

@@ -49,7 +49,7 @@ pub struct ListedController {
     pub role: Role,
     /// Addresses of its router service in order of preference: 1 to [`ENDPOINTS_PER_CONTROLLER_MAX`].
     pub endpoints: Vec<Endpoint>,
-    /// Incarnation of its data directory.
+    /// Random id of its data directory. A wiped directory gets a new one.
     pub incarnation: Incarnation,
     /// Reserved for future use.
     #[serde(skip)]
@@ -120,7 +120,7 @@ pub struct AppliedFacts<'a> {
     pub log_index: u64,
     /// Ids of all present and former members.
     pub used_ids: &'a BTreeSet<ControllerId>,
-    /// Log index of the previous membership entry.
+    /// Log index of the previous membership entry; `None` if there was none.
     pub previous_log_index: Option<u64>,
 }
 
@@ -227,14 +227,15 @@ impl ControllerList {
         self.predecessor
     }
 
-    /// The services as the cluster published them. A data plane uses [`Catalog::of`] instead.
+    /// The services as the cluster published them. Code that routes clients uses [`Catalog::of`] instead, which adds
+    /// the kept services.
     #[must_use]
     pub const fn services(&self) -> &Services {
         &self.services
     }
 
-    /// The last addresses of the services that this list lacks without retiring them. Only a router has any. They are
-    /// never encoded or signed.
+    /// The last addresses of the services that an earlier list had, and that this list lacks although no operator has
+    /// retired them. Only a router has any. They are never encoded or signed.
     #[must_use]
     pub const fn kept_services(&self) -> &Catalog {
         &self.kept_services
@@ -247,7 +248,7 @@ impl ControllerList {
         Self { services, ..self }
     }
 
-    /// Keeps those of these services that the list neither has nor retires.
+    /// Replaces the kept services by those of `services` that the list neither has nor retires.
     #[must_use]
     pub fn keeping(self, services: Catalog) -> Self {
         let kept_services = services.missing_in(&self).into();
@@ -281,6 +282,7 @@ impl ControllerList {
         let mut previous = None;
         for controller in &self.controllers {
             let id = controller.id;
+            // Both constructors order the controllers by id, so an id that does not rise is a duplicate.
             if previous >= Some(id) {
                 return Err(Defect::DuplicateController { id });
             }

@@ -84,6 +84,7 @@ impl TryFrom<OfferedList> for ControllerList {
                 .collect::<Result<_, _>>()?,
             retired: parse_ids(offered.retired)?,
             predecessor: offered.predecessor,
+            // The services never decide whether a list is valid. `with_services` and `keeping` add them later.
             services: Default::default(),
             kept_services: Default::default(),
         }

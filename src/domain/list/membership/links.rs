@@ -57,6 +57,8 @@ impl Membership {
             .find(|pair| pair.iter().all(|id| live.contains(id)))
     }
 
+    /// Whether these voters elect a leader, whichever of them has the newest log. Voters that reach no majority within
+    /// the group are dropped one by one, and some must remain.
     fn surely_elects(&self, mut group: Voters, broken: &[[ControllerId; 2]]) -> bool {
         while let Some(&isolated) = group.iter().find(|id| !self.reaches_majority(**id, &group, broken)) {
             group.remove(&isolated);

@@ -1,4 +1,7 @@
 //! The members of a cluster: their records, and which of them vote. `membership_change` plans safe changes.
+//!
+//! A *joint change* is Raft's step between two sets of voters, in which both sets count. The membership also carries
+//! the servers of the services, filed under the members, so a change of those servers is a membership entry too.
 
 mod links;
 mod numbering;
@@ -48,7 +51,7 @@ pub struct Member {
     pub id: ControllerId,
     /// Human-readable name, unique in the cluster.
     pub name: ControllerName,
-    /// Incarnation of its data directory.
+    /// Random id of its data directory. A wiped directory gets a new one.
     pub incarnation: Incarnation,
     /// Addresses for other controllers, in order of preference. While an address changes, the old one stays first until
     /// the new one is confirmed.
@@ -184,6 +187,7 @@ impl Membership {
         next
     }
 
+    /// Removes a member's record and its services. The voter sets stay as they are.
     pub(crate) fn without_member(&self, id: ControllerId) -> Self {
         let mut next = self.clone();
         next.members.remove(&id);

@@ -1,4 +1,7 @@
 //! Names and addresses of services. Their characters mean nothing to a shell or in a configuration file.
+//!
+//! The cluster files the addresses of all services under its controllers. The services "of a controller" are those in
+//! that controller's record in the membership, and the limits here apply to each record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

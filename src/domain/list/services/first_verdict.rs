@@ -2,6 +2,9 @@
 //! service with a primary makes it dial the controllers. This module decides when the router dials, and how long those
 //! clients wait.
 //!
+//! A *verdict* is the controllers' decision on a server's health, and comes with the name of the primary. The *saved
+//! primary* is the one that the router remembers from before its start. Clients try it if no verdict comes in time.
+//!
 //! All times are durations since the router's start.
 
 use std::time::Duration;
@@ -44,7 +47,8 @@ impl DialSchedule {
         self.pending
     }
 
-    /// Returns the dial for which a new client waits, if any.
+    /// Schedules a dial for a new client, unless one is pending or it is too early for one. Returns the dial for which
+    /// the client waits. With `None` the client does not wait, although a dial may have been scheduled.
     pub fn client_arrived(&mut self, now: Duration) -> Option<SharedDial> {
         if self.pending.is_none() {
             self.pending = Some(SharedDial {
@@ -55,6 +59,7 @@ impl DialSchedule {
         self.pending.filter(|dial| !self.is_wait_used_up && now < dial.deadline)
     }
 
+    /// When the next dial may start; `None` if this client causes no dial.
     fn next_start(&self, now: Duration) -> Option<Duration> {
         match self.last_failure {
             None => Some(now),
@@ -78,8 +83,11 @@ impl DialSchedule {
     }
 }
 
-/// Whether a view ends the clients' wait. Two kinds of view do not. A controller that has just started only says that
-/// the service has a primary. And the name of a new server can arrive before the list that has that server.
+/// Whether the controllers' verdicts on a service end the clients' wait. `listed` are the service's servers in the
+/// router's list.
+///
+/// Two kinds of view do not end the wait. A controller that has just started only says that the service has a primary.
+/// And the name of a new server can arrive before the list that has that server.
 #[must_use]
 pub fn is_conclusive(view: &ServiceView, listed: &[&Address]) -> bool {
     match &view.named {

@@ -1,5 +1,9 @@
 //! What a forwarder has observed of an address, and when the list ends the connections to it.
 //!
+//! A forwarder is the TCP proxy in a router. For it, an address is *down* if connecting fails, and *mute* if the
+//! address accepts connections but sends nothing. A *probe* is an attempt to connect that no client has caused. A
+//! *sticky* forwarder sends all clients to one server, whereas round robin lets the servers take turns.
+//!
 //! A "check" here is the forwarder's own look at its connections, about once a second. It is not a health check.
 //! `connection_tests` lists what follows from each thing that a server can do with a connection.
 
@@ -83,6 +87,7 @@ impl Opening {
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Traffic {
+    /// Whether the server has sent bytes on any connection.
     pub has_received: bool,
     /// The new connections that have begun to await an answer since the server's last bytes. Only bytes are an answer,
     /// because a relay in front of a stopped application still closes connections in order.
@@ -95,7 +100,9 @@ pub struct Observations {
     is_tried: bool,
     /// The checks since the address went down. It is `None` while the address is not down.
     down_checks: Option<u32>,
+    /// Whether the application is known to send bytes, here or at another address. Only then can it become mute.
     has_answered: bool,
+    /// The attempts that no host has answered, since the last success. Only the deprecated `is_dead` reads this.
     unanswered_attempts: u32,
     /// Checks since a new connection sent its first bytes, while no connection has received any.
     awaited_checks: u32,
@@ -142,6 +149,7 @@ impl Observations {
             self.stop_waiting();
         }
         self.retrial_checks = self.retrial_checks.saturating_sub(1);
+        // `awaited_checks` wraps to 0 below, so the mute address gets new connections again. That is its retrial.
         if self.awaited_checks + 1 == MUTE_CHECKS_MAX {
             self.retrial_checks = MUTE_CHECKS_MAX;
         }
@@ -157,7 +165,7 @@ impl Observations {
         self.unanswered_connections = self.unanswered_connections.saturating_add(overdue);
     }
 
-    /// Whether the application has ever sent something.
+    /// Whether the application has ever sent something, or `expect_answers` was called.
     #[must_use]
     pub const fn has_answered(&self) -> bool {
         self.has_answered
@@ -189,6 +197,7 @@ impl Observations {
         }
     }
 
+    /// Turns `Mute` into `Up`, unless enough unanswered connections confirm it.
     const fn confirmed(&self, health: Health) -> Health {
         match health {
             Health::Mute if self.unanswered_connections < UNANSWERED_CONNECTIONS_MIN => Health::Up,
@@ -196,7 +205,8 @@ impl Observations {
         }
     }
 
-    /// The health for operators and guards. That a mute address gets another chance does not show that it works.
+    /// The health that operators see, and by which the cluster judges whether a change is safe. A mute address stays
+    /// mute here while it gets another chance, because that chance does not show that it works.
     #[doc(hidden)]
     #[must_use]
     pub const fn reported_health(&self) -> Health {
@@ -243,7 +253,8 @@ pub fn order<T, R: Ord + Copy>(addresses: impl Iterator<Item = (T, Health, R)>, 
     in_turn(keyed, turn)
 }
 
-/// Orders addresses by their keys. The addresses with the least key take turns in first place.
+/// Orders addresses by their keys. The addresses with the least key take turns in first place: each increase of `turn`
+/// puts the next of them first.
 pub(super) fn in_turn<T, K: Ord + Copy>(addresses: impl Iterator<Item = (T, K)>, turn: usize) -> Vec<T> {
     let mut ranked: Vec<_> = addresses.collect();
     ranked.sort_by_key(|(_, key)| *key);

@@ -1,5 +1,9 @@
 //! Services: named groups of servers, to which routers forward their clients.
 //!
+//! A service either has a *primary*, which gets all clients, or is *balanced* over its servers. A *verdict* is the
+//! controllers' decision on a server's health. A controller is *heard* if it has reported its check results recently. A
+//! *mute* server accepts connections but sends nothing. A *sticky* forwarder sends all its clients to one server.
+//!
 //! # Why did this client go to that server?
 //!
 //! Ask these questions in order. Modules are those of this folder, and paths are below `src`.
@@ -71,7 +75,9 @@
 //!
 //! # This file
 //!
-//! [`Services`] has the servers as the membership and the list state them. A service never becomes empty (P13).
+//! [`Services`] has the servers as the membership and the list state them: filed under the members, which are the
+//! controllers. A service never becomes empty (P13), but an operator can *retire* it, which ends it. The *data plane*
+//! is what routes the clients: a router's forwarders, or a proxy that the router configures.
 //!
 //! ```text
 //! configuration ── Services::configured ──> membership ── Services::published ──> list ── Catalog::of ──> data plane

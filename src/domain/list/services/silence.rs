@@ -1,5 +1,10 @@
 //! Decides when a forwarded connection is lost. For an idle connection, TCP keepalive decides that. The kernel sends no
 //! keepalives while bytes are in flight, and [`Stall`] decides then.
+//!
+//! A connection is *stalled* while the server does not acknowledge its bytes. The forwarder then *traces* the fault: it
+//! probes that server and the other servers with new connections. The result is a `Path`, which tells a lost host from
+//! a break of the router's own link. `Retransmissions` and `Alternative` belong to a faster rule, by which a router
+//! leaves a dead host after about a second (`router/outputs/forward/dead_host.rs`).
 
 use std::time::Duration;
 
@@ -20,6 +25,7 @@ pub const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The kernel's attempts to send the oldest unacknowledged bytes of a connection again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retransmissions {
+    /// How often the bytes have been sent again.
     pub count: u8,
     /// The pause before the next retransmission. Each retransmission has doubled it.
     pub timeout: Duration,
@@ -44,14 +50,17 @@ impl Retransmissions {
 /// A router leaves a host that ignores its bytes only if a passing server connects. This says which servers count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Alternative {
+    /// Any other server that passes its check counts.
     Any,
-    /// Without a failing verdict, the fault may be the router's own link, of which a server on its host shows nothing.
+    /// Only servers on other hosts than the router's count. Without a failing verdict, the fault may be the router's
+    /// own link, and a connection within its host does not test that link.
     OnAnotherHost,
 }
 
 impl Alternative {
-    /// Returns `None` if the router keeps its connections. `silence` is the time since the server sent any bytes to the
-    /// router. `is_patient` says that the operator wants connections to outlast long breaks.
+    /// Returns which servers count, or `None` if the router keeps its connections. `fails_check` is the verdict on the
+    /// silent server, and `silence` is the time since it sent any bytes to the router. `is_patient` says that the
+    /// operator has raised `lost_after_s`, so that connections outlast long breaks.
     #[must_use]
     pub fn needed(fails_check: bool, is_patient: bool, silence: Duration) -> Option<Self> {
         if silence < ACKNOWLEDGEMENT_TIMEOUT {
@@ -103,12 +112,14 @@ pub enum Path {
 /// What is known about a connection whose bytes are not acknowledged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Stall {
+    /// No probe has shown a fault.
     #[default]
     Unexplained,
     /// The probes reach no address at all.
     Outage,
     /// The outage is over, but the kernel's pauses between retransmissions have grown.
     Recovering,
+    /// The connection cannot recover: its server's host is gone, or this host has lost the connection's address.
     Lost,
 }
 
@@ -119,8 +130,8 @@ impl Stall {
         silence >= TRACE_AFTER
     }
 
-    /// Returns the next state after the probes. `has_source` says that this host still has the connection's own
-    /// address.
+    /// Returns the next state, after the probes have found `path`. `silence` is the time since the connection's last
+    /// packet from the server. `has_source` says that this host still has the connection's local IP address.
     #[must_use]
     pub fn traced(self, path: Path, silence: Duration, has_source: bool) -> Self {
         match path {
@@ -134,7 +145,8 @@ impl Stall {
         }
     }
 
-    /// Whether to reset the connection.
+    /// Whether to reset the connection. `limit` is the forwarder's `lost_after_s`. A recovering connection gets half as
+    /// long again, so that the kernel's next retransmission can arrive.
     #[must_use]
     pub fn is_lost(self, silence: Duration, limit: Duration) -> bool {
         match self {

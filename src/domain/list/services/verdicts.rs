@@ -1,5 +1,8 @@
 //! The verdicts of the controllers' health checks, as a router gets them. [`merged`] decides which verdicts count if
 //! the router's sessions differ.
+//!
+//! A *view* is all verdicts of one controller. A router gets one view over each of its sessions. Each verdict carries
+//! the time of its last change.
 
 use std::collections::BTreeMap;
 
@@ -92,8 +95,8 @@ pub type View = BTreeMap<ServiceName, ServiceView>;
 
 /// Joins the views of several controllers. Returns `None` if there is no view.
 ///
-/// The verdict that changed last wins, because the view of a lost controller lingers until its session times out. A
-/// controller that has not heard of the latest primary has no say.
+/// The verdict that changed last wins, because the view of a lost controller lingers until its session times out. If a
+/// controller names a primary with an older term than another controller, its verdicts on that service are ignored.
 pub fn merged<'a>(views: impl Iterator<Item = &'a View>) -> Option<View> {
     let views: Vec<_> = views.collect();
     if views.is_empty() {

@@ -1,8 +1,10 @@
 //! Decides which routers hold up a drain. A router without a session keeps its list, so no wait can prove that it has
 //! followed. The command therefore stops waiting for a router that has been silent for too long.
+//!
+//! A router has *followed* a drain once it sends no new clients to the drained servers.
 
-/// The longest time that a running router needs to reach another controller. It adds up 30 s of silence, 10 s of
-/// spread, 5 s of backoff, and 7 s for the dial and the hello.
+/// The longest time that a running router needs to reach another controller. It covers 30 s until the router gives up a
+/// silent session, 10 s of random delay, 5 s of backoff, and 7 s to connect and open the new session.
 pub const AWAY_AFTER_MS: u64 = 55_000;
 
 /// The last report of a router, even if its session has ended since.
@@ -10,20 +12,24 @@ pub const AWAY_AFTER_MS: u64 = 55_000;
 pub struct LastReport {
     /// Whether the router sends no new clients to the drained servers.
     pub has_followed: bool,
+    /// The router's open connections to the drained servers.
     pub connections: u64,
     /// Whether the router may have further connections that it cannot count, as behind a template.
     pub is_partial: bool,
 }
 
+/// What one router means for the wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
+    /// The router has not followed yet, so the command waits for it.
     Awaited,
-    /// The router no longer holds up the wait, and neither do its connections.
+    /// The router has been silent for too long. It no longer holds up the wait, and neither do its connections.
     Away,
+    /// The router has followed. Its open connections still count.
     Followed,
 }
 
-/// `silent_ms` is the time for which the router has certainly been silent.
+/// Judges a router by its last report. `silent_ms` is the time for which the router has certainly been silent.
 #[must_use]
 pub const fn progress(last: LastReport, silent_ms: u64) -> Progress {
     let has_left = last.has_followed && last.connections == 0 && !last.is_partial;

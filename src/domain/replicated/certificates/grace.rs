@@ -1,5 +1,8 @@
 //! The grace period, during which a registered router may still renew a lapsed certificate. A certificate has lapsed if
 //! it has expired, or if its issuer was replaced.
+//!
+//! An *issuer* is the CA certificate that signs the routers' certificates. A router's *notes* are what the controllers
+//! have observed of it, such as its last certificate. The cluster stores them from feature level 7 on.
 
 use super::Lapsed;
 use crate::identity::principal::Role;
@@ -91,7 +94,8 @@ impl Policy {
         }
         let is_last = match record.notes.certificate {
             Some(known) => known.key_sha256 == shown.key_sha256,
-            // The router has been away since before the cluster took notes, unless another host has registered since.
+            // The cluster has no note of this router's key. So the certificate must be from a current issuer, and no
+            // host may have changed the registration after the certificate expired.
             None => !lapsed.is_of_former_issuer && record.history.updated_ms / 1_000 <= shown.not_after_s,
         };
         if !is_last || status.replaced {
@@ -100,17 +104,19 @@ impl Policy {
         Ok(())
     }
 
-    /// Returns the standing of a router's certificate, and until when the router can return. Returns `None` if the
-    /// certificate is unknown.
+    /// Returns the standing of a router's certificate, and until when the router can return, in seconds since 1970.
+    /// Returns `None` if the router has not shown a certificate yet.
     #[must_use]
     pub fn standing(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<(Standing, u64)> {
         let known = record.notes.certificate.filter(|known| known.not_after_s > 0)?;
+        // Only a router that is known to renew its certificate by itself can use the grace.
         let grace_s = if record.notes.upkeep.anchors().is_some() {
             self.grace_s
         } else {
             0
         };
         let until_s = known.not_after_s.saturating_add(grace_s);
+        // An `issuer_s` of 0 means that the issuer is no trust anchor itself, so it cannot be looked up.
         let is_trusted = known.issuer_s == 0 || self.issuers.contains(&known.issuer_s);
         let warned_s = WARNED_BEFORE_S.min(until_s.saturating_sub(known.made_s) / 6);
         let is_renewable = grace_s > 0 && self.former_issuers.contains(&known.issuer_s);

@@ -1,4 +1,8 @@
 //! What the cluster remembers of a router's certificate, and whether the router can still return with it.
+//!
+//! The *trust anchors* are the CA certificates that a host trusts. When they change, the controllers pass them on in a
+//! signed and numbered *statement*. A router's *upkeep* says whether it renews its certificate and takes such
+//! statements by itself. Its *notes* are these facts as the cluster stores them beside its registration.
 
 pub mod grace;
 #[cfg(test)]
@@ -57,7 +61,7 @@ pub struct RouterNotes {
     pub certificate: Option<RouterCertificate>,
     /// What the router last reported about its renewals.
     pub upkeep: Upkeep,
-    /// The router knows the members up to this id. It is 0 if that is unknown.
+    /// The highest id of a member that the router is known to have heard of. It is 0 if that is unknown.
     pub newest_controller: u64,
     /// Since when the router is gone, in milliseconds since 1970. It is 0 if the leader has not marked the router as
     /// gone.
@@ -141,7 +145,8 @@ impl RouterNotes {
         }
     }
 
-    /// Adds an observation. Several controllers report in any order, so an older observation changes nothing.
+    /// Adds an observation. Several controllers report in any order, so the newer certificate and the higher numbers
+    /// win, whichever came first. Between `Manual` and `Follows`, the later report wins.
     #[must_use]
     pub fn merged(self, news: Self) -> Self {
         let newer_certificate = news

@@ -1,4 +1,10 @@
 //! Collects the health check reports of all controllers, and makes this controller's decision on each service.
+//!
+//! Each controller runs the checks, and sends its results to the others as a `Report`. A report is *recent* for
+//! `REPORT_LASTS_MS`. A controller *has a vote* on a server if it has the service's check and can run it. The votes of
+//! learners count only if no voter with a recent report has that check.
+//!
+//! All times are milliseconds since the aggregator was created.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,11 +31,13 @@ pub struct Scope {
     pub with_primary: BTreeSet<ServiceName>,
     /// The services whose check is stored in the cluster, so that every voter gets it.
     pub with_stored_check: BTreeSet<ServiceName>,
+    /// The servers of each service that become the primary only when the regular servers cannot.
     pub backups: BTreeMap<ServiceName, BTreeSet<Address>>,
     /// This controller may have missed a drain or a change of the backups, because it does not follow a leader's log.
     pub may_be_outdated: bool,
 }
 
+/// One controller's copy of all reports, and the decisions that it has made from them.
 #[derive(Debug, Clone, Default)]
 pub struct CheckAggregator {
     /// The last report of each controller, this one included, and when it arrived.
@@ -52,6 +60,7 @@ impl CheckAggregator {
         aggregator
     }
 
+    /// Replaces a controller's last report. The decisions change only with the next `decide`.
     pub fn receive(&mut self, from: ControllerId, report: Report, now_ms: u64) {
         self.reports.insert(from, (report, now_ms));
     }
@@ -61,6 +70,7 @@ impl CheckAggregator {
         &self.decisions
     }
 
+    /// The primary that this controller names for each service, even if that primary fails its check.
     #[must_use]
     pub fn primaries(&self) -> BTreeMap<ServiceName, Primary> {
         let all = self.decisions.iter();
@@ -69,7 +79,8 @@ impl CheckAggregator {
     }
 
     /// Returns the verdicts that routers get. While the controller still waits for its peers, the view only says which
-    /// services have a primary, because a new router must not spread writes over all servers meanwhile.
+    /// services have a primary, because a new router must not spread writes over all servers meanwhile. The result is
+    /// `None` if the controller still waits, and knows no such service.
     #[must_use]
     pub fn view(&self) -> Option<View> {
         if self.has_decided {
@@ -85,6 +96,7 @@ impl CheckAggregator {
             .filter(|(_, service)| service.policy.primary)
             .map(|(name, _)| name)
             .chain(self.decisions.keys());
+        // This view names no server and has no verdicts.
         let flag = ServiceView {
             primary: true,
             ..ServiceView::default()
@@ -115,18 +127,22 @@ impl CheckAggregator {
             .recent_reports(&members, now_ms)
             .flat_map(|report| report.services.keys());
         let checked: BTreeSet<_> = checked.chain(&scope.with_primary).cloned().collect();
+        // A service that no recent report mentions keeps its decision, until most voters report that they lack its
+        // check.
         before.retain(|name, _| checked.contains(name) || !self.most_voters_lack_check(name, scope));
         for name in &checked | &before.keys().cloned().collect() {
             let mut decision = before.remove(&name).unwrap_or_default();
             self.update_decision(&mut decision, &name, scope, now_ms);
             self.decisions.insert(name, decision);
         }
+        // Publishing needs all decisions, because the clients of one service may fall back to the primary of another.
         let primaries: BTreeSet<_> = self.decisions.values().filter_map(Decision::working_primary).collect();
         for decision in self.decisions.values_mut() {
             decision.publish(&primaries, now_ms.cast_signed());
         }
     }
 
+    /// Brings the decision on one service up to date with the reports.
     fn update_decision(&self, decision: &mut Decision, name: &ServiceName, scope: &Scope, now_ms: u64) {
         decision.policy = self.common_policy(name, scope, now_ms).unwrap_or(decision.policy);
         decision.policy.primary |= scope.with_primary.contains(name);
@@ -139,6 +155,8 @@ impl CheckAggregator {
         let named = self
             .recent_reports(&members, now_ms)
             .filter_map(|report| report.primaries.get(name));
+        // Of the primaries that the controllers name, the one with the highest term is the latest. This controller
+        // considers following it before it applies its own rules.
         let latest = named.filter(|primary| addresses.contains(&primary.address)).max();
         decision.succession.adopt(latest, &votes, now_ms);
         decision.apply_votes(&votes, now_ms);
@@ -165,7 +183,7 @@ impl CheckAggregator {
         2 * lacking.count() > scope.voters.len()
     }
 
-    /// Returns the settings of a service's check that most controllers have.
+    /// Returns the most common settings of a service's check, or `None` if no report that counts has the check.
     fn common_policy(&self, name: &ServiceName, scope: &Scope, now_ms: u64) -> Option<Policy> {
         let mut reports: Vec<_> = self.last_reports(scope).collect();
         if self.needs_learners(name, scope, now_ms) {
@@ -196,6 +214,7 @@ impl CheckAggregator {
         count
     }
 
+    /// Collects the recent results for one server. They are those of the voters, or else those of the learners.
     fn votes<'a>(
         &'a self,
         name: &ServiceName,
@@ -216,6 +235,7 @@ impl CheckAggregator {
             electorate: if voters == 0 { heard.len() } else { voters },
             heard: heard.len(),
             backers: heard.iter().filter(|report| report.backs(name, address)).count(),
+            // Learners are a majority only if no voter, not even a silent one, may have a vote.
             has_majority: if by_learners {
                 voters == 0
             } else {
@@ -246,6 +266,7 @@ impl Report {
                 .is_some_and(|result| result.outcome == CheckOutcome::Passed)
     }
 
+    /// Whether the reporting controller has the check and can run it. It may have no result yet.
     fn has_vote(&self, name: &ServiceName, address: &Address) -> bool {
         self.services.contains_key(name)
             && self

@@ -1,4 +1,10 @@
 //! Turns the votes on one service into verdicts, both those that operators see and those that routers follow.
+//!
+//! The *votes* are the controllers' check results for one server. A *bad status* is a failure in which the server does
+//! respond, as a replica does to the check for a primary. A *balanced* service has no primary. If all its undrained
+//! servers fail, its clients *fall back* to a server that is the working primary of another service.
+//!
+//! `CheckAggregator::decide` calls `apply_votes` for every service, and then `publish` for every service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +22,9 @@ const LONG_AGO_MS: i64 = i64::MIN / 2;
 #[derive(Debug, Clone, Default)]
 pub struct Decision {
     pub policy: Policy,
+    /// The servers that have a result.
     pub addresses: BTreeMap<Address, ServerResult>,
+    /// Whether, for each server, a majority of the controllers with a vote has reported recently.
     has_majority: bool,
     /// Whether the service is balanced, and all its undrained servers fail.
     needs_fallback: bool,
@@ -30,13 +38,15 @@ pub struct Decision {
 pub struct ServerResult {
     /// What most controllers with a recent report find now. Operators see this, and it decides on the fallback.
     pub checked: MajorityResult,
+    /// When `checked` last changed.
     pub since_ms: u64,
+    /// Why the server fails; empty if it passes.
     pub reason: String,
     /// How often the server has gone from passing to failing.
     pub failures: u64,
     /// The server's failure, if so few controllers find it unreachable that they may be the ones that are cut off.
     unconfirmed: Option<RoutingVerdict>,
-    /// The last status that was sure enough for routers.
+    /// The last verdict that was sure enough for routers; `None` before the first one.
     status: Option<RoutingVerdict>,
 }
 
@@ -76,13 +86,15 @@ impl Decision {
             });
     }
 
+    /// The named primary, if it passes its check.
     pub(super) fn working_primary(&self) -> Option<Address> {
         let address = &self.primary()?.address;
         (self.addresses.get(address)?.checked == MajorityResult::Passes).then(|| address.clone())
     }
 
-    /// Updates the verdicts that routers get. `primaries` are the working primaries of all services. While no replica
-    /// works, such a primary is sent as passing, so that readers fall back to it.
+    /// Updates the verdicts that routers get. `primaries` are the working primaries of all services. If this service
+    /// needs a fallback, and has such a primary with a bad status, that server is sent as passing. So the readers of a
+    /// database reach its primary while no replica works.
     pub(super) fn publish(&mut self, primaries: &BTreeSet<Address>, now_ms: i64) {
         let mut view = self.next_view(now_ms);
         for (address, result) in &self.addresses {
@@ -143,7 +155,9 @@ impl Decision {
             .is_some_and(|before| Some(&before.address) != named);
         let mut verdicts = BTreeMap::new();
         for (address, result) in &self.addresses {
-            // A failure that is already known keeps its time, or a lingering session would undo it.
+            // An unconfirmed failure is sent with `LONG_AGO_MS`, so that other controllers overrule it. But a failure
+            // that routers already have keeps its time. Otherwise the old "passing" of a lost controller would win
+            // again, until the router's session with that controller times out.
             let is_news = matches!(result.status, None | Some(RoutingVerdict::Passing));
             if let Some(failure) = result.unconfirmed
                 && is_news
@@ -163,8 +177,10 @@ impl Decision {
                 {
                     now_ms
                 }
+                // With a new primary, all verdicts on the service count as changed now.
                 _ if has_moved => now_ms,
                 Some((before, changed_ms)) if *before == status => *changed_ms,
+                // A controller that starts without a majority may be cut off, so its first verdict yields to others.
                 None if !self.has_majority => LONG_AGO_MS,
                 _ => now_ms,
             };

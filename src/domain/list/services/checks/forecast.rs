@@ -1,4 +1,7 @@
 //! Predicts where `succession` will move a primary, so that a command can say so before it changes anything.
+//!
+//! `succession` has the rules by which the controllers name the primary. They prefer the server with the least `Rank`:
+//! a regular server, then a backup, then a drained server.
 
 use super::Rank;
 
@@ -6,6 +9,7 @@ use super::Rank;
 #[derive(Debug, Clone, Copy)]
 pub struct Contender {
     pub rank: Rank,
+    /// Whether the server passes its health check.
     pub passes: bool,
     /// Whether the server is the primary before the change.
     pub is_primary: bool,
@@ -16,7 +20,7 @@ pub struct Contender {
 pub enum PrimaryMove {
     /// This server takes over within seconds.
     To(usize),
-    /// This server relieves a backup once it has passed for 30 s, which it may have done already.
+    /// This regular server takes over from a backup once it has passed for 30 s, which it may have done already.
     BackTo(usize),
     /// The next server that passes takes over.
     ToNextPassing,

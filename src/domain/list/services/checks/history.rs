@@ -1,4 +1,8 @@
 //! Turns one controller's attempts at one address into its result. Two attempts in a row must agree.
+//!
+//! An *attempt* is one run of a health check. The caller reports it twice, in this order: with `attempted` when it ends
+//! or times out, and with `responded` or `unanswered` when its response has come or is given up. That can be long after
+//! the timeout.
 
 use super::{CheckOutcome, CheckResult};
 
@@ -9,13 +13,13 @@ pub const TIMEOUTS_UNTIL_DEAD: u32 = 3;
 /// What one controller remembers of its attempts at one address.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// Whether the last attempt passed.
+    /// Whether the last attempt passed; `None` before the first attempt.
     last: Option<bool>,
     /// Whether the last two attempts that agreed passed.
     confirmed: Option<bool>,
     /// How the attempts fail. It is kept until passing is confirmed.
     failure: Option<CheckResult>,
-    /// Whether the liveness check fails too.
+    /// Whether the liveness check fails too. That is a second URL, which is requested while the check fails.
     is_not_live: bool,
     /// When the last response arrived.
     responded_ms: u64,
@@ -50,11 +54,12 @@ impl History {
             // The attempt has failed only because this response is late.
             self.failure = None;
         } else {
+            // One pass does not end a failure, but the server no longer counts as dead.
             self.failure.take_if(|failure| failure.outcome == CheckOutcome::Dead);
         }
     }
 
-    /// Records that an attempt has ended without any response.
+    /// Records that an attempt, which started at `began_ms`, has ended without any response.
     pub fn unanswered(&mut self, reason: String, began_ms: u64, now_ms: u64, timeout_ms: u32) {
         // A later attempt has got a response meanwhile.
         if began_ms < self.responded_ms {

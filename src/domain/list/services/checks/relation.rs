@@ -1,5 +1,9 @@
 //! Learns whether a server is a standby of the primary, or its equal. Both go from a bad status to passing, but that
 //! means a promotion for a standby, and only the end of a fault for an equal.
+//!
+//! A *bad status* is a failed check to which the server did respond. A *standby* has a bad status while the primary
+//! passes, as a database's replica does. An *equal* passes beside the primary, as a node of Galera does. `succession`
+//! follows a promotion at once, but waits before it moves clients to an equal.
 
 use super::votes::Votes;
 use super::{CheckOutcome, Policy};
@@ -23,6 +27,7 @@ pub(super) enum Relation {
 pub(super) struct RelationEvidence {
     /// The last relation that has shown for long enough.
     pub(super) established: Relation,
+    /// The relation that the latest votes show, however briefly.
     current: Relation,
     current_since_ms: u64,
 }
@@ -42,6 +47,8 @@ impl Relation {
 }
 
 impl RelationEvidence {
+    /// Takes in the current check results of a server and of the primary. An established relation outlasts times in
+    /// which the results show none, such as an outage of the primary.
     pub(super) fn observe(&mut self, server: &Votes<'_>, primary: &Votes<'_>, policy: Policy, now_ms: u64) {
         let relation = Relation::between(server, primary);
         if relation != self.current {

@@ -1,6 +1,10 @@
 //! The definitions of services that the cluster stores. They take precedence over the services in the controllers'
 //! files. Their addresses are copied into the members' records, so the list keeps its shape, and every released router
 //! follows them.
+//!
+//! A member's *record* is its part of the Raft membership, from which the list is derived. It has the addresses that
+//! routers get under that member. A stored address goes into the record of its *owner*, the member on the same host, or
+//! into all records if it has no owner. An address is *in service* unless it is drained.
 
 pub mod moving;
 #[cfg(test)]
@@ -28,6 +32,7 @@ pub struct Definition {
     pub addresses: Vec<Address>,
     /// Without a stored check, the check in each controller's file applies.
     pub check: Option<StoredCheck>,
+    /// Whether routers send all connections to one server.
     pub primary: bool,
     /// Those of the addresses that become the primary only if no regular server in service passes.
     pub backups: BTreeSet<Address>,
@@ -37,14 +42,19 @@ pub struct Definition {
 /// could otherwise run code on all controllers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredCheck {
+    /// What to request, with placeholders such as `{address}`. A `tcp` URL only tests the port.
     pub url: String,
+    /// A second URL, which is requested while `url` fails. It tells a broken server from one that shuts down.
     pub liveness_url: Option<String>,
+    /// The name to expect in the server's certificate; `None` for the host of the URL.
     pub server_name: Option<String>,
-    /// Certificates in DER.
+    /// The CA certificates that verify the server, in DER.
     pub ca: Vec<Vec<u8>>,
+    /// Whether any server certificate is accepted.
     pub insecure: bool,
     pub interval_s: u64,
     pub timeout_s: u64,
+    /// Whether a failure resets the open connections at once, instead of letting them finish.
     pub resets: bool,
 }
 
@@ -73,7 +83,7 @@ impl Definitions {
             .any(|service| service.addresses.contains(address))
     }
 
-    /// Sets or removes a definition. A drain lasts as long as any service has its address.
+    /// Sets a definition, or removes it with `None`. A drain lasts as long as any service has its address.
     #[must_use]
     pub fn with(&self, name: &ServiceName, definition: Option<Definition>) -> Self {
         let mut next = self.clone();
@@ -135,6 +145,7 @@ impl Definitions {
         configured: &Configured,
         leaving: Option<ControllerId>,
     ) -> Result<(Services, BTreeSet<ServiceName>), Excess> {
+        // First the files are applied, but only for the services that have no stored definition.
         let defined: BTreeSet<_> = self.services.keys().cloned().collect();
         let mut current = membership.services().clone();
         for member in membership.members() {
@@ -144,12 +155,14 @@ impl Definitions {
             .iter()
             .map(|(id, addresses)| (*id, addresses.without(&defined)));
         let (mut next, held_back) = current.configured(&visible.collect());
+        // Then each record gets its share of the stored addresses.
         for member in membership.members() {
             let mut record: BTreeMap<_, _> = next
                 .of(member.id)
                 .iter()
                 .map(|(name, addresses)| (name.clone(), addresses.to_vec()))
                 .collect();
+            // This is the record as it would be with all stored addresses. It only serves to check the limits.
             let mut largest = record.clone();
             for (name, definition) in &self.services {
                 let mut addresses = self.listed(definition);

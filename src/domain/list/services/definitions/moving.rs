@@ -1,5 +1,8 @@
 //! Plans how stored services move to a new host. While a service moves, it has both its old and its new server. The
 //! number of addresses is limited, so the services may have to move in several batches.
+//!
+//! `cluster replace` uses this. The *successor* of a server on the old host is the server that replaces it on the new
+//! host. The limits apply to each member's *record*, which is the services that the membership files under it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,6 +113,7 @@ impl Moves {
         }
         groups.sort_by_key(|group| {
             let mut services = group.iter().map(|name| &definitions.services[name]);
+            // A service has begun to move if it already has all its new addresses. `false` sorts first.
             let is_untouched = services
                 .clone()
                 .all(|service| self.during(service) != service.addresses);
@@ -118,7 +122,8 @@ impl Moves {
         groups
     }
 
-    /// Checks that every member's record has room while the services in `moving` have both their addresses.
+    /// Checks that every member's record has room while the services in `moving` have both their addresses. The
+    /// services in `moved` have only their new addresses by then, and all others only their old ones.
     fn check_room(
         &self,
         moving: &Batch,

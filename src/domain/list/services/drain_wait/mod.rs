@@ -2,6 +2,9 @@
 //!
 //! The command waits until another server is the primary, then until the routers have followed, and then for the open
 //! connections. It looks at the cluster, and this module decides. All times count from the start of the wait.
+//!
+//! A router has *followed* a drain once it sends no new clients to the drained servers. A *look* is one query of the
+//! cluster, which gives an `Observation`. The *guard* is the check whether a change could take a service down.
 
 #[cfg(test)]
 mod tests;
@@ -36,6 +39,7 @@ pub enum Purpose {
 /// What the command has found out about the drained servers. A leader has confirmed it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Observation {
+    /// Whether the drain has been lifted during the wait.
     pub is_undrained: bool,
     /// Whether a service of the drained servers has gone down since the drain.
     pub has_new_outage: bool,
@@ -43,6 +47,7 @@ pub struct Observation {
     pub has_primary: bool,
     /// Whether some routers may still send new clients to the drained servers. `waiting` decides that for each router.
     pub awaits_routers: bool,
+    /// Whether routers report open connections to the drained servers.
     pub has_connections: bool,
     /// Some routers cannot count their connections.
     pub has_uncounted: bool,
@@ -55,9 +60,13 @@ pub struct Observation {
 /// What the command waits for, or why it fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
+    /// The drain has been lifted.
     Undrained,
+    /// A drained server is still the primary.
     Primary,
+    /// Some routers have not followed the drain.
     Routers,
+    /// Connections to the drained servers are open, or cannot be counted.
     Connections,
 }
 
@@ -73,11 +82,13 @@ pub enum Step {
 #[derive(Debug, Clone)]
 pub struct DrainWait {
     purpose: Purpose,
+    /// Whether the operator has passed `--accept-risk`. The command then does not wait for another primary.
     accepts_risk: bool,
     /// The operator's limit, which replaces the default ones.
     timeout: Option<Duration>,
-    /// When all routers had followed the drain.
+    /// When the wait for the routers ended, and the wait for the connections began.
     followed_at: Option<Duration>,
+    /// When the command first found that a drained server is the primary.
     primary_since: Option<Duration>,
     /// Since when every look has found the replaced controller down, and none of its servers passing.
     lifeless_since: Option<Duration>,
@@ -102,7 +113,8 @@ impl DrainWait {
         seen.has_new_outage && !seen.is_undrained && !self.accepts_risk
     }
 
-    /// Whether the time for the routers, or for a leader that does not respond, is over.
+    /// Whether the time limit is over: that for the routers, or that for the connections once the routers have
+    /// followed. The command also asks this after a failed look.
     #[must_use]
     pub fn is_overdue(&self, now: Duration) -> bool {
         let default = if self.followed_at.is_some() {
@@ -118,6 +130,7 @@ impl DrainWait {
         self.lifeless_since = None;
     }
 
+    /// Records what a look has found, and returns what the command does next.
     pub fn next_step(&mut self, seen: &Observation, now: Duration) -> Step {
         if seen.is_controller_down && !seen.any_passes {
             self.lifeless_since.get_or_insert(now);
@@ -142,7 +155,8 @@ impl DrainWait {
         !self.accepts_risk || matches!(self.purpose, Purpose::Server | Purpose::IdleServer)
     }
 
-    /// The controllers name an equal writer or a backup within moments. Only a replacement waits for a switchover.
+    /// The controllers move the clients to another passing server, such as a backup, within moments. If that does not
+    /// happen, the database must switch over, and only a replacement waits for that.
     fn await_other_primary(&mut self, now: Duration) -> Step {
         let since = *self.primary_since.get_or_insert(now);
         let awaits_switchover = matches!(self.purpose, Purpose::Replacement { .. });

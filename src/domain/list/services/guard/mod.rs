@@ -4,6 +4,10 @@
 //! Just before the change, the controllers try each server once, which is its "trial". The guard errs on the safe side.
 //! A server has worked so far if its verdict or its trial says so. It will work afterwards only if its trial says so,
 //! and no other evidence casts doubt on it.
+//!
+//! A *verdict* is the result of the running health checks, which may lag behind the trial. The other evidence comes
+//! from routers. For a router, a server is *down* if connecting fails, and *mute* if it connects but sends nothing. A
+//! server is *in service* if neither it nor its host is drained. A change *takes* a server if it drains or drops it.
 
 #[cfg(test)]
 mod example_tests;
@@ -18,16 +22,20 @@ use super::judgement::{Drain, MajorityResult, Problem, ServerFacts, judge};
 /// Most servers that a refusal names as examples.
 pub const EXAMPLES_MAX: usize = 3;
 
+/// A server with the evidence on it.
 #[derive(Debug, Clone)]
 pub struct Server {
     pub address: Address,
+    /// What the running checks and the routers say, and the server's role.
     pub facts: ServerFacts,
     /// What most controllers have just found. Without a check, a server that accepts connections passes.
     pub trial: MajorityResult,
+    /// Whether the server accepted a connection in its trial. If a firewall seems to keep the controllers from all
+    /// servers, a router's connection counts instead.
     pub connects: bool,
 }
 
-/// The servers that some router cannot use.
+/// The servers that one router cannot use.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct UnusableServers {
     pub down: BTreeSet<Address>,
@@ -38,10 +46,13 @@ pub struct UnusableServers {
 #[derive(Debug, Clone, Default)]
 pub struct Situation {
     pub servers: Vec<Server>,
+    /// Whether the service sends all clients to one server. That server need not be known.
     pub has_primary: bool,
+    /// What single routers cannot use. Routers with the same trouble share one entry.
     pub unusable_by_router: BTreeSet<UnusableServers>,
 }
 
+/// Why a change is refused. Each message is a statement about the service.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Risk {
     #[error("it would have no primary any more, so writes could reach replicas")]
@@ -95,6 +106,7 @@ impl Server {
     fn at_worst(&self) -> ServerFacts {
         let is_down = self.facts.is_down_for_all() || (self.facts.down > 0 && self.facts.up == 0);
         let mut facts = self.facts_from_trial(is_down);
+        // A mute server neither takes clients nor counts as a fallback.
         if self.facts.is_mute() {
             facts.mute = 1;
             facts.down = 0;
@@ -118,18 +130,23 @@ impl Server {
         }
     }
 
+    /// Whether the server takes clients, by the least favourable reading.
     fn works(&self) -> bool {
         self.at_worst().takes_clients()
     }
 
+    /// Whether the trial or the verdict says that the server passes, unless even the best reading finds it down.
     fn has_worked(&self) -> bool {
         (self.trial == MajorityResult::Passes || self.facts.passes()) && !self.at_best().is_down_for_all()
     }
 
+    /// Whether the server connects, and is neither down nor mute by the least favourable reading. It may fail its
+    /// check.
     fn is_reached(&self) -> bool {
         self.connects && !self.at_worst().is_down_for_all() && !self.facts.is_mute()
     }
 
+    /// Whether some clients may get a connection, by the most favourable reading.
     fn may_be_reached(&self) -> bool {
         self.connects && !self.at_best().is_down_for_all()
     }
@@ -152,7 +169,8 @@ impl Situation {
         self.servers.iter().any(Server::has_worked)
     }
 
-    /// Whether the server fails its trial as it should, because it is a replica or the primary of another service.
+    /// Whether the server fails its trial as it should, because it is a replica or the primary of another service. In a
+    /// service with backups every server should pass, so none counts as a replica.
     #[must_use]
     pub fn is_standby(&self, server: &Server) -> bool {
         let has_backup = self.servers.iter().any(|server| server.facts.is_backup);
@@ -245,10 +263,12 @@ impl Situation {
         facts
     }
 
+    /// Whether the listed servers serve the clients, by the most favourable reading.
     fn may_be_served(&self) -> bool {
         self.serves(&Vec::from_iter(self.listed().map(Server::at_best)))
     }
 
+    /// Whether these servers alone would serve the clients, by the least favourable reading.
     fn is_served_by<'a>(&self, servers: impl Iterator<Item = &'a Server>) -> bool {
         self.serves(&Vec::from_iter(servers.map(|server| self.facts_as_remaining(server))))
     }
@@ -256,6 +276,7 @@ impl Situation {
     /// Whether clients are served, once the verdicts have caught up with the trial.
     fn serves(&self, servers: &[ServerFacts]) -> bool {
         if !self.has_primary {
+            // Clients that fall back to the primary of another service count as served.
             return servers.iter().any(ServerFacts::takes_clients)
                 || matches!(judge(servers, false).problems[..], [Problem::OnlyPrimary(_), ..]);
         }
@@ -270,8 +291,8 @@ impl Situation {
     }
 }
 
-/// Returns the gravest risk of a change. `has_new_check` says that the servers of `after` were tried with another
-/// check.
+/// Returns the gravest risk of a change, or `None` if the change is safe. `has_new_check` says that the servers of
+/// `after` were tried with another check.
 #[must_use]
 pub fn risk(before: &Situation, after: &Situation, has_new_check: bool) -> Option<Risk> {
     if before.has_primary && !after.has_primary && before.servers.iter().any(|server| server.connects) {
@@ -305,7 +326,7 @@ fn risk_of_ending_backup(before: &Situation, after: &Situation) -> Option<Risk> 
     adds_primary.then(|| Risk::BackupEnds(former_backup.address.clone()))
 }
 
-/// The rules for the whole fleet hold for each single router too.
+/// The risk that the change takes a server which one router needs, because that router cannot use the others.
 fn risk_for_router(router: &UnusableServers, before: &Situation, after: &Situation) -> Option<Risk> {
     let before = before.seen_from(router);
     let after = after.seen_from(router);
@@ -318,13 +339,14 @@ fn risk_for_router(router: &UnusableServers, before: &Situation, after: &Situati
 /// The risk of a change that drains or drops this server.
 fn risk_of_taking(taken: &Server, before: &Situation, after: &Situation) -> Option<Risk> {
     let left = after.server(&taken.address);
+    // The change does not take this server: it stays, and is drained no further than before.
     if left.is_some_and(|left| left.facts.drain <= taken.facts.drain) {
         return None;
     }
     let address = taken.address.clone();
     let is_served = after.is_served_by(after.in_service());
     let is_fallback = taken.facts.is_primary_elsewhere && taken.may_be_reached() && before.may_be_served();
-    // Checks fail open, so a server that merely connects may still have clients.
+    // Routers still try a failing server when no other works, so a server that merely connects may have clients.
     let is_last_reached =
         taken.may_be_reached() && !after.in_service().any(Server::is_reached) && !after.listed().any(Server::works);
     let has_served = taken.has_worked() || is_fallback;

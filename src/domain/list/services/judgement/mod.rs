@@ -1,7 +1,12 @@
 //! Judges whether a new client of a service would be served, and if not, why. Every command, alert and metric shows
 //! this result (promise P16). Start reading at [`judge`].
 //!
-//! Only the servers that routers may use count. `tests` compares the result with `steering` in every state.
+//! The evidence has two sources: the controllers' health checks, and each router's report on its own connections. For a
+//! router, a server is *down* if connecting fails, and *mute* if it connects but sends nothing. A server is *in
+//! service* if neither it nor its host is drained.
+//!
+//! Only the servers that routers may use count. `steering` has the routers' own rules, and `tests` compares the result
+//! with those in every state.
 
 #[cfg(test)]
 pub(super) mod example_tests;
@@ -32,7 +37,7 @@ pub enum Drain {
 }
 
 /// What most controllers have last found at the port that clients use. A firewall may always keep a controller out, so
-/// only those count that have reached the port before.
+/// only the controllers count that have reached the port before.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Port {
     Open,
@@ -44,14 +49,17 @@ pub enum Port {
 /// What is known about a server. The numbers count routers.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ServerFacts {
-    /// `None` without a check, or before its first verdict.
+    /// The result of the health check; `None` without a check, or before its first verdict.
     pub checked: Option<MajorityResult>,
+    /// `None` if the server is in service.
     pub drain: Option<Drain>,
     /// Whether the controllers have named it as the primary, even if it fails.
     pub is_primary: bool,
-    /// Whether it is the working primary of another service. A check for replicas rightly fails such a server.
+    /// Whether this service has no primary, and the server passes in another service that has one: as its named
+    /// primary, or as a server that is no backup. A check for replicas rightly fails such a server.
     pub is_primary_elsewhere: bool,
-    /// Whether, as such a primary, it gets the clients from all controllers while no undrained server passes.
+    /// Whether the controllers have also named it as that other service's primary. While no undrained server of this
+    /// service passes, the verdicts then send this service's clients to it.
     pub is_fallback: bool,
     pub is_backup: bool,
     pub port: Port,
@@ -96,13 +104,16 @@ pub enum ServiceState {
 /// Something to report. The numbers are indexes of servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Problem {
+    /// A new client would not be served.
     Down {
+        /// The server that the report names. A faulty and undrained server is preferred.
         blamed: usize,
         /// A server that would take clients after its `undrain`.
         spare: Option<usize>,
     },
+    /// Several servers that are no backups pass the check of a service with a primary.
     SeveralPrimaries,
-    /// The clients of a port for replicas reach nothing but this primary.
+    /// The clients of a service for replicas reach nothing but this server, which is the primary of another service.
     OnlyPrimary(usize),
     /// Some routers can use no healthy server.
     RoutersCutOff,
@@ -117,6 +128,7 @@ pub enum Problem {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ServiceHealth {
     pub state: ServiceState,
+    /// The state of each server, in the order in which `judge` got them.
     pub servers: Vec<ServerState>,
     /// The number of servers in service that are known to take clients.
     pub serving: usize,
@@ -156,6 +168,7 @@ impl ServerFacts {
     /// failure may be its own fault. What the controllers find at the port decides between them.
     #[must_use]
     pub const fn is_down_for_all(&self) -> bool {
+        // These are the routers that may still reach the server.
         let vouching = match self.port {
             Port::Closed => 0,
             Port::Unknown => self.up + self.mute,
@@ -175,6 +188,7 @@ impl ServerFacts {
         !self.is_lost() && !self.is_mute() && (self.passes() || self.up > 0)
     }
 
+    /// Whether the server would take over from a backup that is the primary.
     fn relieves_backup(&self) -> bool {
         self.passes() && !self.is_backup && self.drain.is_none()
     }
@@ -217,6 +231,7 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     let has_backup = all.iter().any(|server| server.is_backup);
     let checks_roles = primary.is_some() && !has_backup;
     let servers: Vec<_> = all.iter().map(|server| server.state(checks_roles)).collect();
+    // These are the indexes of the servers to which routers may send a new client.
     let usable: Vec<_> = match primary {
         Some(primary) => vec![primary],
         None => (0..all.len())
@@ -235,6 +250,7 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     if has_primary && possible_primaries.count() > 1 {
         problems.push(Problem::SeveralPrimaries);
     }
+    // An outage already covers the faults of the usable servers, so those are not reported again.
     for (index, server) in all.iter().enumerate() {
         if servers[index].is_faulty() && server.drain.is_none() && !(is_down && usable.contains(&index)) {
             problems.push(Problem::Faulty(index));
@@ -296,12 +312,12 @@ fn fallback(all: &[ServerFacts]) -> Option<usize> {
     })
 }
 
-/// The problem of a service whose usable servers are all lost.
+/// The problem of a service in which a client would fail at each `usable` server; `None` if some server may work.
 fn outage(all: &[ServerFacts], states: &[ServerState], usable: &[usize], has_primary: bool) -> Option<Problem> {
     if !usable.iter().all(|index| all[*index].is_lost()) {
         return None;
     }
-    // Checks fail open: clients then get any server that connects, and a drained host last.
+    // Routers still try failing servers, so clients get any server that connects, and a drained host last.
     let mut reached: Vec<_> = usable
         .iter()
         .copied()

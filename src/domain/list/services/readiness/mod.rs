@@ -2,6 +2,10 @@
 //!
 //! A server is ready if, in each of its services, a fresh trial and its state both say that it works or is a standby.
 //! The leader asks this question, because only the controllers know the checks in their files.
+//!
+//! A *trial* is one run of the health check, made for this question. A server's *state* is what operators are shown,
+//! from the running checks and the routers' reports. A *bad status* is a failed check to which the server did respond.
+//! A *standby* has a bad status because of its role, as a replica has in the service for the primary.
 
 #[cfg(test)]
 mod tests;
@@ -27,6 +31,7 @@ pub enum CheckKind {
     Unchecked,
     /// An open port does not show that a server has finished its start.
     Port,
+    /// The check asks the application itself, with a URL or a command.
     Application,
 }
 
@@ -36,6 +41,7 @@ pub struct ServiceReport {
     pub check: CheckKind,
     /// The server in question.
     pub server: ServerReport,
+    /// The other servers of the service.
     pub others: Vec<ServerReport>,
 }
 
@@ -62,6 +68,7 @@ pub fn readiness(services: &[ServiceReport], policy: ReadinessPolicy) -> Readine
     // A healthy replica fails either the check for synchronous replicas or that for asynchronous ones.
     let has_started = services.iter().any(ServiceReport::proves_start);
     for (index, service) in services.iter().enumerate() {
+        // So a bad status may be excused once another service's check shows that the server has started.
         let is_excused = has_started && service.has_excusable_status(policy);
         // A service that works nowhere would not work on a new host either.
         let counts = policy == ReadinessPolicy::Undrain || service.works_anywhere();
@@ -90,6 +97,7 @@ impl ServiceReport {
         self.check != CheckKind::Unchecked
     }
 
+    /// Whether this service shows that the server's application has finished its start.
     fn proves_start(&self) -> bool {
         self.check == CheckKind::Application && self.server.passes() && self.shortfall().is_none()
     }

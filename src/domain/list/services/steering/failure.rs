@@ -1,5 +1,9 @@
 //! Decides when a failed health check ends the open connections of an address. A failing server is not necessarily
 //! dead, and a server that still responds may finish its work.
+//!
+//! A router keeps one `Failure` for each address of a forwarder. The *grace* is the forwarder's `grace_s`, the time
+//! that open connections get to finish. The *liveness check* is a second URL, which tells a broken server from one that
+//! shuts down.
 
 use std::time::Duration;
 
@@ -13,12 +17,17 @@ const COMMON_FAULT_WINDOW: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum ResetReason {
+    /// The server fails its check, and its grace is over or the check has `on_failure = "reset"`.
     Failing,
+    /// The server has responded to no check for three timeouts, and has sent this router nothing for as long.
     Dead,
+    /// The server fails its liveness check too.
     NotLive,
     NotPrimary,
+    /// The server's host is drained, and the grace is over.
     Drained,
-    /// The address has left the list, or the forwarder has left the configuration.
+    /// The address has left the list, or the forwarder has left the configuration. A drained server of a service
+    /// without a primary leaves the list too.
     Removed,
     /// The server's host does not acknowledge data.
     Lost,
@@ -39,7 +48,8 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Records the address's current verdict, and whether any address of the service passes.
+    /// Records the address's current verdict, and whether any address of the service passes. `status` is `None` without
+    /// a verdict, which ends the failure as a pass does.
     pub fn follow(&mut self, status: Option<RoutingVerdict>, any_passes: bool, now: Duration) {
         if matches!(status, None | Some(RoutingVerdict::Passing)) {
             *self = Self::default();
@@ -60,6 +70,7 @@ impl Failure {
         grace: Duration,
         now: Duration,
     ) -> Option<ResetReason> {
+        // A verdict ends no connection unless this address fails and another one passes.
         let since = self.since?;
         if status == RoutingVerdict::Reset || now >= since + grace {
             return Some(ResetReason::Failing);

@@ -1,5 +1,8 @@
 //! Decides in which order a forwarder tries the servers. Verdicts only order the addresses of the list, and never add
 //! or remove one (promise P14).
+//!
+//! A *verdict* is the controllers' decision on a server's health check. `Health` is what this router's own connections
+//! show: a server is *down* if connecting fails, and *mute* if it accepts connections but sends nothing.
 
 mod failure;
 mod reasons;
@@ -21,8 +24,10 @@ pub const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Candidate<'a> {
     pub backend: &'a Backend,
     pub health: Health,
+    /// `None` if the service has no check, or the router has no verdict on this server.
     pub verdict: Option<Verdict>,
-    /// Orders servers that are otherwise alike. Those with the same number take turns.
+    /// Orders servers that are otherwise alike. Those with the same number take turns. It is 0 with round robin. A
+    /// sticky forwarder gives each server its own number, so that all clients go to the same server.
     pub affinity: u64,
 }
 
@@ -74,9 +79,11 @@ pub enum Mode {
 }
 
 impl Mode {
-    /// Returns the mode for the current list and verdicts. `view` is `None` while no controller has sent any verdicts.
+    /// Returns the mode for the current list and verdicts. `listed` are the service's servers in the router's list.
+    /// `view` is `None` while no controller has sent any verdicts.
     #[must_use]
     pub fn next(&self, listed: &[&Address], view: Option<&ServiceView>) -> Self {
+        // This is the primary that the router has used so far, unless it has left the list.
         let held = match self {
             Self::Primary(held) => held.as_ref().filter(|held| listed.contains(held)),
             Self::Balanced => None,
@@ -91,7 +98,8 @@ impl Mode {
         let named = view
             .and_then(|view| Some(&view.named.as_ref()?.address))
             .filter(|named| listed.contains(named));
-        // Only controllers of 0.7 let another address than the named one pass.
+        // A passing server comes first, then the primary that the controllers name, then the previous one. Only
+        // controllers of version 0.7 let another address than the named one pass.
         let mut candidates = named.into_iter().chain(held).chain(listed.iter().copied());
         let passing = candidates.find(|address| view.and_then(|view| view.verdict(address)) == Some(Verdict::Passing));
         Self::Primary(passing.or(named).or(held).cloned())
@@ -106,7 +114,8 @@ impl Mode {
             .position(|candidate| candidate.backend.address == *primary)
     }
 
-    /// Returns the candidates that a new connection tries, in order. Each is a pair of its index and its round.
+    /// Returns the candidates that a new connection tries, in order. Each is a pair of its index and its round. `zone`
+    /// is the router's zone, and `turn` selects which of the equally good servers comes first.
     ///
     /// The attempts of one round overlap. A worse kind of address gets a round of its own, because a better address may
     /// only be far away. But no address waits for a predecessor that is down, because that attempt may hang.

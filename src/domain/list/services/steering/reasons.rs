@@ -1,4 +1,7 @@
 //! Puts the choice of a client's server into words, for the router's log.
+//!
+//! The reasons follow the fields of `Preference`, by which a forwarder orders its servers. A *sticky* forwarder sends
+//! all clients to one of its equal servers, instead of letting them take turns.
 
 use super::{Candidate, Mode, Preference};
 use crate::ids::Zone;
@@ -17,6 +20,7 @@ impl Mode {
             return reason.to_owned();
         }
         let best = candidates[first].preference(zone);
+        // This count includes the chosen server itself.
         let mut equals = 0;
         let mut avoided = Vec::new();
         for candidate in candidates {
