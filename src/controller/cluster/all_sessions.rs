@@ -1,4 +1,11 @@
 //! The sessions of the whole cluster. They are collected from all controllers on request, and never enter the log.
+//!
+//! A *session* is a router's open connection to one controller. A *watch* is the simpler call `Watch`, with which a
+//! router just receives lists. A controller also remembers the last session of routers that have left it, and reports
+//! those as `ended`.
+//!
+//! Controllers use the same request, with `count_only`, to ask each other for their load, their problems and their
+//! services. `proto/relay.proto` explains the fields of `SessionsRequest` and `SessionsResponse`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,6 +43,7 @@ pub(crate) struct Sessions {
     pub(crate) publisher: Arc<ListPublisher>,
     pub(crate) config: Arc<ControllerConfig>,
     pub(crate) certificates: Certificates,
+    /// This controller's services and health checks, and what its routers report about the servers.
     pub(crate) applications: Arc<Applications>,
     /// A router without a session counts as lost after this time.
     pub(crate) lost_after: Duration,
@@ -60,6 +68,7 @@ impl Sessions {
         let node = self.serving.node();
         let publisher = &self.publisher;
         let disk = node.sync_times();
+        // A controller that should not lead now reports no priority.
         let may_lead = self.serving.check().is_ok() && !disk.is_hung() && !disk.disk_full && !self.serving.has_moved();
         let own = SessionsResponse {
             // The index comes from the state, because Raft's status is published a moment later. A leader must report
@@ -74,9 +83,11 @@ impl Sessions {
             ..SessionsResponse::default()
         };
         if request.count_only {
+            // This starts new probes of the ports of the named servers. Their results go into a later response.
             self.applications.checker.ports.probe_again(&request.probe);
             return SessionsResponse {
                 conditions: self.serving.conditions(),
+                // These are observations of routers that the leader has yet to write to the log.
                 notes: self.certificates.notes.next(),
                 services: services::to_wire(&self.applications.services()),
                 applications: Some(self.applications.to_wire()),
@@ -100,7 +111,8 @@ impl Sessions {
         }
     }
 
-    /// The response for a leader of 0.9 or older, which would see only the first router of each group of sessions.
+    /// The response to `ids_only` without `grouped`, which a leader of 0.9 or older sends. Such a leader would see only
+    /// the first router of each group of sessions, so this response names all connected routers in `watching`.
     fn own_ids(&self) -> SessionsResponse {
         let mut watching = self.publisher.watching();
         let sessions = self.publisher.sessions();
@@ -115,6 +127,7 @@ impl Sessions {
     fn own_contacts(&self) -> SessionsResponse {
         // In this order, a session that ends meanwhile is in both lists instead of in none.
         let sessions = self.publisher.sessions();
+        // The empty name asks for the ended sessions of all routers.
         let (ended, complete_for) = self.publisher.departures("");
         SessionsResponse {
             sessions: grouped(sessions.iter().map(|session| describe_contact(session))),
@@ -134,11 +147,14 @@ impl Sessions {
         self.gather_some(request).await
     }
 
-    /// How far the reports of the members reach into the past.
+    /// How far the reports of the members reach into the past. That limits the time for which the cluster can be sure
+    /// that a router has been silent.
     pub(crate) fn contact_window(&self, gathered: &ClusterSessions) -> ContactWindow {
         self.contact_window_of(&Vec::from_iter(gathered.remembers_ms.values().copied()))
     }
 
+    /// `members_ms` says for how long each member has known all of its sessions, and has `None` for a member that does
+    /// not report that.
     pub(super) fn contact_window_of(&self, members_ms: &[Option<u64>]) -> ContactWindow {
         let newest = self.publisher.history().into_iter().next();
         let no_removal_ms = newest.map_or(0, |newest| millis(newest.no_removal_since.elapsed()));
@@ -171,6 +187,7 @@ impl Sessions {
         .await
     }
 
+    /// Sends `request` to all members, this one included, and joins their responses by router.
     pub(crate) async fn gather_some(&self, request: SessionsRequest) -> ClusterSessions {
         let answers = self
             .ask_all(SessionsRequest {
@@ -182,6 +199,8 @@ impl Sessions {
     }
 }
 
+/// Converts sessions to their wire form. A non-empty `request.until` leaves out the routers with later ids.
+/// `with_primary` names the services that have a primary.
 fn describe_sessions(
     sessions: &[Arc<Session>],
     request: &SessionsRequest,
@@ -216,7 +235,8 @@ fn describe_session(session: &Arc<Session>, request: &SessionsRequest, with_prim
     described
 }
 
-/// When the session's router was last heard, and whether it has an unsaved certificate.
+/// When the session's router was last heard, and whether its newest certificate is unsaved, which means that a restart
+/// of the router would lose it.
 fn describe_contact(session: &Session) -> LiveSession {
     session.read(|facts| {
         let unsaved = facts.conditions.iter().find(|condition| is_unsaved(condition));
@@ -233,6 +253,7 @@ fn describe_contact(session: &Session) -> LiveSession {
     })
 }
 
+/// The ids of the members in the applied membership, in ascending order.
 pub(crate) fn members(state: &ClusterState) -> Vec<ControllerId> {
     let applied = state.membership.as_ref();
     applied

@@ -1,5 +1,8 @@
 //! When this controller is crowded, it redirects some of its routers to controllers with room. `domain::crowding` has
 //! the rules.
+//!
+//! A controller is *crowded* when its sessions with routers use a large share of its capacity. To *redirect* a router
+//! is to end its session with a request to connect to a named controller instead.
 
 use std::time::Duration;
 
@@ -27,7 +30,8 @@ pub(crate) async fn redirect_routers_when_crowded(sessions: Sessions) {
     }
 }
 
-/// Redirects the given number of sessions to each controller. Returns how long the last of these moves takes.
+/// Redirects the given number of sessions to each controller. Returns how long the sessions of the last batch may take
+/// to leave: their moves are spread over some time, and each session stays open for a moment after that.
 fn redirect(sessions: &Sessions, redirects: &[(ControllerId, u64)]) -> Duration {
     let mut open = sessions.publisher.sessions();
     // The oldest sessions go first. Routers that could not move have returned with a new session, so they come last.

@@ -1,5 +1,9 @@
-//! Carries out the simple requests of operators on the leader. These are bans, tokens, a reset of the replicated time,
-//! and a handover of the leadership.
+//! Carries out the simple requests of operators on the leader. These are the deletion of routers' registrations, bans,
+//! tokens, a reset of the replicated time, and a handover of the leadership.
+//!
+//! The admin service calls these functions on the controller that takes itself for the leader. `leader.confirm()` has a
+//! majority confirm that, so that the state that is read afterwards is current. The state's `judge_…` and `require_…`
+//! methods change nothing: they reject a request before it costs a log entry.
 
 use std::time::Duration;
 
@@ -31,6 +35,7 @@ pub(crate) async fn transfer(leader: &Leader, to: Option<ControllerId>) -> Resul
             });
         }
         Some(to) => node.transfer_leadership(to).await.map(|()| to),
+        // The argument names the controllers that must not take over.
         None => node.hand_over(node.read(|state| state.drained.clone())).await,
     };
     transferred.map_err(|why| match why {
@@ -47,7 +52,7 @@ pub(crate) async fn forget(leader: &Leader, router: RouterId, ban: bool) -> Resu
     forget_confirmed(leader, router, ban).await
 }
 
-/// Works like [`forget`] for several routers. Returns how many of them were registered.
+/// Works like [`forget`] for several routers. Returns how many of them the cluster knew.
 pub(crate) async fn forget_all(leader: &Leader, routers: Vec<RouterId>, ban: bool) -> Result<u64, AdminError> {
     leader.confirm().await?;
     let deletions = futures::stream::iter(routers).map(|router| forget_confirmed(leader, router, ban));
@@ -109,13 +114,15 @@ pub(crate) async fn allow(leader: &Leader, router: RouterId) -> Result<bool, Adm
 pub(crate) async fn ban_admin(leader: &Leader, admin: AdminId, lift: bool) -> Result<bool, AdminError> {
     leader.confirm().await?;
     leader.node().read(|state| state.judge_ban_of_admin(&admin, lift))?;
+    // There is nothing to write for a ban of a banned admin, or for lifting a ban that does not exist.
     if leader.node().read(|state| state.banned_admins.contains(&admin)) != lift {
         return Ok(false);
     }
     write_decision(leader, Change::BanAdmin { admin, lift }).await
 }
 
-/// Writes a decision about a router or an admin, and returns whether it changed anything.
+/// Writes a decision about a router or an admin. Returns whether the router was registered (`Forget`, `Ban`), whether
+/// the router was banned (`Allow`), or whether the admin's ban has changed (`BanAdmin`).
 async fn write_decision(leader: &Leader, change: Change) -> Result<bool, AdminError> {
     match leader.propose(change).await? {
         (_, Outcome::Forgotten { existed } | Outcome::Banned { existed } | Outcome::Allowed { existed }) => Ok(existed),
@@ -128,7 +135,7 @@ async fn write_decision(leader: &Leader, change: Change) -> Result<bool, AdminEr
     }
 }
 
-/// Writes a token, and returns when it expires.
+/// Writes a token, and returns the time at which it expires, in milliseconds since 1970.
 pub(crate) async fn write_token(leader: &Leader, token: Token) -> Result<u64, AdminError> {
     leader.confirm().await?;
     await_known_builds(leader).await?;
@@ -173,10 +180,11 @@ fn users_of(state: &ClusterState, id: TokenId) -> Option<Vec<String>> {
     Some(state.tokens.get(&id)?.users().map(ToString::to_string).collect())
 }
 
-/// Sets the replicated time back to the members' clocks. Writes nothing if it is not ahead.
+/// Sets the replicated time back to the members' clocks. Writes nothing if it is not ahead. The replicated time is the
+/// latest time of any log entry, and tokens expire by it, so a wrong clock can leave it in the future.
 pub(crate) async fn reset_time(leader: &Leader) -> Result<admin::ResetTimeResponse, AdminError> {
     leader.confirm().await?;
-    // Each response contains the member's clock.
+    // A new leader learns the members' clocks from their responses, and `clock_ms` depends on those clocks.
     leader.await_first_answers().await;
     let node = leader.node();
     node.read(ClusterState::judge_time_reset)?;

@@ -1,5 +1,8 @@
 //! Finds out which members can open a connection to which others. Raft shows a leader only that its own connections
 //! work. Elections and forwarded commands need the other directions too.
+//!
+//! To *dial* is to open a new connection as a test. The leader asks a member to dial with the relay call `Dial`, and
+//! that member runs `answer`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,6 +34,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// The reason for each address that accepts no connection.
 type Failures = BTreeMap<String, String>;
 
+/// Why a check did not pass. With `Unknown`, the member that should dial gave no result, so the connection may work.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unreached {
     #[error("controller {from} cannot connect to controller {to} at {at}: {reason}")]
@@ -74,7 +78,8 @@ async fn dial(node: &Node, to: ControllerId, addresses: &[Endpoint]) -> Failures
     failures
 }
 
-/// Checks that member `from` connects to at least one address of each group. A build that cannot be asked passes.
+/// Checks that member `from` connects to member `to` on at least one address of each group. A group has the addresses
+/// of one of `to`'s ports. The check passes if the build of `from` is too old to be asked.
 pub(crate) async fn check(
     node: &Node,
     from: ControllerId,
@@ -116,8 +121,9 @@ pub(crate) async fn check_as_leader(node: &Node, from: ControllerId, to: &Member
     check(node, from, to.id, &[&to.peer, &to.admin]).await
 }
 
-/// Runs until the controller stops. Reports the term in which this controller leads although a majority of the voters
-/// cannot dial it, as after a change of its firewall.
+/// Runs until the controller stops, and calls `report` after each round. `Some` is the term in which this controller
+/// leads although a majority of the voters cannot dial it, as after a change of its firewall. `None` says that this
+/// round has not confirmed such a fault.
 pub(crate) async fn watch_leader(node: &Node, report: impl Fn(Option<u64>)) {
     let mut suspected = None;
     loop {

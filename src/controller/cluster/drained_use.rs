@@ -1,4 +1,7 @@
 //! This controller's part of the progress of a drain. The leader joins the parts of all controllers in `draining`.
+//!
+//! To *drain* a server is to take it out of service for maintenance. The operator's command then waits until the
+//! routers have stopped using the server, which each router shows in its reports about its forwarders.
 
 use std::time::Duration;
 
@@ -7,14 +10,18 @@ use pilothouse_proto::relay::DrainedUse;
 use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::session::LiveSession;
 
-/// A router that has sent no report within this time of its session is too old to send any.
+/// A router that has sent no report this long after its session opened counts as a build that is too old to send any.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns what a session's router has last reported about the drained `servers`. `with_primary` names the services
 /// that have a primary. Returns `None` for a router that is too old to report.
+///
+/// In the result, `partial` says that the router has outputs whose connections it cannot count. `pending` says that the
+/// router's first report is still due, or that it still uses a drained server as its primary.
 pub(super) fn drained_use(session: &LiveSession, servers: &[String], with_primary: &[String]) -> Option<DrainedUse> {
     let mut used = DrainedUse::default();
-    // A session begins with an empty report, which has no copies.
+    // `copies` is the number of sessions to which the router has sent a report. It is 0 in the empty report with which
+    // a session begins.
     let Some(report) = session
         .read(|facts| facts.forwarding.clone())
         .filter(|report| report.copies > 0)

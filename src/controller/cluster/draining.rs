@@ -1,4 +1,9 @@
 //! Counts how far the routers have followed a drain. `domain::services::waiting` has the rule.
+//!
+//! A *drain* takes servers out of service for maintenance. A router has *followed* the drain once it sends no new
+//! clients to those servers. A router that has not is *awaited*. It is *away* if it has been silent for so long that
+//! the operator's command stops waiting for it. A router that has followed is *uncounted* if it cannot count all of its
+//! open connections.
 
 use std::time::Instant;
 
@@ -17,6 +22,7 @@ use pilothouse_rpc::convert::status;
 
 /// One count of all routers.
 pub(crate) struct DrainCount {
+    /// Determines for how long a router has certainly been silent.
     window: ContactWindow,
     /// The version of the first list that has the drain.
     since: ListVersion,
@@ -25,8 +31,11 @@ pub(crate) struct DrainCount {
 }
 
 impl DrainCount {
-    /// A member that does not report has served no router since the leader last heard it. If the leader has never heard
-    /// it, that time counts from `term_seen`.
+    /// Prepares a count. Returns `None` if this controller has applied no list yet.
+    ///
+    /// A member that does not report is assumed to have served no router since the leader last heard it. If the leader
+    /// has never heard it, that time counts from `term_seen`, which is when this controller first counted a drain in
+    /// the current term.
     pub(crate) fn new(
         query: &DrainQuery,
         sessions: &Sessions,
@@ -43,6 +52,8 @@ impl DrainCount {
             );
         }
         let mut since = sessions.serving.committed()?;
+        // The first query has the index 0, which stands for the committed list. Later queries repeat the index of the
+        // first response.
         if query.list_index != 0 {
             since.index = query.list_index;
         }
@@ -53,6 +64,7 @@ impl DrainCount {
         })
     }
 
+    /// Counts the routers. `is_current` says whether the list that a router holds is the newest one.
     pub(crate) fn run(
         &self,
         registered: &RouterTable,
@@ -63,9 +75,11 @@ impl DrainCount {
             list_index: self.since.index,
             ..DrainProgress::default()
         };
+        // The routers with a session come first. Their silence is 0 ms.
         for (id, seen) in gathered.routers.iter().filter(|(_, seen)| seen.has_session()) {
             count_router(&mut total, id.as_str(), self.last_report(seen, &is_current), 0);
         }
+        // The registered routers that are not connected are judged by their last session, if a controller remembers it.
         for record in registered.iter().filter(|_| self.has_servers) {
             let seen = gathered.routers.get(record.router);
             if seen.is_some_and(RouterPresence::is_connected) {
@@ -73,7 +87,8 @@ impl DrainCount {
             }
             let last = seen.map(|seen| self.last_report(seen, |held| held.version >= self.since));
             let mut known = last_seen(Some(&record), seen);
-            // A router that was gone may have just returned, to the member that does not report.
+            // A router that was gone may have just returned, to the member that does not report. So the stored time
+            // since which it is gone does not count; 0 stands for no such time.
             if !gathered.unreachable.is_empty() {
                 known.gone_since_ms = 0;
             }
@@ -87,6 +102,8 @@ impl DrainCount {
         total
     }
 
+    /// What a router's latest session says about the drain. `has_drain` says whether a list is new enough to contain
+    /// the drain. A router that reports no outputs has no clients to move, and so counts as having followed.
     fn last_report(&self, seen: &RouterPresence, has_drain: impl Fn(&HeldVersion) -> bool) -> LastReport {
         let Some(session) = seen.latest().filter(|session| session.outputs.is_some()) else {
             return LastReport {
@@ -94,6 +111,8 @@ impl DrainCount {
                 ..LastReport::default()
             };
         };
+        // `drained` is absent if the query names no servers, or if the router or its controller is too old to report
+        // it.
         let used = session.drained.unwrap_or(DrainedUse {
             partial: self.has_servers,
             ..DrainedUse::default()

@@ -1,5 +1,7 @@
 //! Tasks that watch Raft. They report its leaders and the changes that it applies, and notice when this controller has
 //! caught up.
+//!
+//! `daemon::wiring` starts `defects`, `leaders` and `changes` on every controller. They report by raising events.
 
 use std::time::Duration;
 
@@ -42,6 +44,7 @@ pub(crate) async fn leaders(serving: Serving, events: Events) {
     let node = serving.node();
     let mut last = None;
     loop {
+        // `serving.leader()` names a leader only if this controller has heard from it recently.
         let raft = node
             .await_status(|raft| raft.leader.is_some() && raft.leader == serving.leader().leader)
             .await;
@@ -53,8 +56,9 @@ pub(crate) async fn leaders(serving: Serving, events: Events) {
     }
 }
 
-/// Reports each change of members or feature level that is applied after this controller has caught up. Other
-/// controllers have already reported the earlier ones.
+/// Waits until this controller has caught up, and then reports each change of members or feature level that is applied.
+/// Other controllers have already reported the earlier ones. Serving routers depends on this task too, through
+/// `catch_up`.
 pub(crate) async fn changes(serving: Serving, leader: Leader, events: Events) {
     let mut changes = serving.node().changes();
     let mut reported = catch_up(&serving, &leader).await;
@@ -76,6 +80,7 @@ pub(crate) async fn changes(serving: Serving, leader: Leader, events: Events) {
 }
 
 /// Waits until this controller has applied everything that its leader had applied when asked, and returns that index.
+/// It also moves the controller to `Stage::CaughtUp`, in which its list counts as current enough to serve routers.
 async fn catch_up(serving: &Serving, leader: &Leader) -> u64 {
     let mut attempt = 0;
     loop {

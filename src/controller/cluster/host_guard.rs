@@ -1,5 +1,9 @@
 //! Asks the guard of `domain::services::guard` whether a member may be drained or removed, for each service on its
 //! host.
+//!
+//! The *guard* refuses a planned change that could take a service down. It compares the service's *situation*, which is
+//! what is known about each of its servers, before and after the change. This file runs on the leader, which first has
+//! the controllers try those servers. A member's servers are those that it *lists* in the replicated state.
 
 use super::all_sessions::Sessions;
 use super::trials::Survey;
@@ -14,9 +18,12 @@ use pilothouse_ops::join_all;
 use pilothouse_proto::admin::Recheck;
 use pilothouse_rpc::errors::AdminError;
 
-/// Fails if a service would be at risk without the member `leaving`. After a removal the host may be switched off, so a
-/// removal counts as `Drain::Address`. `successor` is the member that replaces `leaving`, and its servers must be ready
-/// too.
+/// Fails if a service would be at risk without the servers of the member `leaving`.
+///
+/// `drain` is `Drain::Host` for a drain, after which routers still use those servers as a last resort. After a removal
+/// the host may be switched off, so a removal counts as `Drain::Address`, as if each server were drained itself.
+/// `successor` is the member that replaces `leaving`, and its servers must be ready too. With `recheck`, the drain is
+/// already in effect, and is judged as if the servers were still in service.
 pub(crate) async fn check(
     sessions: &Sessions,
     leaving: ControllerId,
@@ -45,6 +52,7 @@ pub(crate) async fn check(
     join_all(checks).await.into_iter().collect()
 }
 
+/// Works like `check` for one service. `taken` are the servers that the change takes away, and must not be empty.
 async fn check_service(
     survey: &Survey<'_>,
     service: &Service,
@@ -67,6 +75,7 @@ async fn check_service(
     {
         reason = unready_server_of(successor, service, &after);
     }
+    // `false` says that the change leaves the service's health check as it is.
     let reason = reason.or_else(|| risk(&before, &after, false).map(|risk| after.explain(&risk)));
     match reason {
         None => Ok(()),
@@ -90,7 +99,8 @@ fn unready_server_of(successor: ControllerId, service: &Service, after: &Situati
     })
 }
 
-/// Fails if only `leaving` has the check of a service. Without it, clients would reach broken servers and replicas.
+/// Fails if only `leaving` has the health check of a service. Without that check, clients would reach broken servers
+/// and replicas.
 pub(crate) async fn keeps_checks(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
     let services = Survey::of(sessions).await.overview.services;
     match services.iter().find(|service| service.checked_by.iter().eq([&leaving])) {

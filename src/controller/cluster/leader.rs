@@ -1,5 +1,8 @@
-//! Finds the leader, waits for it, and forwards requests to it. Everything that only a leader can decide goes through
-//! here.
+//! Finds the leader, waits for it, and forwards requests to it. On the leader itself, it confirms the leadership and
+//! writes operators' decisions.
+//!
+//! Every controller has a `Leader`, whether it leads or not. `hops` is the number of times that a request has been
+//! forwarded so far. A leader has its *lease* while a majority has responded to it recently.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -76,6 +79,7 @@ pub(crate) enum Location {
 /// Where an operator's request is served.
 pub(crate) enum ServedBy {
     Itself,
+    /// Another controller, with a client for its admin port. That is the leader, except in the result of `place_at`.
     Leader(ControllerId, Box<AdminClient>),
 }
 
@@ -242,7 +246,7 @@ impl Leader {
         }
     }
 
-    /// Decides where a read is served.
+    /// Decides where a read is served. Unlike `server_of`, it does not wait for an election.
     pub(crate) fn place(&self, hops: u32) -> Result<ServedBy, AdminError> {
         if self.node.me().cluster.is_none() || self.serving.is_removed() {
             return Err(AdminError::NotMember);
@@ -258,6 +262,7 @@ impl Leader {
     /// Decides where a change is served. A forwarded change names its operator, whom the leader records. During an
     /// election, this waits for the outcome until the deadline.
     pub(crate) async fn server_of(&self, origin: &Origin, deadline: Instant) -> Result<ServedBy, AdminError> {
+        // A controller that is no member fails before the waits below. Other errors may end with the election.
         if let Err(AdminError::NotMember) = self.place(origin.hops) {
             return Err(AdminError::NotMember);
         }
@@ -272,6 +277,7 @@ impl Leader {
         // If there is still no leader after that, `place` returns the error.
         let _ = timeout_at(deadline, self.node.await_status(has_leader)).await;
         match self.place(origin.hops)? {
+            // The client from `place` is replaced by one whose requests name the operator.
             ServedBy::Leader(leader, _) => Ok(ServedBy::Leader(leader, Box::new(self.client_for(leader, origin)?))),
             ServedBy::Itself => Ok(ServedBy::Itself),
         }
@@ -364,7 +370,8 @@ impl Leader {
         let _ = timeout(FIRST_ANSWERS_WITHIN, all_answered).await;
     }
 
-    /// The members that are live, caught up and not drained, if this controller leads.
+    /// The members that are live, caught up and not drained for maintenance. The result has a meaning only if this
+    /// controller leads.
     pub(crate) fn present(&self) -> BTreeSet<ControllerId> {
         let caught_up: BTreeSet<_> = self.node.status().caught_up(LIVE_WITHIN).collect();
         self.node.read(|state| &caught_up - &state.drained)
@@ -415,7 +422,8 @@ fn unproposed(error: ProposeError) -> AdminError {
     }
 }
 
-/// Passes on the leader's error unchanged.
+/// Converts the error of a forwarded request. The leader's refusal is passed on with its code, reason, message and
+/// hint. Any other failure becomes `LeaderUnreachable`.
 pub(crate) fn forwarded(leader: ControllerId, error: ClientError) -> AdminError {
     match error {
         ClientError::Refused {

@@ -1,4 +1,9 @@
 //! Takes a controller out of service, and moves sessions between controllers, without stranding a router.
+//!
+//! To *drain* a controller is to take it out of service for maintenance. A router is *stranded* if it is left without a
+//! controller, or without a server of a service. Its *reach* is the controllers with which it recently had a session,
+//! and its *outputs* are the forwarders, files and commands through which it passes the list on. The *present* members
+//! are those that are live, caught up and not drained.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -67,7 +72,11 @@ pub(crate) fn check_links(leader: &Leader, after: &Membership, leaving: Controll
     }
 }
 
-/// Checks, on the leader, that every service, and every recently seen router with its outputs, can do without `leaving`.
+/// Checks, on the leader, that every service, and every recently seen router with its outputs, can do without
+/// `leaving`. A check that fails is repeated for up to `REACH_SETTLES_WITHIN`.
+///
+/// `drain` is `Drain::Host` for a drain, and `Drain::Address` for a removal. `successor` is the member that replaces
+/// `leaving`, if any. With `recheck`, the drain is already in effect, and is judged as if it were not.
 pub(crate) async fn check_reach(
     sessions: &Sessions,
     leaving: ControllerId,
@@ -89,10 +98,12 @@ pub(crate) async fn check_reach(
     }
 }
 
+/// Checks once that no router would lose its last controller, or the last server of an output, with `leaving`.
 async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
     let node = sessions.serving.node();
     let gathered = sessions.gather("").await;
     let live: BTreeSet<_> = node.status().live(LIVE_WITHIN).collect();
+    // A live member that has not reported its sessions may serve routers of which nothing is known.
     if let Some(&silent) = gathered.unreachable.iter().find(|id| live.contains(id)) {
         return Err(AdminError::ReachUnknown { silent });
     }
@@ -158,6 +169,7 @@ pub(crate) async fn left_behind(sessions: &Sessions, leaving: ControllerId) -> S
     let node = sessions.serving.node();
     let gathered = sessions.gather("").await;
     let (registered, members) = node.read(|state| (state.routers.clone(), members(state)));
+    // The ids are in ascending order, and the lowest id counts as the oldest controller.
     let oldest_remaining = members
         .into_iter()
         .find(|id| *id != leaving)
@@ -195,13 +207,16 @@ fn strands_outputs(outputs: &Outputs, leaving: ControllerId, in_service: &BTreeS
     if outputs.applied.is_none() && outputs.followed.is_none() {
         return true;
     }
+    // Each entry of `providers` is a set of members of which the router needs one, such as those that list a service.
     outputs.providers.iter().any(|providers| {
         let ids = providers.ids.iter().copied().filter_map(ControllerId::new).collect();
         strands(&ids, leaving, in_service)
     })
 }
 
-/// Begins or ends the maintenance of a member, on the leader. `placement` then moves leadership and sessions.
+/// Begins the maintenance of the member `id`, or ends it if the request has `lift`. This runs on the leader, and writes
+/// the drain to the log unless the request is a dry run. The task in `admin::placement` then moves leadership and
+/// sessions. In the request, `successor` is the member that replaces `id`, or 0 if there is none.
 pub(crate) async fn drain(
     leader: &Leader,
     sessions: &Sessions,
@@ -221,6 +236,7 @@ pub(crate) async fn drain(
     node.read(|state| state.require_level(FeatureLevel::SIX))?;
     let members = node.read(membership);
     members.member(id).ok_or(Refusal::NotAMember { id })?;
+    // `before` and `after` are the present members, from which the plan's failure tolerances are computed.
     let before = leader.present();
     let step = if lift {
         format!("letting controller {id} serve routers again")
@@ -262,7 +278,8 @@ pub(crate) async fn drain(
     })
 }
 
-/// Asks up to `count` routers of this controller to move to another one, with which they have no session yet.
+/// Asks up to `count` routers of this controller to move to the controller `to`. Routers that already have a session
+/// there are left out.
 pub(crate) async fn move_sessions(
     sessions: &Sessions,
     to: ControllerId,

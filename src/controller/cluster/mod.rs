@@ -1,4 +1,21 @@
 //! This controller as a member: its leader, its peers, and the lists that they sign together.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `leader` | finds the leader, and forwards requests to it |
+//! | `serving` | decides whether this controller serves routers |
+//! | `view` | tells an operator how current this controller's response is |
+//! | `following` | reports new leaders and applied changes, and notices when this controller has caught up |
+//! | `removal` | finds out whether this controller was removed while it was offline |
+//! | `dialing` | tests which members can connect to which |
+//! | `endorsing` | signs lists, exchanges the signatures, and publishes the lists |
+//! | `certificates` | notes the certificates of routers, and replaces this controller's own |
+//! | `decisions` | carries out bans, tokens and other simple requests on the leader |
+//! | `all_sessions`, `presence` | collect the routers' sessions from all members, and join them by router |
+//! | `crowding` | redirects routers when this controller has too many |
+//! | `maintenance` | drains a controller, and checks that routers can do without it |
+//! | `host_guard`, `trials` | try the servers of services, and check that the services can do without a member |
+//! | `drained_use`, `draining` | count the routers that still use drained servers |
 
 pub(crate) mod all_sessions;
 pub(crate) mod certificates;

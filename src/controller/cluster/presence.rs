@@ -2,6 +2,9 @@
 //!
 //! Most sessions of a fleet differ only in the router's id and in the time since the router was heard. Such sessions
 //! share their other fields, both in memory and on the wire.
+//!
+//! A *session* is a router's open connection to one controller. The reports also have the last session of routers that
+//! have left, which is an *ended* one. A *watch* is the simpler call `Watch`, with which a router just receives lists.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem::take;
@@ -68,8 +71,11 @@ fn take_individual(session: &mut LiveSession) -> AlikeSession {
 #[derive(Debug)]
 struct Reported {
     controller: u64,
+    /// Whether the session is still open.
     is_live: bool,
+    /// Time since the router's last message in this session.
     last_heard_ms: u64,
+    /// The fields that the session shares with its group. `router_id`, `last_heard_ms` and `alike` are empty in it.
     shared: Arc<LiveSession>,
 }
 
@@ -99,7 +105,8 @@ impl RouterPresence {
         sessions
     }
 
-    /// The open session that was heard last, or else the last one that has ended.
+    /// The open session that was heard last, or else the ended session that was heard last. Within each of the two
+    /// kinds, a session that reports on a drain goes before one that does not.
     pub(crate) fn latest(&self) -> Option<&LiveSession> {
         let latest = self.sessions.iter().min_by_key(|session| {
             (
@@ -115,6 +122,7 @@ impl RouterPresence {
         self.live().next().is_some()
     }
 
+    /// Whether the router has an open session or a watch.
     pub(crate) fn is_connected(&self) -> bool {
         self.has_session() || !self.watches.is_empty()
     }
@@ -125,20 +133,20 @@ impl RouterPresence {
             .any(|session| session.shared.conditions.iter().any(is_unsaved))
     }
 
-    /// What the router last reported about its outputs, if it is connected.
+    /// What the router has reported about its outputs, such as its forwarders, in the open session that was heard last.
     pub(crate) fn outputs(&self) -> Option<&Outputs> {
         let latest = self.live().min_by_key(|session| session.last_heard_ms)?;
         latest.shared.outputs.as_ref()
     }
 
-    /// Time since any controller heard the router.
+    /// Time since any controller heard the router; `None` if none remembers it. An open watch counts as 0.
     pub(crate) fn silent_ms(&self) -> Option<u64> {
         let sessions = self.sessions.iter().map(|session| session.last_heard_ms);
         sessions.chain(self.watches.iter().map(|_| 0)).min()
     }
 
     /// The controllers with which the router had a session within this time, according to the router or to the
-    /// controllers.
+    /// controllers, and those at which it has a watch.
     pub(crate) fn reached(&self, within: Duration) -> BTreeSet<ControllerId> {
         let recent = self
             .sessions
@@ -156,6 +164,7 @@ impl RouterPresence {
 #[derive(Debug, Default)]
 pub(crate) struct ClusterSessions {
     pub(crate) routers: BTreeMap<RouterId, RouterPresence>,
+    /// The members that did not respond. Their sessions are missing from `routers`.
     pub(crate) unreachable: Vec<ControllerId>,
     /// For how long each member has known all of its sessions; `None` if the member does not report that.
     pub(crate) remembers_ms: BTreeMap<ControllerId, Option<u64>>,

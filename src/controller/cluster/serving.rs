@@ -1,4 +1,7 @@
 //! Decides whether this controller serves routers, and tells whether it hears a leader.
+//!
+//! Two things are called draining here. `Stage::Draining` is a process that is stopping. A *drained* controller is one
+//! that an operator has taken out of service for maintenance. Both refuse routers with `NotServing::Draining`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -99,6 +102,7 @@ impl Serving {
         let (Some((cluster, _)), Some(id)) = (me.cluster, me.id) else {
             return Err(NotServing::NotMember);
         };
+        // A leader's log contradicts entries that are committed here, so this controller's list may be wrong.
         if self.node.conflicting_leader().is_some() {
             return Err(NotServing::NotReady);
         }
@@ -115,13 +119,14 @@ impl Serving {
     }
 
     /// Whether this controller keeps routers away for maintenance. It does so only while it hears a leader that is not
-    /// drained: otherwise it may be the last controller that routers can reach (P5).
+    /// drained. Otherwise it may be the last controller that routers can reach, and promise P5 says that a router is
+    /// never stranded.
     pub(crate) fn is_drained(&self) -> bool {
         let is_drained = |id| self.node.read(|state| state.drained.contains(&id));
         self.node.me().id.is_some_and(is_drained) && self.leader().leader.is_some_and(|leader| !is_drained(leader))
     }
 
-    /// What is wrong on this controller at the moment.
+    /// This controller's active conditions, which are its lasting problems, in their wire form.
     pub(crate) fn conditions(&self) -> Vec<ReportedEvent> {
         events::conditions(
             &self.events.active_conditions(),
@@ -153,7 +158,7 @@ impl Serving {
         }
     }
 
-    /// The leader as this controller sees it.
+    /// The leader as this controller sees it. A leader that it has not heard from recently is reported as `None`.
     pub(crate) fn leader(&self) -> LeaderView {
         let status = self.node.status();
         let lease = Duration::from_millis(self.node.settings().election_max_ms);

@@ -1,4 +1,9 @@
 //! Tries the servers of a service on all controllers, for the guard of a planned change. The majority's result counts.
+//!
+//! A *trial* is a single attempt to connect to a server and to run its health check. The *guard*
+//! (`domain::services::guard`) uses the trials to refuse a change that could take a service down. A service's
+//! *definition* has its servers and its check, and is either stored in the cluster or follows from the controllers'
+//! configuration files. The leader calls this code, because the other controllers run trials for no one else.
 
 use std::time::Duration;
 
@@ -23,24 +28,28 @@ const FINDING_CHARS_MAX: usize = 200;
 /// What the controllers know about the services just before a change.
 pub(crate) struct Survey<'a> {
     pub(crate) sessions: &'a Sessions,
+    /// What each member has reported about itself; `None` for a member that did not respond.
     pub(crate) answers: Answers,
+    /// The services and their servers, according to the replicated state and to `answers`.
     pub(crate) overview: Overview,
 }
 
 /// What the trials have shown about one service.
 pub(crate) struct TrialResult {
+    /// The service's servers with all that is known about them, in the form that the guard judges.
     pub(crate) situation: Situation,
     /// One trial for each server, in the order of the situation's servers.
     pub(crate) trials: Vec<AddressTrial>,
     /// Whether the configuration file of any controller has a check for the service.
     pub(crate) file_has_check: bool,
-    /// Whether the files of all controllers that have a vote give the service a primary.
+    /// Whether the files of all controllers whose trials count give the service a primary.
     pub(crate) file_has_primary: bool,
     /// Whether the check in effect, on any controller, only opens a connection.
     pub(crate) has_tcp_check: bool,
 }
 
 impl<'a> Survey<'a> {
+    /// Asks all members what they know about the services. No server is tried yet.
     pub(crate) async fn of(sessions: &'a Sessions) -> Self {
         let answers = sessions.ask_all(count_request()).await;
         let overview = sessions.serving.node().read(|state| Overview::of(state, &answers));
@@ -62,6 +71,7 @@ impl<'a> Survey<'a> {
         stored.unwrap_or_else(|| self.overview.of_files(name))
     }
 
+    /// Tries the servers of a service with the definition that is in effect.
     pub(crate) async fn try_as_it_is(&self, name: &ServiceName) -> TrialResult {
         self.try_out(name, &self.in_effect(name)).await
     }
@@ -81,7 +91,8 @@ impl<'a> Survey<'a> {
         }
         let mut responses: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
         let file_has_check = responses.iter().any(|response| response.file_has_check);
-        // A controller without the check has no vote.
+        // A check that is part of the definition is sent to each controller. Without such a check, if the files of some
+        // controllers have one, only the trials of those controllers count.
         responses.retain(|response| definition.check.is_some() || response.file_has_check == file_has_check);
 
         let majorities = definition
@@ -139,6 +150,7 @@ async fn by_majority(name: &ServiceName, server: &Address, responses: &[TryServi
         .iter()
         .filter_map(|response| response.trials.iter().find(|trial| trial.address == address))
         .collect();
+    // The worst trial comes first, so with an even number, the median is the better of the two in the middle.
     trials.sort_by_key(|trial| (trial.connects, trial.passes, !trial.silent));
     let median = trials.get(trials.len() / 2).copied();
     let finding = median.map_or("cannot be checked by any controller", |median| &median.finding);

@@ -1,4 +1,5 @@
-//! How current this controller's view of the cluster is. Every response to an operator says so.
+//! How current this controller's view of the cluster is. Responses to operators' reads, such as the cluster's status,
+//! include it, because a controller that is cut off may respond from an outdated state.
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ pub(crate) struct View {
     pub(crate) respondent: Respondent,
     /// The leader, if it responds at this moment.
     pub(crate) leader: Option<ControllerId>,
+    /// The view as it is sent to the operator.
     pub(crate) wire: admin::View,
 }
 
@@ -31,6 +33,7 @@ impl View {
         // A leader that no majority confirms would name itself here, which does not count.
         let other_leader = node.live_leader().filter(|leader| Some(*leader) != me.id);
         let (respondent, leader) = match (me.cluster, other_leader) {
+            // A blank controller belongs to no cluster yet.
             (None, _) => (Respondent::Blank, None),
             _ if serving.is_removed() => (Respondent::Removed, None),
             _ if confirmed => (Respondent::Leader, me.id),

@@ -25,7 +25,9 @@ pub struct CertificatesFile {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificatesConfig {
+    /// The time after the end of a router's certificate in which the router may still renew it; zero allows none.
     pub grace: Duration,
+    /// Whether another tool manages the certificate files, so that this controller refuses to replace them.
     pub is_read_only: bool,
 }
 

@@ -1,4 +1,7 @@
-//! The table `[checks]`, as written and as validated. Messages repeat neither URLs nor commands: they may contain secrets.
+//! The table `[checks]`, as written and as validated. It has a health check for each service, which this controller
+//! runs against each address of that service. An address is one server, written as a host and a port.
+//!
+//! Messages repeat neither URLs nor commands, because those may contain secrets.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -72,10 +75,12 @@ pub struct Check {
     pub(crate) timeout: Duration,
     pub(crate) liveness_url: Option<String>,
     pub(crate) server_name: Option<String>,
+    /// Whether `on_failure` is `reset`, so that routers end the open connections to a failing address at once.
     pub(crate) resets: bool,
 }
 
 impl Check {
+    /// The settings that matter when the controllers turn the results of this check into a verdict.
     pub(crate) const fn policy(&self) -> Policy {
         Policy {
             primary: self.primary,
@@ -85,8 +90,8 @@ impl Check {
         }
     }
 
-    /// A hash by which controllers compare their checks. It must stay equal to the hash that 0.7 computes. The paths of
-    /// files may differ between hosts, so they do not count.
+    /// A hash by which controllers compare their checks. It must stay equal to the hash that 0.7 computes. The TLS
+    /// settings `ca`, `cert`, `key` and `insecure` do not count; the paths of files may differ between hosts.
     pub(crate) fn hash(&self) -> u64 {
         let Self {
             method,
@@ -150,6 +155,7 @@ impl Check {
 pub(crate) enum Method {
     Http {
         url: String,
+        /// `None` if neither `url` nor the check's `liveness_url` is `https://`.
         tls: Option<CheckTls>,
     },
     Command(String),
@@ -165,7 +171,8 @@ impl fmt::Debug for Check {
     }
 }
 
-/// The server, the `Host` header and the path that a check's URL has for an address.
+/// Fills an address into the placeholders of a check's URL. Returns the server to connect to, the `Host` header, and
+/// the path with its query; `None` if the URL is malformed.
 pub(crate) fn request_of(url: &str, address: &Address) -> Option<(Endpoint, String, String)> {
     let endpoint = address.endpoint();
     let url = url
@@ -291,6 +298,7 @@ fn method(file: CheckFile) -> Result<Method, (&'static str, &'static str)> {
                 "write it like url, with {address} or {host}",
             )
         })?;
+        // The two URLs share the TLS settings, which are therefore needed if either is `https://`.
         if other == Scheme::Tls {
             scheme = other;
         }

@@ -166,18 +166,21 @@ pub struct ControllerConfig {
     pub data_dir: PathBuf,
     pub bootstrap: Bootstrap,
     pub listen: Listen,
-    /// Addresses at which others reach it. Those of an empty kind are derived from the bound listener.
+    /// Addresses at which others reach it. If the list for a port is empty, the address of its bound listener is used.
     pub advertise: Advertise,
     pub admin_socket: Option<PathBuf>,
     pub tls: TlsConfig,
     pub raft: RaftTimes,
-    /// How long an upgrade soaks before it is finalized automatically; `None` leaves that to an operator.
+    /// For how long nothing must have blocked an upgrade before the leader raises the feature level by itself; `None`
+    /// leaves that to an operator.
     pub finalize_after: Option<Duration>,
+    /// Longest time over which this controller, when it stops, sends its routers to others.
     pub drain: Duration,
     pub backup: Option<BackupConfig>,
     pub alerts: Vec<AlertsConfig>,
     pub traces: Option<TracesConfig>,
     pub zone: Option<Zone>,
+    /// Leadership moves to the healthy voter with the highest priority. The default is 0.
     pub priority: u32,
     pub dashboard_hosts: Vec<String>,
     pub log: Log,
@@ -226,7 +229,8 @@ pub struct RaftTimes {
 }
 
 impl ControllerConfig {
-    /// The settings as text. Keys and credentials are only named by their files, but a command may contain a secret.
+    /// The settings as text. Keys and credentials are only named by their files. The command `backup.after_save` and
+    /// the path of an Alertmanager's URL may contain a secret, so they are hidden.
     pub(crate) fn without_secrets(&self) -> String {
         let mut shown = self.clone();
         let command = shown.backup.as_mut().and_then(|backup| backup.after_save.as_mut());

@@ -1,5 +1,6 @@
-//! Checks that come from the Raft log. Each controller validates them again, because an attacker may control the
-//! leader.
+//! Health checks that the cluster stores in the Raft log, as opposed to those in a controller's configuration file.
+//! Each controller validates them again, because an attacker may control the leader. A *definition* is what the cluster
+//! stores about one service: its servers, and perhaps a check.
 
 use std::path::PathBuf;
 
@@ -11,7 +12,8 @@ use pilothouse_ops::config::Problems;
 /// Most bytes in the URLs and certificates of one check. All definitions share one log entry.
 pub const STORED_CHECK_BYTES_MAX: usize = 16 * 1024;
 
-/// The check in effect for a defined service: the stored one, or else the file's.
+/// The check in effect for a defined service: the stored one, or else `of_file`, which is the check in this
+/// controller's file. Returns `None` if there is neither, or if the stored check is invalid.
 pub(crate) fn effective(name: &ServiceName, definition: &Definition, of_file: Option<&Check>) -> Option<Check> {
     let mut check = match &definition.check {
         Some(stored) => validate(name, stored).ok()?,
@@ -34,6 +36,7 @@ pub(crate) fn validate(name: &ServiceName, stored: &StoredCheck) -> Result<Check
             "the check has {bytes} bytes, the limit is {STORED_CHECK_BYTES_MAX}: give only the CA of the servers"
         ));
     }
+    // The empty path stands in for `ca`, and is not opened. The stored certificates are put in below.
     let file = CheckFile::from_stored(stored.clone(), PathBuf::new());
     let mut problems = Problems::default();
     let resolved = resolve([(name.to_string(), file)].into(), &mut problems).remove(name);

@@ -1,4 +1,6 @@
-//! Validates a configuration. All relations are checked, and all problems are reported at once.
+//! Validates a configuration. The functions add what is wrong to `problems` and carry on, so that the operator gets
+//! many problems in one report. A function may therefore return a value that is invalid, or `None` in its place.
+//! `validate` builds the configuration only if there is no problem.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -149,6 +151,8 @@ fn collide(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() != 0 && a.port() == b.port() && (a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified())
 }
 
+/// Decides how the controller becomes a member: it founds the cluster with `initial_members`, or waits with `join`
+/// until it is added.
 fn bootstrap(
     id: Option<u64>,
     join: Option<bool>,
@@ -357,6 +361,7 @@ fn advertise(
     Advertise { peer, router, admin }
 }
 
+/// The peer address that `initial_members` gives this controller; `None` for a controller that joins.
 fn own_peer(bootstrap: &Bootstrap) -> Option<Endpoint> {
     let Bootstrap::Found { id, members } = bootstrap else {
         return None;
@@ -380,6 +385,7 @@ fn finalize_after(file: &UpgradeFile, problems: &mut Problems) -> Option<Duratio
     Some(Duration::from_secs(seconds))
 }
 
+/// Validates `drain_s`, which is the longest time over which a stopping controller sends its routers to others.
 fn drain(seconds: Option<u64>, problems: &mut Problems) -> Duration {
     let Some(seconds) = seconds else { return FAREWELL_SPREAD };
     let most = DRAIN_MAX.as_secs();

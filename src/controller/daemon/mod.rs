@@ -45,6 +45,7 @@ pub struct ControllerParts {
     pub raft: Seams,
     /// Called when the disk fails; `None` ends the process.
     pub on_fatal: Option<OnFatal>,
+    /// Encodes the lists for routers.
     pub codec: Codec,
     pub session_timeouts: SessionTimeouts,
     /// Replaces the connections to other controllers.
@@ -52,7 +53,9 @@ pub struct ControllerParts {
     /// Signs certificates for routers and names the trusted authorities; `None` derives both from the certificates in
     /// use.
     pub enrolling: Option<EnrolmentAuthority>,
+    /// Intervals at which the leader compares the members' states, and checks whether an upgrade can be finalized.
     pub soak_intervals: crate::admin::upgrade::watching::SoakIntervals,
+    /// How long a problem must last before it is reported.
     pub patience: crate::health::findings::Patience,
 }
 
@@ -75,7 +78,7 @@ pub struct RunningController {
     controller: Arc<Controller>,
     liveness: Liveness,
     ports: Ports,
-    /// Longest time over which the farewells to sessions are spread at a stop.
+    /// Longest time over which a stopping controller spreads the messages that send its routers to other controllers.
     drain: Duration,
 }
 
@@ -88,11 +91,13 @@ impl RunningController {
         listeners: Listeners,
         parts: ControllerParts,
     ) -> Result<Self, ControllerError> {
+        // Operators' requests get threads of their own, so that they do not wait behind the routers' sessions.
         let operators =
             pilothouse_raft::Threads::start("operators", ports::OPERATOR_WORKERS).map_err(StartError::Runtime)?;
         let advertise = listeners.advertise(&config.advertise, config.tls.scheme())?;
         let security = config.tls.open_with_retry().await?;
         let certified = certified(&security, &config.bootstrap)?;
+        // Open the data directory, and load `saved`, which is the events from before this start.
         let path = config.data_dir.clone();
         let storage = pilothouse_storage::DirectoryOptions {
             on_fatal: parts.on_fatal.unwrap_or_else(|| OnFatal::exit_after(log_queue::flush)),
@@ -103,6 +108,7 @@ impl RunningController {
             Directory::open_with(&path, storage).map(|directory| (directory, Files::of(&path).load()))
         })
         .await?;
+        // Start Raft. With `check_list`, it forms no cluster whose list routers would reject.
         let dialer = parts.dialer.unwrap_or_else(|| Arc::new(Dialer(security.clone())));
         let seams = Seams {
             check_list: Arc::new(|list| list_codec::judge(list, None)),
@@ -113,6 +119,7 @@ impl RunningController {
         settings.checkpoint_every = parts.soak_intervals.hash_every;
         let node = Node::start(settings, directory, seams).await?;
 
+        // Start the reloading of certificates, the sending of alerts, and then the services with their tasks.
         let mut registry = Registry::default();
         pilothouse_ops::process::register(&mut registry);
         let events = Events::new(&mut registry);
@@ -138,6 +145,7 @@ impl RunningController {
             patience: parts.patience,
         }));
 
+        // Serve the ports. `surface` is the part of the HTTP port that has the metrics and the liveness probe.
         let liveness = watch_liveness(node, &tasks);
         let surface = HttpService {
             registry: controller.inspector.registry.clone(),
@@ -155,7 +163,8 @@ impl RunningController {
         })
     }
 
-    /// Applies `[services]` and `[checks]` of each reloaded configuration.
+    /// Starts a task that applies `[services]` and `[checks]` of each reloaded configuration, and replies with the
+    /// outcome.
     #[doc(hidden)]
     pub fn follow(&self, mut changes: Changes<ControllerConfig>) {
         let applications = self.controller.sessions.applications.clone();
@@ -192,6 +201,7 @@ impl RunningController {
         &self.controller.publisher
     }
 
+    /// Whether this controller accepts routers at the moment.
     #[must_use]
     pub fn serves(&self) -> bool {
         self.controller.serving.check().is_ok()
@@ -202,7 +212,8 @@ impl RunningController {
         self.controller.serving.is_removed()
     }
 
-    /// Like [`Self::is_removed`], for a caller that has passed this value to [`Self::until`].
+    /// Returns a function that works like [`Self::is_removed`], and stays usable after [`Self::until`] has consumed
+    /// this controller.
     #[doc(hidden)]
     pub fn removal_probe(&self) -> impl Fn() -> bool + use<> {
         let serving = self.controller.serving.clone();
@@ -246,7 +257,7 @@ impl RunningController {
 }
 
 impl Drop for RunningController {
-    /// A controller that is dropped without a stop ends at once and sends no farewells.
+    /// A controller that is dropped without a stop ends at once, and does not tell its routers to move.
     fn drop(&mut self) {
         self.controller.tasks.stop();
         self.controller.node.abort();
@@ -264,7 +275,8 @@ fn watch_liveness(node: Node, tasks: &Tasks) -> Liveness {
     liveness
 }
 
-/// Starts a task for each Alertmanager. Returns the inputs for the alerts of routers.
+/// Starts a task for each Alertmanager, which sends it this controller's alerts. Returns a handle for each task,
+/// through which the alerts of routers are added.
 fn send_alerts(
     config: &ControllerConfig,
     node: &Node,

@@ -1,4 +1,8 @@
 //! The ports of a running controller: which services each of them serves, and within which limits.
+//!
+//! The router port serves routers. The admin port and the admin socket serve operators, and the peer port serves other
+//! controllers. The HTTP port serves probes, metrics and the dashboard. `stopping` closes the ports in two steps, first
+//! with `stop_outside` and then with `stop_peers`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,11 +56,13 @@ pub(crate) const CLOSE_WITHIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(crate) struct Ports {
+    /// Stops the router port, the admin port and the admin socket.
     stop: CancellationToken,
+    /// Stops the peer port and the HTTP port.
     stop_peers: CancellationToken,
     /// The connections of the router port, the admin port, the admin socket, the peer port and the HTTP port.
     connections: [Connections; 5],
-    /// The tasks of all ports but the peer port. The last one serves the HTTP port.
+    /// The tasks of all ports but the peer port. The last one serves the HTTP port, and `stop_outside` relies on that.
     outside: Vec<JoinHandle<()>>,
     peers: JoinHandle<()>,
     _socket: Option<AdminSocket>,
@@ -64,8 +70,9 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Serves every port. The HTTP port serves `surface` and the checks of this controller. Admin calls run on
-    /// `operators`, so that they do not wait while a list is sent to all sessions.
+    /// Serves every port. The HTTP port serves `surface`, which has the metrics and the liveness probe, and also this
+    /// controller's checks of itself and the dashboard. Admin calls run on the threads of `operators`, so that they do
+    /// not wait while a list is sent to all sessions.
     pub(crate) fn start(
         controller: &Arc<Controller>,
         listeners: Listeners,
@@ -87,12 +94,14 @@ impl Ports {
 
         let mut outside = Vec::new();
         let tasks = &controller.tasks;
+        // On the router port, `Certificates` makes the TLS handshake, so that it can note each router's certificate.
         let incoming = routers.incoming(router, controller.enroller.certificates.clone());
         let routes = router_handler(controller, timeouts);
         outside.push(tasks.spawn("router port", serve(incoming, routes, None, stop.clone())));
         // The port and the socket share the limits of this service.
         let service = controller.admin_service();
         let dashboard = dashboard::routes(controller.admin_service(), controller.config.clone(), stop.clone());
+        // Until `entered` is dropped, new tasks are spawned on the operators' threads.
         let entered = operators.handle.enter();
         // Responses to operators wait for the audit trail, so it is written on the same threads.
         tasks.spawn_until_stop("audit", controller.audit.clone().write_entries());
@@ -243,6 +252,7 @@ fn router_handler(controller: &Arc<Controller>, timeouts: SessionTimeouts) -> Ha
     })
 }
 
+/// The services of the router port besides `RouterControl`: enrolment, gRPC health and reflection.
 fn other_router_routes(controller: &Arc<Controller>) -> Routes {
     let health = health(
         controller,
@@ -319,7 +329,8 @@ fn has_leader(controller: &Controller) -> bool {
     !controller.serving.is_removed() && controller.serving.leader().leader.is_some()
 }
 
-/// The health service of one port.
+/// Returns the gRPC health service of one port, and starts the task that keeps it current. The first of `services` also
+/// decides the health of the port as a whole.
 fn health(controller: &Arc<Controller>, services: &'static [ServiceHealth]) -> HealthServer<impl Health + use<>> {
     let (reporter, server) = tonic_health::server::health_reporter();
     let watched = controller.clone();
@@ -344,6 +355,8 @@ fn health(controller: &Arc<Controller>, services: &'static [ServiceHealth]) -> H
     server
 }
 
+/// Starts the two tasks that close the connections of revoked identities. One is for banned routers and operators, and
+/// for certificates from before a router's ban (`replaced`). The other is for removed controllers (`retired`).
 fn watch_revocations(controller: &Controller, connections: &[Connections; 5]) {
     let Controller { node, tasks, .. } = controller;
     let bans = close_the_revoked(
@@ -375,6 +388,7 @@ async fn close_the_revoked(
     // Only the first closing after a change is logged, because a revoked identity may connect again and again.
     let mut is_news = true;
     loop {
+        // This marks the changes of access so far as seen, so that the wait at the end of the loop is for a later one.
         standings.borrow_and_update();
         // An identity that is revoked during the wait has its own wait after this one.
         let revoked = connections
@@ -398,7 +412,8 @@ async fn close_the_revoked(
     }
 }
 
-/// The revoked identities that have connections to a port.
+/// The revoked identities that have connections to a port. A `Bearer` is an identity with the issue time of its
+/// certificate.
 fn revoked_bearers(node: &Node, port: &Connections, is_revoked: fn(IdentityStatus) -> bool) -> Vec<Bearer> {
     // A port may have thousands of identities, so they are listed only if any identity is revoked.
     if !is_revoked(node.read(|state| state.revocations())) {

@@ -1,6 +1,9 @@
 //! Recovers from a lost majority, on stopped controllers. A survey shows what each of them still has. Then one of them,
 //! or a new one with a snapshot, continues alone in a later epoch. The others are added again as new members.
 //!
+//! The *epoch* is the first number of a list's version, so routers take the lists of a later epoch for newer than all
+//! earlier ones. A *recovery* continues from a controller's own data directory, and a *restore* from a snapshot.
+//!
 //! Nothing is written before a plan is carried out, and even then nothing is deleted.
 
 use std::path::{Path, PathBuf};
@@ -21,7 +24,8 @@ use pilothouse_storage::recovery::Stopped;
 use pilothouse_storage::{Marker, OpenError};
 use pilothouse_tls::CredentialsError;
 
-/// Why nothing was recovered. The data directory is unchanged.
+/// Why a survey, a plan or its execution has failed. The data directory is unchanged, unless the error comes from
+/// `Plan::carry_out`, after which the directory has either the old data or the new.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// The existing data cannot be read, or the new data cannot be written.
@@ -97,6 +101,7 @@ pub struct Accepted {
 
 /// The data of a stopped controller.
 struct Found {
+    /// The directory's `FORMAT` file, which says to which cluster and controller it is assigned.
     marker: Marker,
     state: ClusterState,
     /// The damage, if the data could only be salvaged.
@@ -128,7 +133,8 @@ fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Foun
     }
 }
 
-/// Reads the state in a data directory, and writes nothing to it. Its controller must not run.
+/// Reads the state in a data directory, and writes nothing to it. Its controller must not run. Also returns that
+/// controller's id, or `None` if none is assigned yet.
 pub fn survey(data_dir: &Path) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
     survey_with(data_dir, Accepted::default())
 }
@@ -139,7 +145,8 @@ pub fn survey_with(data_dir: &Path, accepted: Accepted) -> Result<(Option<Contro
     Ok((found.marker.assignment.map(|assignment| assignment.id), found.state))
 }
 
-/// Plans to continue alone with everything that this controller has.
+/// Plans to continue alone with the state that this controller has. All join tokens and invitations are dropped, and
+/// new ids follow a gap.
 ///
 /// # Errors
 /// Among others, [`RecoveryError::Answering`] while any other member responds.
@@ -168,7 +175,8 @@ pub async fn plan_recovery_with(config: &ControllerConfig, accepted: Accepted) -
     if !live.is_empty() && !accepted.answers {
         return Err(RecoveryError::Answering(live));
     }
-    // No survivor knows what it has missed: its disk may be older than the last backup.
+    // No survivor knows what it has missed: its disk may be older than the last backup. So this drops the tokens and
+    // invitations, which may have been used or revoked since, and skips the ids that may have been given out.
     let start = without_stale_grants(from.clone());
     let recovered = continued(start, survivor(member.clone(), Some(marker.incarnation)), config)?;
     Ok(Plan {
@@ -240,6 +248,7 @@ impl Plan {
         let staged = self.directory.stage()?;
         let making = async {
             make_directory(&staged, self.member.incarnation, self.member.id, &self.recovered).await?;
+            // The former members are saved, so that the recovered controller notices if they come back.
             match &self.from.membership {
                 Some(before) => recovery::save_former(&staged, &before.membership),
                 None => Ok(()),
@@ -271,6 +280,8 @@ fn continued(
     Ok(state)
 }
 
+/// Describes the controller that continues alone. `before` is the incarnation, which is the random id, of the data
+/// directory that the state comes from. It is `None` for a state from a snapshot.
 fn survivor(member: Member, before: Option<Incarnation>) -> Survivor {
     Survivor {
         member,
@@ -283,13 +294,14 @@ fn survivor(member: Member, before: Option<Incarnation>) -> Survivor {
 /// The id in this controller's certificate or configuration. Without TLS, a controller that joins has neither.
 fn own_id(config: &ControllerConfig) -> Result<Option<ControllerId>, RecoveryError> {
     let security = config.tls.open()?;
+    // With `Bootstrap::Join`, `certified` does not compare the certificate's id with a configured one.
     let certified = super::certified(&security, &Bootstrap::Join).ok().flatten();
     let configured = super::configured_id(&config.bootstrap);
     Ok(certified.or(configured))
 }
 
-/// The member record of this controller, for a new data directory. Addresses that are not configured are taken from the
-/// known record.
+/// The member record of this controller, for a new data directory. `known` is its record in the old membership, if it
+/// has one, and is the last resort for its addresses.
 fn member(config: &ControllerConfig, id: ControllerId, known: Option<Member>) -> Result<Member, RecoveryError> {
     let Advertise { peer, router, admin } = &config.advertise;
     let scheme = config.tls.scheme();

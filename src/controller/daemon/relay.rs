@@ -1,9 +1,10 @@
-//! The `Relay` service, through which controllers ask each other for things outside Raft: forwarded registrations and
-//! token redemptions, live sessions, events, state hashes, endorsements, trials of a feature level, and notices of
-//! removal. `peers` has the calling side.
+//! The `Relay` service on the peer port, through which controllers ask each other for things outside Raft. These
+//! include forwarded registrations and token redemptions, live sessions, events, state hashes, signatures of lists
+//! (endorsements), results of health checks, and notices of removal. `proto/relay.proto` says what each call does, and
+//! `transport::peers` has the calling side.
 //!
-//! Every call but `membership` first checks which controller it comes from. That call is open to a former member, which
-//! learns of its removal through it.
+//! Every call but `membership` first checks with `admit` which controller it comes from. `membership` is open to a
+//! former member, which learns of its removal through it.
 
 use std::mem::take;
 use std::pin::Pin;
@@ -80,6 +81,8 @@ impl RelayService {
     /// Splits this controller's sessions into pages. The fields that describe the controller are repeated on each page.
     fn session_pages(&self, request: &SessionsRequest) -> Vec<SessionsResponse> {
         let mut whole = self.sessions.own(request);
+        // `holders` counts the routers that hold the list with this index, or a newer one. The index 0 asks for no
+        // count.
         whole.holders = (request.list_index > 0).then(|| self.sessions.publisher().holders(request.list_index));
         let mut live = take(&mut whole.sessions).into_iter();
         let mut ended = take(&mut whole.ended).into_iter();
@@ -108,6 +111,7 @@ impl RelayService {
         let Ok(registration) = registration::from_wire(wire) else {
             return Ok(None);
         };
+        // The 1 is the number of hops: a registration in a batch counts as forwarded once.
         match self.registrar.register_forwarded(registration, sender, 1).await {
             Ok((registered, _)) => Ok(Some(registration::effect(registered))),
             // The registration may have been written. The sender takes that into account only if the whole call fails.
@@ -159,6 +163,7 @@ impl Relay for RelayService {
             .map(|wire| self.register_in_batch(wire, sender));
         let mut effects = Vec::new();
         for outcome in join_all(registrations).await {
+            // The default is `Effect::Unspecified`, which tells the sender to forward that registration alone.
             effects.push(outcome?.unwrap_or_default().into());
         }
         Ok(Response::new(RelayRegisterManyResponse { effects }))
@@ -266,8 +271,8 @@ impl Relay for RelayService {
         if !self.node().read(|state| state.accepts_removal_notice(own, sender)) {
             return Err(Status::permission_denied("only a member can report a removal"));
         }
-        // If the report is true after all, the leader stops calling this controller, and `removal` then asks the
-        // voters.
+        // A controller that hears a leader believes the notice only from that leader. If a refused notice is true after
+        // all, the leader stops calling this controller, and `cluster::removal` then asks the voters.
         if self.node().live_leader().is_some_and(|leader| leader != sender) {
             return Err(Status::permission_denied("this controller follows another leader"));
         }

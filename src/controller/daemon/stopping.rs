@@ -1,6 +1,9 @@
-//! The stop of a controller: it stops being ready, hands over leadership, ends its sessions, closes its ports, then
-//! stops and flushes Raft. Each step has a time limit and logs its end; all of them together take at most
-//! [`STOP_WITHIN`].
+//! The stop of a controller: it stops being ready, hands over leadership, ends its sessions, closes the ports of
+//! routers and operators, and stops and flushes Raft. The peer port and the HTTP port close last. Each step has a time
+//! limit. With the default `drain_s`, all of them together take at most [`STOP_WITHIN`].
+//!
+//! To *drain* means here to end the sessions, each with a *farewell*, which is the message that tells its router to use
+//! another controller. It is not the drain for maintenance that an operator orders.
 
 use std::time::Duration;
 
@@ -18,7 +21,7 @@ const LEAVE_WITHIN: Duration = Duration::from_millis(1_250);
 const RAFT_STOPS_WITHIN: Duration = Duration::from_millis(2_500);
 
 impl RunningController {
-    /// Stops within [`STOP_WITHIN`].
+    /// Stops within [`STOP_WITHIN`], plus the time by which `drain_s` exceeds its default.
     pub async fn stop(mut self) {
         self.stop_being_ready();
         self.hand_over().await;
@@ -35,6 +38,7 @@ impl RunningController {
     }
 
     async fn hand_over(&self) {
+        // The empty set excludes no voter from becoming the successor. On a follower, the call fails with `NotLeader`.
         match tokio::time::timeout(HAND_OVER_WITHIN, self.controller.node.hand_over([].into())).await {
             Ok(Ok(to)) => tracing::info!(%to, "stopping: leadership handed over"),
             Ok(Err(ChangeError::NotLeader { .. } | ChangeError::NotRunning { .. } | ChangeError::NoSuccessor)) => {}
@@ -44,8 +48,11 @@ impl RunningController {
     }
 
     async fn drain(&self) {
+        // This sends the farewells, and returns the time over which the routers' moves are spread.
         let spread = self.controller.publisher.drain(self.drain);
         let emptied = tokio::time::timeout(spread + LEAVE_WITHIN, self.controller.publisher.emptied());
+        // While the routers leave, the events are saved. A small state is also saved as a snapshot, from which it can
+        // be salvaged if the log is damaged later.
         let saver = self.controller.event_saver();
         let saved = futures::future::join(saver.save(), self.controller.node.snapshot_if_small());
         let (emptied, _) = tokio::join!(emptied, tokio::time::timeout(LEAVE_WITHIN, saved));
@@ -63,6 +70,7 @@ impl RunningController {
 
     async fn stop_raft(&self) {
         self.controller.tasks.stop();
+        // `rewrite` moves the entries of the audit trail to the file that older builds read too.
         let stopped = futures::future::join(self.controller.node.shutdown(), self.controller.audit.rewrite());
         if tokio::time::timeout(RAFT_STOPS_WITHIN, stopped).await.is_err() {
             tracing::warn!("stopping: Raft did not stop in time; what was acknowledged is on disk");

@@ -70,18 +70,24 @@ pub(crate) struct Foundation {
     pub(crate) metrics: Metrics,
     pub(crate) tasks: Tasks,
     pub(crate) security: Security,
+    /// Signs the certificates of routers that enroll.
     pub(crate) authority: EnrolmentAuthority,
+    /// Encodes the lists for routers.
     pub(crate) codec: Codec,
     pub(crate) config: Arc<ControllerConfig>,
     pub(crate) registry: Registry,
+    /// A handle for each Alertmanager, through which the alerts of routers are sent.
     pub(crate) alerts: Vec<AlertSource>,
     /// Events from before the start.
     pub(crate) saved: SavedEvents,
 
+    /// Intervals at which the leader compares the members' states, and checks whether an upgrade can be finalized.
     pub(crate) soak_intervals: SoakIntervals,
+    /// How long a problem must last before it is reported.
     pub(crate) patience: Patience,
 }
 
+/// The parts of a running controller. `ports` calls its methods to get the gRPC services.
 pub(crate) struct Controller {
     pub(crate) node: Node,
     pub(crate) serving: Serving,
@@ -91,6 +97,7 @@ pub(crate) struct Controller {
     pub(crate) metrics: Metrics,
     pub(crate) tasks: Tasks,
     pub(crate) security: Security,
+    /// The events that this controller keeps besides its own, such as those that routers report.
     pub(crate) feed: Arc<EventFeed>,
     pub(crate) inspector: Inspector,
     pub(crate) config: Arc<ControllerConfig>,
@@ -98,6 +105,7 @@ pub(crate) struct Controller {
     pub(crate) audit: Audit,
     pub(super) sessions: Sessions,
     registrar: Registrar,
+    /// Signs each list, and publishes it once enough controllers have signed it.
     endorsing: Arc<ListSigner>,
     pub(crate) enroller: Enroller,
     upgrade: Arc<Upgrade>,
@@ -151,6 +159,7 @@ impl Controller {
         let rate_limits = Arc::new(RateLimits::default());
         let turns = Turns::default();
         gauges::register(&mut foundation.registry, leader.clone(), sessions.clone());
+        // The registrar counts new routers in `arrivals`, and the task "findings" reports them as an event.
         let arrivals = Arrivals::default();
         let traces = Traces::start(&config, &tasks);
         let registrar = Registrar::start(
@@ -205,8 +214,11 @@ impl Controller {
         controller
     }
 
+    /// `reported` has the events about members that this controller had reported as down or behind before its start.
     fn start_tasks(&self, arrivals: Arrivals, reported: Vec<EventRecord>, patience: Patience) {
+        // The task "other epochs" stores here which controllers run this cluster in another epoch, as after a recovery.
         let other_epochs = OtherEpochs::default();
+        // `Checks` looks for problems of the cluster itself. The health checks of services are those of `start_checks`.
         let checks = Checks {
             serving: self.serving.clone(),
             sessions: self.sessions.clone(),
@@ -239,6 +251,7 @@ impl Controller {
         let defects = following::defects(node.clone(), events.clone(), self.metrics.clone());
         tasks.spawn_until_stop("list defects", defects);
         tasks.spawn_until_stop("leaders", following::leaders(serving.clone(), events.clone()));
+        // This task also marks the controller as caught up, which it normally must be before it serves routers.
         let changes = following::changes(serving.clone(), self.leader.clone(), events.clone());
         tasks.spawn_until_stop("catch up", changes);
         let duplicates = duplicate_sessions::end_duplicates(node.clone(), publisher.clone());
@@ -291,7 +304,8 @@ impl Controller {
         }
     }
 
-    /// Starts the tasks of the services' health checks.
+    /// Starts the tasks of the services' health checks. They save which server is each service's primary, run the
+    /// checks and decide on the verdicts, and wake the sessions when a verdict changes.
     fn start_checks(&self) {
         let checker = &self.sessions.applications.checker;
         self.tasks

@@ -1,4 +1,8 @@
 //! Serves the requests that take long and stream their progress, which are membership changes and upgrades.
+//!
+//! The leader does the work. Each function gives `on_leader` two closures: `here` starts the work if this controller
+//! leads, and `there` forwards the request to the leader and passes its progress on. The function returns the stream
+//! once the work has started.
 
 use super::super::membership::pass_on;
 use super::requests::invalid;
@@ -68,6 +72,7 @@ impl AdminService {
             .boxed()
         };
         let here = || {
+            // The future `finalize` is spawned only after a majority has confirmed that this controller leads.
             let finalize = self.upgrade.clone().finalize(request, origin.clone(), report.clone());
             let confirmed = self.leader.confirm();
             confirmed.map_ok(|()| _ = self.tasks.spawn("upgrade", finalize)).boxed()

@@ -1,4 +1,5 @@
-//! Checks those requests of operators that select routers by a page, a filter or a list of ids.
+//! Validates some requests of operators: those that select routers by a page, a filter or a list of ids, and the
+//! request to retire a service.
 
 use tonic::Status;
 
@@ -15,6 +16,8 @@ use pilothouse_rpc::fleet::RouterState;
 /// Most routers in one page, which stays below 4 MiB even with the longest labels.
 const ROUTERS_PER_PAGE_MAX: usize = 500;
 
+/// Parses the request for one page of routers. A limit of 0 asks for the largest page. An empty `after` starts at the
+/// first router, and a non-empty `only` selects the one router with that id.
 pub(super) fn page(request: ListRoutersRequest) -> Result<RouterPage, InvalidRequest> {
     let limit = match usize::try_from(request.limit).unwrap_or(ROUTERS_PER_PAGE_MAX) {
         0 => ROUTERS_PER_PAGE_MAX,
@@ -81,7 +84,8 @@ pub(super) fn invalid(what: &'static str, reason: impl ToString) -> AdminError {
     }
 }
 
-/// The service of a request, and its entry in the audit trail.
+/// Returns the service that a request retires, and the request's entry in the audit trail. With `lift`, the request
+/// undoes the retirement, so that the service is published again.
 pub(super) fn retirement(request: &RetireServiceRequest) -> Result<(ServiceName, Action), AdminError> {
     let name: ServiceName = request.name.parse().map_err(|why| invalid("the name", why))?;
     let (action, verb) = if request.lift {

@@ -1,5 +1,9 @@
 //! Decides where an operator's request is served. That is here, on the leader, or on the controller that the request
 //! names.
+//!
+//! The handlers of the admin service pass in two ways to get the response. `here` computes it on this controller.
+//! `there` gets a client for another controller, and forwards the request with that client. `hops` is the number of
+//! times that a request has been forwarded so far.
 
 use std::time::Duration;
 
@@ -39,8 +43,9 @@ fn metadata_text<'r, T>(request: &'r Request<T>, name: &str) -> Option<&'r str> 
     request.metadata().get(name).and_then(|value| value.to_str().ok())
 }
 
-/// The operator who sent the request. Controllers that forward a request state the operator. Over plain text, every
-/// caller may state one.
+/// Returns the operator who sent the request, and the path that the request took. A controller that forwards a request
+/// names the operator in the metadata. That metadata is believed if the caller is a controller, or if the connection is
+/// plain text, where no caller has an identity.
 pub(super) fn origin<T>(request: &Request<T>) -> Origin {
     let caller = caller(request.extensions());
     let hops = hops(request);
@@ -58,7 +63,8 @@ pub(super) fn origin<T>(request: &Request<T>) -> Origin {
     origin
 }
 
-/// The error of a leader for a request that its build may not know.
+/// Converts the error of a request that was forwarded to the leader. `Unimplemented` means that the leader's build is
+/// too old to know the request.
 fn forwarded_newer(leader: ControllerId, error: ClientError) -> AdminError {
     match error {
         ClientError::Refused {
@@ -112,6 +118,7 @@ impl AdminService {
                 }),
                 ServedBy::Itself => here().await,
             };
+            // The request is repeated only if it cannot have changed anything, and only once a later term has a leader.
             let may_repeat = is_unsent || outcome.as_ref().is_err_and(found_no_leader);
             if !may_repeat || self.leader.elected_after(term, deadline).await.is_none() {
                 return Ok(outcome?);
@@ -140,14 +147,16 @@ impl AdminService {
             .await
     }
 
-    /// Serves a read on the leader, or else here, with a statement of how current the response is.
+    /// Serves a read on the leader. If this controller leads, or gets no response from the leader, it responds itself.
+    /// `here` then gets the view, which tells the operator how current the response is.
     pub(super) async fn read_with_view<T, There: Future<Output = Result<T, ClientError>>, Here: Future<Output = T>>(
         &self,
         hops: u32,
         there: impl FnOnce(AdminClient) -> There,
         here: impl FnOnce(admin::View) -> Here,
     ) -> Result<Response<T>, Status> {
-        // If this controller takes itself for the leader, it confirms that first. A deposed leader so learns who leads.
+        // If this controller takes itself for the leader, `View::of` first asks a majority to confirm that. A deposed
+        // leader thereby learns who leads, so that `read` can forward the request.
         let mut view = None;
         if let Location::Here = self.leader.locate() {
             view = Some(View::of(&self.status.serving).await);
@@ -162,7 +171,7 @@ impl AdminService {
         Ok(Response::new(here(view.wire).await))
     }
 
-    /// Serves a request on the controller that it names.
+    /// Serves a request on the member with the id `controller`. The id 0 means this controller.
     pub(super) async fn on_controller<T, There: Future<Output = Result<T, ClientError>>>(
         &self,
         controller: u64,
@@ -170,6 +179,7 @@ impl AdminService {
         there: impl FnOnce(AdminClient) -> There,
         here: impl Future<Output = Result<T, AdminError>>,
     ) -> Result<Response<T>, Status> {
+        // `ServedBy::Leader` stands for the named member here, which need not lead.
         let ServedBy::Leader(id, client) = self.leader.place_at(controller, origin)? else {
             return Ok(Response::new(here.await?));
         };
@@ -207,6 +217,7 @@ impl AdminService {
             .map(|(what, _)| *what)
             .collect();
         let install = self.sessions.certificates.clone().install(request);
+        // A request without these parts asks for a description of the files, which the audit trail leaves out.
         if parts.is_empty() {
             return install.await;
         }
@@ -221,7 +232,8 @@ impl AdminService {
             .await
     }
 
-    /// Returns the leader's response to a read. Returns `None` if this controller leads, or has to respond instead.
+    /// Returns the leader's response to a read. Returns `None` if the caller has to respond from this controller's own
+    /// state, because this controller leads, or because the leader could not be asked or returned an error.
     pub(super) async fn read<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         hops: u32,

@@ -1,5 +1,8 @@
 //! Raises the feature level, on the leader. It waits until nothing blocks the upgrade, and compares every member's
 //! state at one log position. Then it writes the level as a log entry, which is checked again when it is applied.
+//!
+//! The feature level is the version of the data formats that the cluster writes, and to *finalize* an upgrade is to
+//! raise it. A *blocker* is a reason against that, such as a member that is down or runs an older build.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +44,8 @@ pub(super) fn raise_action(level: Option<FeatureLevel>) -> Action {
     )
 }
 
-/// Whether another attempt may succeed: a follower was too slow to be compared, or another change was running.
+/// Whether another attempt may succeed. That holds if another change was running, and for every blocker except a state
+/// that differs.
 fn is_temporary(error: &AdminError) -> bool {
     match error {
         AdminError::ChangeInProgress => true,
@@ -84,6 +88,7 @@ impl Upgrade {
         report: Report,
     ) {
         let raised = self.finalize_when_possible(request, &report).await;
+        // After a failure, the audit entry names the requested level. A request for level 0 asks for the newest one.
         let level = raised.as_ref().ok().copied().or(FeatureLevel::new(request.level));
         self.audit.record(&origin, raise_action(level), outcome(&raised)).await;
         let end = match raised {
@@ -120,13 +125,16 @@ impl Upgrade {
         }
     }
 
-    /// Waits, if requested, until nothing blocks the level. States are compared later, at one log position.
+    /// Returns the level to raise to, once nothing blocks it. A blocker is an error at once if the request does not ask
+    /// to wait, or if a state differs. A member whose state has not been compared yet does not block here, because
+    /// `raise_level` compares the states.
     async fn await_possible(
         &self,
         request: admin::FinalizeUpgradeRequest,
         deadline: Instant,
         report: &Report,
     ) -> Result<FeatureLevel, AdminError> {
+        // This holds the blockers that were last sent to the operator, and the time of that message.
         let mut reported: Option<(Vec<Blocker>, Instant)> = None;
         loop {
             let seen = self.observations().await;
@@ -172,6 +180,7 @@ impl Upgrade {
         {
             return Ok(current);
         }
+        // This writes a log entry at which every member hashes its state. Such a hash is a checkpoint.
         let position = self
             .leader
             .with_lease(|| Box::pin(self.node().take_checkpoint()))
@@ -185,6 +194,7 @@ impl Upgrade {
             });
         };
         let compared = self.observations_at(own, until).await;
+        // The turn is the lock that keeps membership changes out until this function returns.
         let _turn = self.turns.take().await?;
         let seen = self.with_current_builds(compared).await;
         let blocking = self.node().read(|state| blockers(state, level, &seen));

@@ -1,5 +1,9 @@
 //! Observes the builds and the states of all members, and raises the feature level.
 //!
+//! The feature level is the version of the data formats that the cluster writes. A member's *build* is its software
+//! version, with the levels that it reads and writes. States are compared by *checkpoints*, which are hashes of the
+//! replicated state at a log position.
+//!
 //! `domain::upgrade` decides whether a level may be raised; this module asks the members.
 //!
 //! | module | what it is |
@@ -49,7 +53,9 @@ pub(crate) struct Upgrade {
     pub(crate) events: Events,
     pub(crate) metrics: Metrics,
     pub(crate) audit: Audit,
+    /// The lock that keeps a raise of the level from running at the same time as a membership change.
     pub(crate) turns: super::membership::Turns,
+    /// For how long nothing has blocked the next level, and after which time the leader raises it by itself.
     pub(crate) soak: Soak,
     pub(crate) intervals: SoakIntervals,
 }
@@ -69,7 +75,8 @@ impl Upgrade {
         .await
     }
 
-    /// Observes every member, but compares the hashes at one position and waits for members that have none there yet.
+    /// Observes every member, but compares its state at the position of this controller's checkpoint `own`. A member
+    /// that has no hash there yet is asked again until the deadline `until`.
     pub(crate) async fn observations_at(&self, own: Checkpoint, until: Instant) -> Observations {
         self.observe(&Checkpoints::from_iter([own]), |id| async move {
             let checkpoint = tokio::time::timeout_at(until, self.await_checkpoint(id, own.position))
@@ -92,7 +99,8 @@ impl Upgrade {
         }
     }
 
-    /// `hashes` fetches the checkpoints of another member.
+    /// Asks each member for its build, and compares its checkpoints with `own`. `hashes` fetches the checkpoints of
+    /// another member, and returns `None` if it cannot.
     async fn observe<F>(&self, own: &Checkpoints, hashes: impl Fn(ControllerId) -> F + Sync) -> Observations
     where
         F: Future<Output = Option<Checkpoints>> + Send,
@@ -129,7 +137,8 @@ impl Upgrade {
         MemberObservation { runs, agreement }
     }
 
-    /// Updates the builds in earlier observations, because a member may have returned to an older build since.
+    /// Updates the builds in earlier observations, because a member may have returned to an older build since. A member
+    /// that was added since is left out, so that it blocks the upgrade like a member that is down.
     async fn with_current_builds(&self, seen: Observations) -> Observations {
         let members = self.node().read(members);
         let updates = members.iter().map(async |member| {
@@ -153,7 +162,8 @@ impl Upgrade {
         self.node().me().id == Some(member.id)
     }
 
-    /// Writes a copy of this controller's state at a level, and reads it back.
+    /// Writes a copy of this controller's state at a level, and reads it back. An empty `failure` in the response means
+    /// success.
     pub(crate) async fn try_level(&self, level: FeatureLevel) -> TryLevelResponse {
         match self.node().try_level(level).await {
             Ok(trial) => TryLevelResponse {

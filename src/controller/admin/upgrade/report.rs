@@ -1,5 +1,8 @@
 //! Builds the report on an upgrade, with the members' builds and whatever blocks the upgrade. A plan also shows the
 //! effect on routers, and whether every member can write the new level.
+//!
+//! An upgrade raises the feature level, which is the version of the data formats that the cluster writes. In a *trial*,
+//! a member writes a copy of its state at the new level, and reads it back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,6 +28,8 @@ const AFFECTED_ROUTERS_MAX: usize = 100;
 const TRIAL_WITHIN: Duration = Duration::from_secs(30);
 
 impl Upgrade {
+    /// Reports on an upgrade to `request.level`. Level 0 asks for the newest level that any member's build can write.
+    /// In the response, 0 stands for a level or a controller that is unknown.
     pub(crate) async fn report(&self, request: admin::UpgradeRequest) -> admin::UpgradeResponse {
         let (seen, view) = tokio::join!(self.observations(), View::of(&self.serving));
         // The clone is cheap because the records are shared. Counting a million of them under the lock would delay the
@@ -95,6 +100,7 @@ impl Upgrade {
     }
 }
 
+/// Counts the registered routers by their software version and their range of protocols.
 fn router_builds(state: &ClusterState) -> Vec<admin::RouterBuilds> {
     let mut counts: BTreeMap<(&str, u32, u32), u64> = BTreeMap::new();
     for record in state.routers.iter() {
@@ -119,7 +125,7 @@ fn router_builds(state: &ClusterState) -> Vec<admin::RouterBuilds> {
     builds
 }
 
-/// The effect on the registered routers if the cluster serves other protocols.
+/// The effect on the registered routers if the cluster serves the protocols `then` instead of the protocols `now`.
 fn affected(state: &ClusterState, now: ProtocolRange, then: ProtocolRange) -> admin::UpgradePlan {
     let mut plan = admin::UpgradePlan {
         protocol_min: now.min().get(),

@@ -1,5 +1,9 @@
 //! The leader checks regularly whether all members have the same state, and whether an upgrade can be finalized
 //! automatically. Writes continue meanwhile, and problems are reported as events.
+//!
+//! To *finalize* an upgrade is to raise the feature level, which is the version of the data formats that the cluster
+//! writes. A level *soaks* while nothing blocks it. If `upgrade.finalize_after_s` is set, the leader raises a level
+//! that has soaked for that long.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,7 +59,9 @@ impl Default for SoakIntervals {
 /// is not replicated. A new leader starts at zero, which only lengthens the soak.
 #[derive(Debug)]
 pub(crate) struct Soak {
+    /// The soak time after which a level is raised automatically; `None` leaves that to an operator.
     needed: Option<Duration>,
+    /// The level that is soaking, and since when; `None` while no level is.
     possible: Mutex<Option<(FeatureLevel, Instant)>>,
 }
 
@@ -81,7 +87,8 @@ impl Soak {
             .map(|(_, since)| millis(since.elapsed()))
     }
 
-    /// Records that nothing blocks this level now, and returns whether it has soaked long enough.
+    /// Records that nothing blocks this level now, and returns whether it has soaked long enough to be raised
+    /// automatically. Without a configured soak time, it returns `false`.
     fn advance(&self, level: FeatureLevel, now: Instant) -> bool {
         let mut possible = self.possible.lock();
         let since = match *possible {
@@ -105,6 +112,7 @@ impl Soak {
 struct LeaderChecks {
     /// Members whose state differs, with the log index at which that was found.
     differing: BTreeMap<ControllerId, u64>,
+    /// Since when the upgrade has been blocked; `None` while it is not.
     blocked_since: Option<Instant>,
     raising: RaiseAttempts,
 }
@@ -149,7 +157,8 @@ impl RaiseAttempts {
 }
 
 impl Upgrade {
-    /// Runs the checks for as long as this controller runs; they do something only on the leader.
+    /// Runs for as long as this controller does. The leader makes the checks. Any other controller updates the metric
+    /// of the feature level, and ends what it has reported as leader.
     pub(crate) async fn check_regularly(self: Arc<Self>) {
         let mut checks = LeaderChecks::default();
         loop {
@@ -227,6 +236,8 @@ impl Upgrade {
         checks.raising.left.clone()
     }
 
+    /// Starts the condition `StateDiffers` for each member that is new in `differing`, and ends it for each member that
+    /// is no longer in it. Then stores `differing` in `checks`.
     fn report_differing(&self, checks: &mut LeaderChecks, differing: BTreeMap<ControllerId, u64>) {
         self.metrics.states_differ(differing.len());
         for (controller, index) in &differing {

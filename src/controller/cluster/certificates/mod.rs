@@ -1,5 +1,10 @@
 //! What a controller does about certificates while it runs. It judges the certificates of routers, notes them in the
 //! cluster, tells routers of new trust anchors, and replaces its own certificate files.
+//!
+//! The *trust anchors* are the CA certificates that a host trusts, and a *statement* is a signed, numbered set of them.
+//! An *issuer* is the CA certificate and key that sign the certificates of one role. The *grace* is the time after a
+//! certificate's end in which its router may still renew it. *Notes* are what the replicated state records about a
+//! router besides its registration, such as its newest certificate.
 
 mod notes;
 
@@ -31,6 +36,7 @@ pub(crate) struct Certificates {
     node: Node,
     security: Security,
     config: CertificatesConfig,
+    /// This controller's observations of routers that are not in the replicated state yet.
     pub(crate) notes: Arc<PendingNotes>,
 }
 
@@ -56,8 +62,9 @@ impl Certificates {
         policy
     }
 
-    /// What each heartbeat tells routers about the time, the trust anchors and the issuer. Returns `None` over plain
-    /// text.
+    /// The part of each heartbeat from which a router learns when to renew its certificate or to fetch new anchors. It
+    /// has the cluster's time, the number of the current statement of anchors, and the time at which the issuer of
+    /// routers became valid. Returns `None` over plain text.
     pub(crate) fn upkeep(&self) -> Option<router::Upkeep> {
         let credentials = self.security.store()?.current();
         Some(router::Upkeep {
@@ -74,6 +81,7 @@ impl Certificates {
         };
         let credentials = store.current();
         match credentials.statement() {
+            // `offered_anchors` is the number of the statement that this controller passes on, or 0 if there is none.
             Some(statement) if credentials.offered_anchors() > 0 => statement.to_bytes(),
             _ => Vec::new(),
         }
@@ -116,10 +124,13 @@ impl Gate for Certificates {
 
     /// Makes the TLS handshake, and notes the certificate that a router has shown.
     async fn open(&self, io: TcpStream) -> io::Result<(Stream, Caller)> {
+        // This fails if the client has already hung up, which saves the cost of the handshake.
         crate::transport::accept::check_present(&self.security, &io)?;
+        // With a grace, a router whose certificate has lapsed gets a connection on which it can renew the certificate.
         let accepts_lapsed = !self.config.grace.is_zero();
         let (stream, caller, certificate) = self.security.accept_router(io, accepts_lapsed).await?;
         if let Some(Role::Router(router)) = caller.role() {
+            // A handshake shows just the certificate. `Upkeep::Unknown` and 0 leave the other notes unchanged.
             self.notes
                 .observe(router, RouterNotes::new(certificate, Upkeep::Unknown, 0));
         }

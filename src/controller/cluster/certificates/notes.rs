@@ -1,5 +1,8 @@
 //! Observations of routers on their way into the replicated state. Each controller keeps its own observations until
 //! they are applied. The leader collects them with the request that it sends to all members every second.
+//!
+//! The replicated state keeps these observations as a router's *notes*: its newest certificate, whether it renews that
+//! certificate, and the newest controller that it knows.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -23,6 +26,7 @@ const REGISTERS_WITHIN: Duration = Duration::from_secs(10 * 60);
 
 pub(crate) struct PendingNotes {
     node: Node,
+    /// For each router, what this controller has observed, and when it last did.
     routers: Mutex<BTreeMap<RouterId, (RouterNotes, Instant)>>,
 }
 
@@ -38,8 +42,12 @@ impl PendingNotes {
         Self { node, routers }
     }
 
+    /// Merges an observation into those that wait for the leader. It is dropped if it would not change the state, if
+    /// the feature level is too low for notes, or if too many other routers are waiting.
     pub(crate) fn observe(&self, router: &RouterId, mut observed: RouterNotes) {
-        // The bare key of an unsaved certificate only fills a gap. It must not erase the time of an enrolment.
+        // A router that could not save the certificate that it shows is observed with just its key, and `made_s` is 0.
+        // Such an observation counts only if no certificate is on record, so that it does not erase the time of an
+        // enrolment.
         let has_certificate = self
             .node
             .read(|state| state.routers.get(router)?.notes.certificate)
@@ -60,7 +68,8 @@ impl PendingNotes {
         }
     }
 
-    /// Returns the next observations to write, and forgets those that are applied.
+    /// Returns the next observations for the leader to write. They stay here until they are applied. This call also
+    /// forgets those that are applied, and those whose router has not registered in time.
     pub(crate) fn next(&self) -> BTreeMap<String, store::RouterNotes> {
         let mut next = BTreeMap::new();
         let mut routers = self.routers.lock();

@@ -1,5 +1,13 @@
 //! Exchanges endorsements. Each controller sends its own endorsement to every other controller, and receives all those
 //! that the other has gathered.
+//!
+//! An *endorsement* is a controller's signature of a list. The *derived* list is the newest one that this controller
+//! has built from its own log. It is *published* to routers once it has enough endorsements.
+//!
+//! The messages also carry the *bridge*, which exists after a cluster has shrunk to one voter. A router that holds a
+//! list with two signatures refuses a list with one, unless it has seen the cluster shrink. The bridge shows that with
+//! up to two earlier lists: the last one that two of its own voters signed, and the one that shrank the cluster, which
+//! a leaving voter signed too.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,20 +40,25 @@ const NOT_TAKEN: Backoff = Backoff {
 /// How long the endorsements of a new list are not tested for expiry. They were just verified, and the sessions need
 /// the CPU.
 const FRESH_FOR: Duration = Duration::from_secs(1);
-/// The most lists in a bridge. A bridge is the lists that lead a router from a bigger cluster to one with a sole voter.
+/// The most lists in a bridge.
 const BRIDGE_MAX: usize = 2;
 
 impl ListSigner {
-    /// Exchanges endorsements whenever there are new ones, and again until there are enough.
+    /// Runs until the controller stops. It exchanges endorsements with the other members until the derived list is
+    /// published and each of them has this controller's endorsement. After that, it repeats the exchange when that list
+    /// or that endorsement changes, and after a quiet `EXCHANGE_EVERY`. Returns at once without TLS.
     pub(crate) async fn keep_exchanging(self: Arc<Self>) {
         let Some(store) = self.store.clone() else { return };
         let mut changes = self.changes.subscribe();
+        // `sent` is the digest and the own endorsement that the current attempts are about. `all_have_it` says whether
+        // every other member has confirmed that endorsement.
         let mut sent = None;
         let mut attempt = 0_u32;
         let mut all_have_it = false;
         let mut last_list = None;
         let mut derived_at = Instant::now();
         loop {
+            // This marks the changes so far as seen, so that the `select!` below waits for a later one.
             changes.borrow_and_update();
             let own = self.own_endorsement();
             let list = own.as_ref().map(|(digest, _)| *digest);
@@ -81,6 +94,8 @@ impl ListSigner {
         }
     }
 
+    /// Returns the digest of the derived list, with this controller's endorsement if it has signed that list. Returns
+    /// `None` while this controller has no id or no derived list.
     fn own_endorsement(&self) -> Option<(Digest, Option<Endorsement>)> {
         let me = self.node.me().id?;
         let gathered = self.gathered.lock();
@@ -140,7 +155,7 @@ impl ListSigner {
         }
     }
 
-    /// The lists that lead routers from a bigger cluster to the newest list, if that has only one voter.
+    /// The lists to send to other controllers as the bridge. The result is usually empty.
     fn bridge(&self) -> Vec<EndorsedList> {
         let Some(published) = self.publisher.newest() else {
             return Vec::new();
@@ -151,7 +166,9 @@ impl ListSigner {
             .lock()
             .derived()
             .is_some_and(|derived| derived.list.voters().into_iter().eq(me));
-        // The leaving voter signs only if it has a list in which it votes, and may have lost that in a crash.
+        // The list that shrinks the cluster to this controller needs the leaving voter's signature. That voter signs
+        // only if it has a list in which it votes, and may have lost that list in a crash. So while the new list waits,
+        // the published list is sent as the bridge.
         let waits = is_sole_voter && !self.is_published() && published.bridge().is_empty();
         published
             .bridge()
@@ -178,12 +195,15 @@ impl ListSigner {
     /// that list to routers that know better.
     fn take_bridge(&self, store: &CredentialStore, bridge: &[EndorsedList]) {
         if (1..=BRIDGE_MAX).contains(&bridge.len()) {
-            // A lying member can sign a list of its own alone.
+            // The rank `Majority` needs at least two signers. A lower rank would let a lying member pass on a list that
+            // it has made up and signed alone.
             self.publish_endorsed(store, bridge, Rank::Majority);
         }
     }
 
-    /// Responds to another controller that sends its endorsement.
+    /// Handles the request of the controller `by`, and responds with the endorsements gathered here if both controllers
+    /// have derived the same list. It stores the endorsement in the request, even for a list that is not applied here
+    /// yet, and may publish the lists of the request's bridge.
     pub(crate) fn endorse(&self, by: ControllerId, request: EndorseRequest) -> EndorseResponse {
         let Some(store) = self.store.as_ref().filter(|_| self.endorses()) else {
             return EndorseResponse::default();
@@ -213,7 +233,8 @@ impl ListSigner {
         }
     }
 
-    /// Accepts endorsements of the list with this digest. `sender` is the controller that sent its own endorsement.
+    /// Accepts endorsements of the list with this digest. `sender` is the controller that sent its own endorsement, and
+    /// may thereby replace its earlier one. With `None`, no endorsement is replaced.
     pub(super) fn take<'a>(
         &self,
         store: &CredentialStore,

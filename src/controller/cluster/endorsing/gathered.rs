@@ -1,5 +1,8 @@
 //! The endorsements that a controller has collected for its newest list, and for lists that it has not applied yet. It
 //! does no I/O.
+//!
+//! An *endorsement* is a controller's signature of a list, with its certificate chain. The `store` that the methods
+//! take has the trusted CA certificates, against which endorsements are verified.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +39,9 @@ impl DerivedList {
 
 #[derive(Debug, Default)]
 pub(super) struct EndorsementSet {
+    /// The newest list that this controller has derived; `None` before the first.
     derived: Option<DerivedList>,
+    /// The verified endorsements of `derived`, by signer.
     endorsements: BTreeMap<ControllerId, Endorsement>,
     /// The latest endorsement of each controller for a list that this one has not applied yet. Only the signer itself
     /// can put one here, and its signature is verified once the list is known.
@@ -50,6 +55,7 @@ impl EndorsementSet {
         self.saved == payload
     }
 
+    /// Records that the file of the published list now has this content.
     pub(super) fn saved(&mut self, payload: Vec<u8>) {
         self.saved = payload;
     }
@@ -71,7 +77,7 @@ impl EndorsementSet {
     }
 
     /// Sets the derived list, and returns whether it is a new one. Endorsements of the previous list do not count for
-    /// it.
+    /// it. The early endorsements of the new list are verified now, and all other early ones are dropped.
     pub(super) fn derive(&mut self, list: &ControllerList, store: &CredentialStore) -> bool {
         if self.derived.as_ref().is_some_and(|derived| derived.list == *list) {
             return false;
@@ -88,8 +94,9 @@ impl EndorsementSet {
         true
     }
 
-    /// Accepts a valid endorsement of the derived list, and returns whether it did. Only its signer can replace an
-    /// existing endorsement, as after a change of its certificate. A forwarded endorsement may be older.
+    /// Accepts a valid endorsement of the derived list, and returns whether it did. `sender` is the controller that the
+    /// endorsement came from, or `None` if it was passed on or read from disk. Only its signer can replace an existing
+    /// endorsement, as after a change of its certificate, because an endorsement that was passed on may be older.
     pub(super) fn take(
         &mut self,
         sender: Option<ControllerId>,
@@ -112,8 +119,8 @@ impl EndorsementSet {
         is_valid
     }
 
-    /// Accepts what was sent as endorsements of `list`, and returns whether any was new. If another list was derived
-    /// meanwhile, they are late, not forged.
+    /// Accepts what was sent as endorsements of the list with the digest `list`, and returns whether any was new. If
+    /// that is not the derived list, they are ignored without a warning, because they may just be late.
     pub(super) fn take_for(
         &mut self,
         list: Digest,
@@ -139,7 +146,7 @@ impl EndorsementSet {
         }
     }
 
-    /// Drops the endorsements whose certificates have expired.
+    /// Verifies the endorsements again, and drops those that fail, as they do once their certificates have expired.
     pub(super) fn expire(&mut self, store: &CredentialStore) {
         let Some(derived) = &self.derived else { return };
         let (valid_signers, _) = store.signers(&derived.bytes, &self.endorsements());

@@ -1,4 +1,9 @@
-//! Saves and restores the published list, with its endorsements and the lists that lead routers to it.
+//! Saves the published list in the data directory, and restores it at the start.
+//!
+//! The list is saved with its *endorsements*, which are the controllers' signatures, and with its *bridge*. The bridge
+//! exists after a cluster has shrunk to one voter, and has the earlier lists that a router needs before it accepts a
+//! list with one signature. A list's *rank* says how well it is signed: `Unsigned`, `Single` (by the sole voter) or
+//! `Majority` (by a majority of the voters, and by at least two controllers).
 
 use prost::Message;
 
@@ -52,8 +57,9 @@ impl ListSigner {
         self.publish_endorsed(store, &lists, Rank::Single);
     }
 
-    /// Publishes a sequence of lists that leads to the newest list. Each list is ranked after the one before it. The
-    /// first list with a rank below `least` ends the sequence.
+    /// Publishes a sequence of lists, oldest first, which comes from the disk or from another controller's bridge. Each
+    /// list is ranked against the list that is published at that moment. The first list with a rank below `least` ends
+    /// the sequence.
     pub(super) fn publish_endorsed(&self, store: &CredentialStore, lists: &[EndorsedList], least: Rank) {
         let _turn = self.publishing.lock();
         for (list, mut endorsements) in lists.iter().filter_map(from_wire) {
@@ -65,7 +71,8 @@ impl ListSigner {
             let bytes = list_codec::encode(&list, ProtocolVersion::STRUCTURED);
             let (signers, _) = store.signers(&bytes, &endorsements);
             endorsements.retain(|endorsement| signers.contains(&endorsement.controller));
-            // No rank is inherited here: a former sole voter may be the one that lies.
+            // A sole voter's list normally inherits the rank of the list before it. Passing `Unsigned` as that rank
+            // prevents this, because a former sole voter may be the one that lies.
             if rank(&list, held.map(|held| (&*held.list, Rank::Unsigned)), &signers) < least {
                 return;
             }

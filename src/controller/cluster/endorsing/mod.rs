@@ -8,6 +8,8 @@
 //!
 //! Below feature level 5, and without TLS, lists are published as they are applied. Endorsements are not part of the
 //! log.
+//!
+//! `exchange` sends and receives endorsements, `gathered` holds them in memory, and `keeping` saves the published list.
 
 mod exchange;
 mod gathered;
@@ -42,13 +44,16 @@ pub(crate) struct ListSigner {
     serving: Serving,
     publisher: Arc<ListPublisher>,
     events: Events,
+    /// This controller's key and certificates, with which it signs and verifies; `None` without TLS.
     store: Option<CredentialStore>,
+    /// The file in the data directory in which the published list is saved with its endorsements.
     file: SideFile,
     gathered: Mutex<EndorsementSet>,
     /// This lock is held from the comparison with the published list until the next list replaces it, because lists
     /// also come from peers.
     publishing: Mutex<()>,
-    /// Increases whenever an endorsement was collected.
+    /// Increases whenever an endorsement was collected or a new list was derived. That wakes the task that publishes
+    /// and the task that exchanges.
     changes: watch::Sender<u64>,
     /// The newest published list that is saved with its endorsements.
     saved: watch::Sender<Option<ListVersion>>,
@@ -127,7 +132,7 @@ impl EndorserState {
     }
 
     /// Whether a list shows that this controller was removed. A list from before it was added names it neither as a
-    /// member nor as retired.
+    /// member nor as retired. The call also records in `was_member` whether this list names it.
     fn is_removed_by(&mut self, list: &ControllerList, me: ControllerId) -> bool {
         let listed = list.get(me).is_some();
         self.was_member |= listed;
@@ -143,9 +148,11 @@ impl ListSigner {
         let mut changes = self.changes.subscribe();
         let mut state = EndorserState::default();
         loop {
+            // This marks the changes so far as seen, so that the `select!` below waits for a later one.
             changes.borrow_and_update();
             let list = lists.borrow_and_update().clone();
             if let ListState::Known(list) = &*list {
+                // This adds a new list to the publisher's history. It sends nothing to routers.
                 self.publisher.committed(list);
                 self.on_applied_list(list, &mut state).await;
             }
@@ -157,7 +164,8 @@ impl ListSigner {
         }
     }
 
-    /// Publishes an applied list. A controller serves only lists that contain it, or that are from before it was added.
+    /// Publishes an applied list if it has enough signatures, and saves it. If the list shows that this controller was
+    /// removed, this ends the controller's sessions instead.
     async fn on_applied_list(&self, list: &ControllerList, state: &mut EndorserState) {
         let Some(me) = self.node.me().id else { return };
         if state.is_removed_by(list, me) {
@@ -169,8 +177,9 @@ impl ListSigner {
         }
     }
 
-    /// Signs an applied list, and publishes it if it has enough signatures. Returns whether there are signatures to
-    /// save.
+    /// Signs an applied list, and publishes it if it has enough signatures. Returns whether the list is now published
+    /// with signatures, which the caller then saves. It is called again for the same list, after each new endorsement
+    /// and at intervals.
     fn publish(&self, list: &ControllerList, me: ControllerId, state: &mut EndorserState) -> bool {
         let _turn = self.publishing.lock();
         let Some(store) = self.store.as_ref().filter(|_| self.endorses()) else {
@@ -185,7 +194,8 @@ impl ListSigner {
         {
             return false;
         }
-        // A controller that does not sign still has to ask the others for their signatures.
+        // `derive` makes this the list for which endorsements are gathered, and returns whether it is new. A new list
+        // wakes the exchange, because a controller that does not sign still has to ask the others for their signatures.
         if self.gathered.lock().derive(list, store) {
             // After a restart, the saved signature of a voter that has left cannot be collected again.
             if let Some(saved) = published.as_ref().filter(|published| *published.held().list == *list) {
@@ -194,6 +204,8 @@ impl ListSigner {
             }
             self.notify_new_endorsement();
         }
+        // `held` is the published list with its rank, which says how well it is signed. Routers that hold that list
+        // must accept the new one.
         let held = published
             .as_ref()
             .map(|published| (&*published.held().list, published.held().rank));
