@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for source in &sources {
         println!("cargo::rerun-if-changed={source}");
     }
+    // `lib.rs` includes the descriptors for gRPC reflection, and `elements.rs` includes the schemas.
     let descriptors = protox::compile(&sources, ["schemas"])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost_bytes(&descriptors))?;
@@ -68,6 +69,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".pilothouse.admin.v1.InstallCertificatesRequest",
         ])
         .compile_fds(descriptors)?;
+    // The remaining steps edit the text of the code that tonic has generated.
     for (package, calls) in OPTIONAL_CALLS {
         let file = out.join(format!("pilothouse.{package}.v1.rs"));
         let mut code = std::fs::read_to_string(&file)?;
@@ -85,7 +87,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// Sends each unary call through `unary.rs`, with the codec of that module.
+/// Sends each unary call through `unary.rs`, with the codec of that module. Returns `None` if the generated code
+/// creates no codec before a call.
 fn untype_unary_calls(code: &mut String) -> Option<()> {
     let codec = "crate::codec::Codec::default()";
     for (typed, untyped) in UNARY_CALLS {

@@ -18,13 +18,16 @@ const ELEMENT_BYTES_MIN: usize = 2;
 
 /// The structure of a message. `build.rs` implements it for all generated ones.
 pub trait Schema {
+    /// Most elements in a message of this type, including those in its nested messages.
     const LIMIT: usize;
 
+    /// Describes the field with this number. An unknown field is neither counted nor searched.
     fn field(number: u32) -> Field;
 }
 
 #[derive(Debug, Clone, Copy)]
 pub struct Field {
+    /// Whether each occurrence counts as an element: the field is a repeated message, string or byte string.
     is_counted: bool,
     /// The fields of its type, if that is a message.
     nested: Option<fn(u32) -> Field>,

@@ -1,4 +1,4 @@
-//! The generated messages and services of `proto/`. Only the codec and its limits are written by hand.
+//! The generated messages and services of `proto/`. The modules `codec`, `elements` and `unary` are written by hand.
 #![allow(
     clippy::too_many_lines,
     missing_docs,

@@ -22,7 +22,7 @@ type Answer = BoxFuture<Response<Bytes>, Status>;
 /// A method of a server, with bytes in the place of its messages.
 struct UntypedMethod(Box<dyn FnMut(Request<Bytes>) -> Result<Answer, Status> + Send>);
 
-/// Takes the place of [`tonic::client::Grpc::unary`].
+/// Takes the place of [`tonic::client::Grpc::unary`]. `Q` is the message of the request, and `A` that of the response.
 pub(crate) async fn call<T, Q, A>(
     client: &mut tonic::client::Grpc<T>,
     request: Request<Q>,

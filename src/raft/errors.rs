@@ -1,4 +1,7 @@
 //! The errors of this crate, with one enum for each boundary.
+//!
+//! A controller is blank while its data directory belongs to no cluster. Another controller enlists it by assigning it
+//! a cluster and an id.
 
 use std::time::Duration;
 
@@ -98,6 +101,7 @@ pub enum ChangeError {
         at: Endpoint,
         reason: String,
     },
+    /// The caller must carry out this step itself. That applies to `Step::NotifyRemoved`.
     #[error("this step is not a Raft operation")]
     NotHere,
     #[error("this controller {reason}")]
@@ -106,6 +110,7 @@ pub enum ChangeError {
     NoSuccessor,
 }
 
+/// Why a request to another controller failed. `at` names that controller, usually by its address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     #[error("{at} does not answer: {reason}")]
@@ -123,6 +128,7 @@ pub enum PeerError {
     Retired { at: String, reason: String },
 }
 
+/// Why this controller refuses the cluster and the id that another controller assigns to it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EnlistRefusal {
     #[error(transparent)]

@@ -1,15 +1,16 @@
 //! Raft's log store, state machine, peer protocol and membership changes. This is the only crate that knows openraft.
 //!
 //! No type of openraft reaches the disk or the wire. [`types`] sets openraft's type parameters, and conversions write
-//! our own messages (`proto/store.proto`, `proto/peer.proto`). This crate does not know routers.
+//! our own messages (`proto/store.proto`, `proto/peer.proto`). This crate stores the records of routers, but does not
+//! talk to routers.
 //!
 //! [`Node`] is the interface for the rest of the daemon. Each folder in this table uses only the folders above it.
 //!
 //! | folder | content |
 //! |---|---|
 //! | [`types`], [`codec`] | entries, votes and snapshots, and their encoding |
-//! | `peers` | the other members: their identities, older copies of them, links, clocks and disks |
-//! | `elections` | when to stand, to back a candidate and to hand over, as pure decisions; their limits |
+//! | `peers` | the other members: their identities, older copies of their data directories, links, clocks and disks |
+//! | `elections` | when to start or grant a pre-vote and when to hand over, as pure decisions; their limits |
 //! | [`settings`], [`errors`] | settings of a node, the dependencies that tests replace, and what can fail |
 //! | `log` | the Raft log on [`pilothouse_storage`], and the bounds of terms and indexes |
 //! | `state` | the applied state, from which the controller list is derived; its snapshots and hashes |

@@ -1,4 +1,5 @@
-//! Runs a shell command that an operator configured, with a deadline and without secrets.
+//! Runs a shell command that an operator configured, with a deadline. The command inherits the daemon's environment,
+//! except for the variables through which a process notifies systemd.
 
 use std::ffi::OsStr;
 use std::io::PipeWriter;
@@ -141,6 +142,7 @@ async fn run_with(
     match tokio::time::timeout(within, child.wait()).await {
         Ok(ended) => {
             if leftovers == Leftovers::Stay {
+                // Without its id, the group is not killed when it is dropped.
                 group.0 = None;
             }
             match ended? {
@@ -149,6 +151,7 @@ async fn run_with(
             }
         }
         Err(_) => {
+            // This kills the shell and the other processes of its group.
             drop(group);
             // This fails if dropping the group has already reaped the child.
             let _ = child.kill().await;

@@ -34,6 +34,7 @@ pub fn register(registry: &mut Registry) {
     register_scraped(registry, since_1970().as_secs_f64(), PROCESS);
 }
 
+/// The declarations of the metrics that `register` adds, for the manual.
 #[doc(hidden)]
 pub fn declared_metrics() -> Vec<Declared> {
     PROCESS.iter().map(|(declared, _)| *declared).chain([BUILD]).collect()

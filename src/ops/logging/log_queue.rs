@@ -20,7 +20,7 @@ static LOG: OnceLock<LogQueue> = OnceLock::new();
 #[derive(Debug, Clone)]
 pub struct LogQueue {
     shared: Arc<Shared>,
-    /// What stderr gets before each line.
+    /// What stderr gets before each line, such as the line's priority for journald.
     prefix: &'static str,
 }
 
@@ -38,6 +38,7 @@ struct Backlog {
     tail: VecDeque<u8>,
     /// Whether the thread is writing lines that it took from the queue.
     writing: bool,
+    /// How many lines did not fit into the queue since the last warning about that.
     dropped: u64,
 }
 
@@ -115,6 +116,7 @@ impl Backlog {
 }
 
 impl Shared {
+    /// The loop of the writing thread, which never returns. It sleeps while the queue is empty.
     fn write_to(&self, mut output: impl Write) {
         let mut waiting = self.lock();
         loop {
@@ -131,6 +133,7 @@ impl Shared {
             waiting.writing = false;
             let dropped = std::mem::take(&mut waiting.dropped);
             self.changed.notify_all();
+            // The warning goes through this queue too, so the lock must be released for it.
             if dropped > 0 {
                 drop(waiting);
                 tracing::warn!(dropped, "log lines were dropped: stderr was not read quickly enough");
@@ -162,6 +165,7 @@ impl Write for LogQueue {
         Ok(line.len())
     }
 
+    /// Does not wait for the thread. The function `flush` of this module does.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

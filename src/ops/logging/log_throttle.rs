@@ -49,6 +49,7 @@ impl LogThrottle {
 /// Allows one log line per minute of each kind, and counts the others.
 #[derive(Debug, Default)]
 pub struct KeyedLogThrottle {
+    /// For each kind, its throttle and the number of lines that were left out since the last one that was allowed.
     kinds: Mutex<BTreeMap<&'static str, (LogThrottle, u64)>>,
 }
 

@@ -17,6 +17,7 @@ pub use prometheus_client::registry::Registry;
 
 pub use super::latency::Latency as Histogram;
 
+/// The description of one metric, without its value.
 #[derive(Debug, Clone, Copy)]
 pub struct Declared {
     /// The name as it is served. A counter's name ends with `_total`, and a histogram's with `_seconds`.
@@ -79,6 +80,7 @@ pub struct Labelled<M, const N: usize> {
 }
 
 impl<M: Clone + Default, const N: usize> Labelled<M, N> {
+    /// The metric with these label values. The first call with these values creates its series.
     pub fn of(&self, values: [&str; N]) -> M {
         self.family.get_or_create_owned(&self.key(values))
     }
@@ -172,7 +174,9 @@ pub type Scraped<T> = (Declared, fn(&T) -> Reading);
 /// What a scrape has found.
 #[derive(Debug)]
 pub enum Reading {
+    /// The metric has no value now, and is left out of the scrape.
     Absent,
+    /// This value is encoded as a gauge, whatever type was declared.
     Whole(u64),
     Fraction(f64),
     /// For each series, the values of its labels and its own value.
@@ -228,6 +232,7 @@ impl Reading {
     }
 }
 
+/// Registers metrics whose values are read from `source` at each scrape.
 pub fn register_scraped<T: Send + Sync + 'static>(registry: &mut Registry, source: T, rows: &'static [Scraped<T>]) {
     registry.register_collector(Box::new(Scrape { source, rows }));
 }

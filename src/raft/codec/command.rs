@@ -1,5 +1,9 @@
-//! Converts commands to and from their stored form. In `proto/store.proto`, add new field numbers and never change old
-//! ones.
+//! Converts commands to and from their stored form. A command is the content of an ordinary log entry: one change of
+//! the replicated state, with the leader's time. `proto/store.proto` says what each change means. In that file, add new
+//! field numbers and never change old ones.
+//!
+//! A feature level is a version of the data formats that a cluster writes. An announcement is a controller's statement
+//! of its build, with the feature levels and router protocols that the build supports.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -180,6 +184,7 @@ pub(super) fn decode_identity(identity: Option<&store::Identity>) -> Result<Clus
     })
 }
 
+/// Unlike `check_level`, this accepts a level that this build does not support, as a newer build may announce one.
 pub(super) fn decode_level(level: u32) -> Result<FeatureLevel, CodecError> {
     FeatureLevel::new(level).ok_or(CodecError::Absent {
         what: "a feature level",
@@ -228,6 +233,7 @@ pub(super) fn encode_announcement(announcement: &Announcement) -> store::Announc
 }
 
 pub(super) fn decode_announcement(announcement: store::Announcement) -> Result<Announcement, CodecError> {
+    // The starts of a controller on its data directory are counted from 1. So 0 means that no start is announced.
     let start = match announcement.start {
         0 => None,
         number => Some(Start {

@@ -1,5 +1,8 @@
 //! Converts the definitions of services to and from their messages. The log, snapshots and the admin API all use these
 //! messages.
+//!
+//! A definition has the servers and the health check of one service. `drained` has the servers that are out of service
+//! for maintenance, each with the start of its drain in milliseconds since 1970.
 
 use super::CodecError;
 use pilothouse_domain::services::definitions::{Definition, Definitions, StoredCheck};

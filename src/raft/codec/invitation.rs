@@ -1,4 +1,8 @@
 //! Converts the invitations of controllers to and from their stored form.
+//!
+//! An invitation lets a new controller join. Its file contains the controller's private key in sealed form. The cluster
+//! stores the `Opener`, the secret that unseals this key, and releases it to one host. `is_promoted` means that the
+//! controller is still to become a voter.
 
 use super::CodecError;
 use super::membership::decode_id;

@@ -1,4 +1,8 @@
 //! Converts memberships and member records to and from their stored form, and to and from openraft's types.
+//!
+//! The membership also holds the services that each member provides, which members are drained, and the names of
+//! retired (removed) services. openraft has no place for those but its record of each node. So `records` distributes
+//! them over the `NodeRecord`s, and `membership_from_raft` merges them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +57,8 @@ pub(crate) fn records<'a>(
         .collect()
 }
 
-/// Encodes a membership in the format of the file `FORMER`.
+/// Encodes a membership for the file `FORMER` of a data directory. That file names the members of the cluster that this
+/// one was recovered or restored from.
 #[must_use]
 pub fn membership_to_bytes(membership: &Membership) -> Vec<u8> {
     encode(membership).encode_to_vec()
@@ -146,6 +151,7 @@ fn decode_member(member: store::Member) -> Result<Member, CodecError> {
         router: decode_endpoints(&member.router)?,
         admin: decode_endpoints(&member.admin)?,
         keys: decode_keys(member.keys),
+        // An empty or malformed zone counts as no zone.
         zone: member.zone.parse().ok(),
     })
 }
@@ -156,6 +162,7 @@ pub(super) fn decode_id(id: u64) -> Result<ControllerId, CodecError> {
     })
 }
 
+/// An incarnation is the random id of a controller's data directory. A wiped directory gets a new one.
 pub(super) fn decode_incarnation(bytes: &[u8]) -> Result<Incarnation, CodecError> {
     Incarnation::from_slice(bytes).ok_or(CodecError::Absent { what: "an incarnation" })
 }

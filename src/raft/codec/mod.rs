@@ -1,8 +1,9 @@
 //! Converts Raft's values to and from the messages of `proto/store.proto`. Those values are log entries, votes, log
 //! ids, memberships and snapshots. This module does not know where the bytes are stored or sent.
 //!
-//! Every entry and snapshot states the feature level that it needs. A level above that of this build is an error that
-//! stops the node, because protobuf silently drops unknown fields, and replicas that apply half an entry diverge.
+//! Every entry and snapshot states the feature level that it needs, which is a version of the data formats. A level
+//! above that of this build is an error that stops the node, because protobuf silently drops unknown fields, and
+//! replicas that apply half an entry diverge.
 
 mod command;
 #[doc(hidden)]
@@ -45,6 +46,7 @@ pub enum CodecError {
     Undecodable(#[from] prost::DecodeError),
     #[error(transparent)]
     Elements(#[from] elements::CountError),
+    /// A required field is missing. An id or a hash of the wrong length counts as missing too.
     #[error("{what} is absent")]
     Absent { what: &'static str },
     #[error("{what} is not valid: {reason}")]
@@ -102,6 +104,7 @@ pub fn entry_bytes_max(command: &EncodedCommand) -> usize {
 }
 
 fn stored_entry(entry: &Entry) -> StoredEntry {
+    // An entry states the lowest level that can express it. Services came with level 7, and zones with level 6.
     let level = match &entry.payload {
         EntryPayload::Normal(command) => command.change.level(),
         EntryPayload::Membership(members) if members.nodes().any(|(_, record)| !record.services.is_empty()) => {
@@ -207,6 +210,7 @@ fn decode_router_id(text: String) -> Result<RouterId, CodecError> {
     RouterId::new(text).map_err(|error| CodecError::invalid("a router id", error))
 }
 
+/// Fails unless this build can read data of this feature level.
 fn check_level(level: u32) -> Result<(), CodecError> {
     match FeatureLevel::new(level) {
         None => Err(CodecError::Absent {

@@ -1,5 +1,8 @@
-//! Converts the notes on a router, such as the state of its certificate, to and from their stored form. Controllers
-//! also send notes to the leader in this form.
+//! Converts the notes on a router to and from their stored form. Controllers also send notes to the leader in this
+//! form.
+//!
+//! Notes are what controllers have observed of a router, such as its newest certificate. `Upkeep` says whether the
+//! router renews that certificate itself, and follows changes of the trusted CA certificates.
 
 use pilothouse_domain::certificates::{RouterCertificate, RouterNotes, Upkeep};
 use pilothouse_proto::store;

@@ -44,7 +44,9 @@ pub fn encode_snapshot(state: &ClusterState) -> impl Iterator<Item = Vec<u8>> {
 /// Decodes a state from snapshot bytes, which arrive in pieces of any size.
 #[derive(Debug, Default)]
 pub struct SnapshotDecoder {
+    /// The start of a record whose end has not arrived yet.
     pending: Vec<u8>,
+    /// `None` until the header is decoded.
     state: Option<ClusterState>,
     announced: RecordCounts,
 }
@@ -132,7 +134,7 @@ fn decode_record(state: &mut ClusterState, announced: RecordCounts, record: &[u8
         if certified_since_s == 0 {
             state.banned.insert(router);
         } else {
-            // The router's ban was lifted.
+            // The router was banned and has enrolled again. Its certificates from before this time stay rejected.
             state.certified_since_s.insert(router, certified_since_s);
         }
     } else if present.tokens < announced.tokens {
@@ -170,6 +172,8 @@ fn count_ban_records(state: &ClusterState) -> usize {
     state.banned.len() + state.certified_since_s.len()
 }
 
+/// `certified_since_s` is 0 for a router that is banned now. For a router that was banned and has enrolled again, it is
+/// the time of that enrollment in seconds since 1970.
 fn encode_banned(router: &RouterId, certified_since_s: u64) -> Vec<u8> {
     store::BannedRouter {
         router_id: router.to_string(),
@@ -193,6 +197,7 @@ fn encode_header(state: &ClusterState) -> store::SnapshotHeader {
         used_ids: state.used_ids.iter().map(|id| id.get()).collect(),
         announcements: state.announcements.values().map(encode_announcement).collect(),
         routers: state.routers.len() as u64,
+        // This field is reserved, and not in use.
         list_chain: None,
         banned: count_ban_records(state) as u64,
         tokens: state.tokens.len() as u64,

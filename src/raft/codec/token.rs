@@ -1,4 +1,7 @@
 //! Converts join tokens to and from their stored form. Only the hash of a token's secret is stored.
+//!
+//! A router redeems a join token to get its certificate. A token is for the one router that `subject` names, unless
+//! `uses` is set (not 0 in the stored form). It is then shared by that many routers, whose ids begin with `subject`.
 
 use std::num::NonZeroU32;
 

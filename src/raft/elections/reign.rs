@@ -1,4 +1,5 @@
-//! When a leader that cannot do its work hands over to another voter, or steps down.
+//! When a leader that cannot do its work hands over to another voter, its successor, or steps down without one.
+//! `tasks::handover` calls `Reign::decide` at short intervals, and carries out the decision.
 //!
 //! There are four such cases:
 //! - With a slow or full disk, the leader still commits entries on the disks of the others, but it can neither publish
@@ -6,7 +7,7 @@
 //! - Without a quorum, its heartbeats keep the voters that it still reaches from electing another leader (Raft thesis,
 //!   6.2).
 //! - If heartbeats pass but entries do not, it commits nothing.
-//! - After a transfer that failed, openraft would stay mute for good.
+//! - After a transfer of leadership that failed, openraft would neither write nor send heartbeats again.
 //!
 //! A leader asks only one successor, because two would split the votes. The successor must have caught up with the log,
 //! or only with its committed part while commits stall. A leader that steps down drops the entries that it has not sent
@@ -24,14 +25,14 @@ use super::limits::{
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Seen {
     pub(crate) term: u64,
-    /// When the leader began to transfer leadership.
+    /// When the leader began to transfer leadership; `None` if it has not done so in this term.
     pub(crate) resigned: Option<Instant>,
-    /// The typical duration of the leader's syncs.
+    /// The median duration of the fsyncs of the leader's log.
     pub(crate) sync: Duration,
     pub(crate) disk_is_full: bool,
     pub(crate) log: Log,
     pub(crate) followers: Followers,
-    /// Whether a voter is live and caught up.
+    /// Whether another voter is live and caught up.
     pub(crate) has_successor: bool,
 }
 
@@ -40,6 +41,7 @@ pub(crate) struct Seen {
 pub(crate) struct Log {
     pub(crate) last: Option<u64>,
     pub(crate) committed: Option<u64>,
+    /// The entries below this index are on the leader's own disk.
     pub(crate) durable_below: u64,
 }
 
@@ -53,6 +55,7 @@ impl Log {
 /// How the other voters answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Followers {
+    /// A majority answers in time.
     Timely,
     /// A majority answers, but not within the lease.
     Slow,
@@ -79,6 +82,7 @@ const NO_MAJORITY: Decision = Decision::StepDown("no majority responds");
 #[derive(Debug, Default)]
 pub(crate) struct Reign {
     term: u64,
+    /// The entry by which `disk_is_behind` judges the leader's disk.
     unsynced: Option<Unsynced>,
     /// The oldest entry that was not committed at the last decision.
     uncommitted: Option<u64>,
@@ -94,7 +98,9 @@ pub(crate) struct Reign {
 #[derive(Debug, Clone, Copy)]
 struct Unsynced {
     index: u64,
+    /// When a decision first saw the entry in the log.
     appended: Instant,
+    /// When a decision first saw the entry committed; `None` until then.
     committed: Option<Instant>,
 }
 
@@ -108,6 +114,7 @@ impl Reign {
             self.late_since = None;
             self.uncommitted = seen.log.oldest_uncommitted();
         }
+        // If a transfer is under way, the leader waits for it, and steps down if it takes too long.
         match seen.resigned {
             Some(at) if now >= at + limits.transfer(seen.sync) => return ABANDONED,
             Some(_) => return Decision::Stay,
@@ -116,6 +123,7 @@ impl Reign {
         if (self.disk_is_behind(seen.log, now) || seen.disk_is_full) && seen.has_successor {
             return BAD_DISK;
         }
+        // `late_since` is set before the followers are judged, and cleared again below if they are timely.
         let late_since = *self.late_since.get_or_insert(now);
         let late_for = now - late_since;
         let has_paused = self.left_slow_links.is_none_or(|at| now >= at + SLOW_LINKS_PAUSE);
@@ -145,7 +153,9 @@ impl Reign {
         self.uncommitted.filter(|_| now >= since + COMMITS_STALL_MIN)
     }
 
-    /// Heartbeats are small, and need no disk. So the followers also count as slow while one entry keeps waiting.
+    /// Notes which entry waits for its commit and since when, and returns how the followers count. Heartbeats are
+    /// small, and need no disk. So timely followers count as slow if the same entry already waited at the last
+    /// decision.
     fn judge_followers(&mut self, seen: &Seen, now: Instant) -> Followers {
         let before = std::mem::replace(&mut self.uncommitted, seen.log.oldest_uncommitted());
         let keeps_waiting = before.is_some() && before == self.uncommitted;
@@ -160,7 +170,8 @@ impl Reign {
         }
     }
 
-    /// Whether this disk still lacks an entry long after the disks of a majority have committed it.
+    /// Whether this disk still lacks an entry long after the disks of a majority have committed it. Each call also
+    /// updates `unsynced`, so the times are as precise as the interval between the calls.
     fn disk_is_behind(&mut self, log: Log, now: Instant) -> bool {
         let newest = log.last.map(|index| Unsynced {
             index,

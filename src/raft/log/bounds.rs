@@ -1,7 +1,8 @@
 //! Limits of the terms and indexes in messages from peers. openraft accepts any value: it would grant and save a vote
 //! of the highest term, and no leader could ever be elected again.
 //!
-//! These are pure functions. `network::convert` calls them for each value that it parses.
+//! `LogStore` keeps the base term and derives the current bounds. `network::convert` checks the values that it parses
+//! against them.
 
 use std::time::{Duration, Instant};
 
@@ -25,6 +26,7 @@ const ENTRIES_AHEAD_MAX: u64 = 1 << 48;
 #[derive(Debug, Default)]
 pub(crate) struct BaseTerm {
     term: u64,
+    /// When a peer's claim last raised the term by a step.
     raised: Option<Instant>,
 }
 
@@ -33,7 +35,9 @@ impl BaseTerm {
         Self { term, raised: None }
     }
 
-    /// Raises the base term by one step if `claimed` is out of its reach and a step is due. Returns the base term.
+    /// Raises the base term by one step of `TERMS_AHEAD_MAX` if `claimed`, the term in a peer's message, is out of its
+    /// reach and a step is due. The base term also follows `own`, this controller's term, so that `own` stays within
+    /// its reach. Returns the base term.
     pub(crate) fn advance(&mut self, own: u64, claimed: u64, now: Instant) -> u64 {
         self.term = self.term.max(own.saturating_sub(TERMS_AHEAD_MAX));
         let next = self.term.saturating_add(TERMS_AHEAD_MAX);
@@ -121,8 +125,8 @@ pub(crate) fn check_against_vote(at: LogPosition, vote: u64) -> Result<(), OutOf
     }
 }
 
-/// Rejects a snapshot with a higher term but a lower index than the committed entry: openraft would end the process. A
-/// snapshot that is older in both is harmless, and openraft answers it.
+/// Rejects a snapshot that has a higher term than the committed entry, but no higher index: openraft would end the
+/// process. A snapshot that is older in both is harmless, and openraft answers it.
 pub(crate) fn check_snapshot(snapshot: LogPosition, committed: Option<LogPosition>) -> Result<(), OutOfBounds> {
     match committed {
         Some(committed) if snapshot > committed && snapshot.index <= committed.index => {

@@ -41,6 +41,7 @@ pub(crate) fn pause_while_busy<T: PartialEq>(writes: impl Fn() -> T, paced_max: 
 
 /// Decides when the work pauses. All times count from the beginning of the work.
 struct Pace<T> {
+    /// The value that `writes` returned last. The log has been written to if that value changes.
     writes: T,
     busy_until: Duration,
     turn_ends: Duration,
@@ -57,6 +58,8 @@ impl<T: PartialEq> Pace<T> {
         }
     }
 
+    /// Whether the work must pause now. At the end of a turn, this also schedules the next turn, and assumes that the
+    /// caller sleeps for `PAUSE` if the result is `true`.
     fn must_pause(&mut self, now: Duration, writes: impl Fn() -> T) -> bool {
         if now < self.turn_ends || now >= self.paced_max {
             return false;
@@ -92,6 +95,7 @@ impl CatchUp {
         if appended.borrow().next_index() == self.end {
             return;
         }
+        // The pause ends early once the log has grown by one entry for every `CATCH_UP_RATIO_MIN` that were read.
         let resume_at = self.end.saturating_add(self.read / CATCH_UP_RATIO_MIN);
         let _ = tokio::time::timeout(PAUSE, appended.wait_for(|last| last.next_index() >= resume_at)).await;
         self.end = appended.borrow().next_index();

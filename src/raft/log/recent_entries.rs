@@ -17,7 +17,8 @@ pub(crate) struct RecentEntries {
 }
 
 impl RecentEntries {
-    /// Adds the entry that was appended to the log.
+    /// Adds the entry that was appended to the log, and whose encoding has `bytes` bytes. If the entry does not
+    /// directly follow the last one that is kept, the earlier entries are discarded.
     pub(crate) fn append(&mut self, entry: Entry, bytes: usize) {
         let bytes = bytes + ENTRY_OVERHEAD_BYTES;
         if self.end().is_some_and(|end| end != entry.log_id.index) {

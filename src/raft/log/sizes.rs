@@ -16,7 +16,7 @@ pub(crate) struct LogSizes {
 struct Sizes {
     /// The bytes of all entries that were ever added.
     total: u64,
-    /// An index, and the number of bytes before it.
+    /// Each mark has the index of an entry, and the value of `total` before that entry was added.
     marks: VecDeque<(u64, u64)>,
 }
 
@@ -40,7 +40,9 @@ impl LogSizes {
         sizes.total += bytes as u64;
     }
 
-    /// Size of the entries after `index`, at most [`MARK_EVERY_BYTES`] too large. Forgets marks before `purged`.
+    /// Size of the entries after `index`. It counts from the nearest mark before them, so it can be too large by about
+    /// [`MARK_EVERY_BYTES`], and by replaced entries. Also forgets the marks that are no longer needed once the log is
+    /// purged up to the index `purged`.
     pub(crate) fn after(&self, index: u64, purged: Option<u64>) -> u64 {
         let mut sizes = self.inner.lock();
         while sizes.marks.get(1).is_some_and(|(next, _)| Some(*next) <= purged) {

@@ -22,6 +22,7 @@ pub fn off_worker<T>(step: impl FnOnce() -> T) -> T {
 #[derive(Debug)]
 pub struct Threads {
     pub handle: Handle,
+    /// `None` if the runtime is borrowed.
     own: Option<Runtime>,
 }
 

@@ -1,8 +1,9 @@
 //! The client side of log replication: one long-lived stream that serves many sessions of openraft.
 //!
-//! openraft opens a session for each heartbeat, and for each change of what it replicates. Opening a stream can take
-//! longer than a heartbeat, so the stream outlives the sessions. openraft enforces no deadline on streams, so this
-//! module does.
+//! A session is one call of openraft's `stream_append`, and has nothing to do with the sessions of routers. openraft
+//! opens a session for each heartbeat, and for each change of what it replicates. Opening a gRPC stream can take longer
+//! than a heartbeat, so the stream outlives the sessions. openraft enforces no deadline on streams, so this module
+//! does.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -96,11 +97,13 @@ impl AppendStream {
 }
 
 impl PendingRequest {
+    /// `earlier` are the requests that still wait for a response. `is_open` is `false` while the stream is being
+    /// opened, which would distort a measurement of the round trip.
     fn new(message: &AppendRequest, earlier: &VecDeque<Self>, is_open: bool) -> Self {
         let bytes = entry_bytes(message);
         let sent = Instant::now();
         let in_flight_bytes = bytes + in_flight_bytes(earlier);
-        // The deadline allows enough time for the slowest supported link.
+        // The deadline allows enough time for the slowest supported link: `WINDOW_BYTES_MIN` per second.
         let transfer = Duration::from_secs(in_flight_bytes / WINDOW_BYTES_MIN);
         let deadline = sent + Duration::from_millis(APPEND_RESPONSE_MS_MAX) + transfer;
         let is_probe = is_open && message.entries.is_empty() && earlier.is_empty();
@@ -193,6 +196,7 @@ where
                 Event::Request(None) => self.input_ended = true,
                 Event::Sent => {}
                 Event::NotConnected => {
+                    // This sleeps after an earlier failure. The arms below report the new outcome to the backoff.
                     self.channel.backoff.wait().await.defer();
                     *self.stream = Some(AppendStream::open(self.channel));
                 }
@@ -219,6 +223,8 @@ where
         }
     }
 
+    /// Waits for the next event. If the window has room for the oldest unsent message, this also sends that message,
+    /// and returns `Event::Sent`.
     async fn next_event(&mut self) -> Event {
         let Self {
             channel,
@@ -271,8 +277,10 @@ where
         }
     }
 
-    /// On a thin link, the parts of one request take many seconds. The follower takes each part as a sign of a live leader,
-    /// and withholds its vote meanwhile. So a leader that has stepped down must drop the rest.
+    /// Whether the next unsent message belongs to an earlier term than this controller's vote.
+    ///
+    /// On a slow link, the parts of one request take many seconds. The follower takes each part as a sign of a live
+    /// leader, and withholds its vote meanwhile. So a leader that has stepped down must drop the rest.
     fn has_outlived_its_term(&self) -> bool {
         let vote = self.unsent.front().and_then(|next| next.vote);
         vote.is_some_and(|vote| vote.term < self.pool.term())
@@ -300,7 +308,8 @@ where
         Ok(result)
     }
 
-    /// Updates the measurements of the link and of the member's clock.
+    /// Removes the answered request from `pending`, adapts the window, and updates the measurements of the link and of
+    /// the member's clock.
     fn measure(&mut self, response: &AppendResponse) {
         let Some(stream) = self.stream.as_mut() else { return };
         let Some(request) = stream.pending.pop_front() else {

@@ -25,13 +25,17 @@ pub(super) struct BackoffGate {
     pub(super) to: ControllerId,
     pub(super) random: Arc<dyn Fn() -> u32 + Send + Sync>,
     pub(super) state: Mutex<Failures>,
+    /// Wakes the waiting attempts when `reset` ends the delay early.
     pub(super) opened: Notify,
 }
 
 #[derive(Default)]
 pub(super) struct Failures {
+    /// Failures since the last success.
     pub(super) count: u32,
+    /// The earliest start of the next attempt; `None` if it need not wait.
     pub(super) retry_at: Option<Instant>,
+    /// The reasons that were logged recently, each with its time.
     pub(super) logged: Vec<(Instant, String)>,
 }
 
@@ -105,6 +109,7 @@ impl BackoffGate {
 /// long, and would otherwise repeat them ten times a second while a member hangs.
 pub(super) struct Attempt<'g> {
     pub(super) gate: &'g BackoffGate,
+    /// Whether dropping the attempt reports nothing, because its outcome was reported or deferred.
     pub(super) decided: bool,
 }
 

@@ -70,6 +70,7 @@ pub(crate) struct Client {
     node: Member,
     /// The kind of traffic that the append stream carries.
     traffic: Traffic,
+    /// The channel of the append stream; `None` until the first append.
     channel: Option<Arc<PeerChannel>>,
     /// The append stream, which outlives openraft's sessions.
     stream: Option<AppendStream>,
@@ -92,6 +93,7 @@ impl Client {
         channel.backoff.reset();
         let response = async {
             let attempt = channel.backoff.wait().await;
+            // If the timeout below drops `attempt`, the backoff counts that as a failure.
             match call.await {
                 Ok(answer) => {
                     attempt.succeeded();
@@ -123,6 +125,8 @@ impl Client {
 impl RaftNetworkV2<TypeConfig> for Client {
     type SnapshotData = SnapshotFile;
 
+    /// Sends one request as a session of its own. The request may be split into several messages, and the result is
+    /// that of the last one that was answered.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
@@ -245,6 +249,7 @@ async fn send_snapshot(
     match sent {
         Ok(mut response) => {
             attempt.succeeded();
+            // Another vote in the response means that the member rejects this leader.
             if response.vote != *vote {
                 response.vote = channel.deposing_vote(response.vote);
             }

@@ -1,4 +1,5 @@
-//! Delays the announcement that registrations are committed, so that it can travel with the next entry.
+//! Delays the message that tells a follower that registrations of routers are committed, so that the new commit index
+//! can travel with the next entry.
 //!
 //! openraft announces each commit in a message of its own, unless another entry is waiting. That doubles the messages
 //! for a client that writes one registration after the other. The delay is harmless, because no client waits until a
@@ -26,6 +27,7 @@ pub(super) fn delayed(
     stream::unfold(
         (requests, appended, None),
         async |(mut requests, mut appended, pause_at)| {
+            // `pause_at` is the last entry of the previous request, if that request had only registrations.
             if let Some(sent) = pause_at {
                 let _ = tokio::time::timeout(COMMIT_DELAY, appended.wait_for(|last| *last != Some(sent))).await;
             }

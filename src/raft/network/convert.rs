@@ -1,5 +1,9 @@
-//! Converts openraft's requests and responses to the messages of `proto/peer.proto` and back. Entries are sent in their
-//! encoding in the log. Every parsed term and index is checked against [`TermAndIndexBounds`].
+//! Converts openraft's requests and responses to the messages of `proto/peer.proto` and back. The functions named
+//! `parse_…` read a message, and their counterparts, such as `append`, build one without sending it. A `Party` named
+//! `from` identifies the controller that responds.
+//!
+//! Entries are sent in their encoding in the log. The terms and indexes of parsed votes and log ids are checked against
+//! [`TermAndIndexBounds`], and entries against their predecessor and the sender's vote.
 
 use bytes::Bytes;
 use openraft::errors::Unreachable;
@@ -204,7 +208,10 @@ pub(crate) fn vote_request(request: &VoteRequest<TypeConfig>, header: Header) ->
     }
 }
 
-/// A request does not say which leader has transferred its leadership. This function assumes the leader in `own`, the
+/// Parses a request for a vote. A candidate that stands because the leader has handed over to it sets
+/// `leadership_transfer`, so that the lease of that leader does not block the vote.
+///
+/// The request does not say which leader has transferred its leadership. This function assumes the leader in `own`, the
 /// receiver's vote, if the candidate stands for the very next term. So a delayed request cannot end the lease of a
 /// later leader.
 pub(crate) fn parse_vote_request(

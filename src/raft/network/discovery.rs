@@ -1,4 +1,7 @@
 //! Requests to controllers that need not be members: `Identify` and `Enlist`. Each uses its own connection.
+//!
+//! `Identify` asks a controller who it is. `Enlist` assigns a cluster and an id to a blank controller, which is one
+//! whose data directory belongs to no cluster yet.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +33,7 @@ pub(crate) async fn identify(
     PeerRecord::from_wire(answer.into_inner()).map_err(|what| PeerError::Unusable { at: at.clone(), what })
 }
 
-/// Asks the first of these addresses that responds.
+/// Asks these addresses one after the other, and returns the first record, or else the last error.
 pub(crate) async fn identify_any(
     dialer: &Arc<dyn Dial>,
     expected: ControllerId,
@@ -106,6 +109,7 @@ async fn ask_within<T>(
     }
 }
 
+/// Whether the other controller rejects this controller because its cluster has removed it.
 fn is_retired(status: &Status) -> bool {
     let reason = status.metadata().get(pilothouse_proto::REASON_KEY);
     reason.is_some_and(|reason| reason == Denial::Retired.code())

@@ -1,4 +1,7 @@
 //! What the founders of a cluster learn from each other, and why they cannot form it yet.
+//!
+//! The founders are the controllers in `initial_members`. The one with the lowest id forms the cluster: it enlists the
+//! others, which means that it assigns them the cluster's id and their own ids. `tasks::bootstrap` has those steps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +22,7 @@ const FOUNDER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A founder whose response proves that the cluster was already formed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RunningFounder {
+    /// That founder has log entries.
     #[error("controller {id} already belongs to cluster {cluster}")]
     HasEntries { id: ControllerId, cluster: ClusterId },
     #[error("controller {id} belongs to a cluster that has removed this controller")]
@@ -56,6 +60,7 @@ impl RunningFounder {
 pub enum Obstacle {
     #[error("waiting for {}", with_reasons(.0))]
     Unreachable(Vec<(ControllerId, PeerError)>),
+    /// `founder` is the founder with the lowest id, for which this controller waits.
     #[error("controller {founder} answers, but has not enlisted this controller yet")]
     NotEnlisted { founder: ControllerId },
     #[error("{at} responds as {found}, but initial_members has {expected}")]
@@ -78,8 +83,10 @@ pub enum Obstacle {
     AlreadyFormed(RunningFounder),
     #[error("controller {id} already belongs to cluster {cluster}, which was never completed, so no new one is formed")]
     InUnfinishedCluster { id: ControllerId, cluster: ClusterId },
+    /// After the enlistment, that founder responds with another data directory, cluster or id.
     #[error("controller {id} was replaced while the cluster was formed")]
     Replaced { id: ControllerId },
+    /// The founders' records would not make a valid first membership or list of controllers.
     #[error("{0}; no cluster is formed until this is corrected")]
     Unfoundable(#[from] Unfoundable),
     #[error("cannot write the new cluster to disk: {reason}")]

@@ -19,10 +19,12 @@ const MIB: u64 = 1024 * 1024;
 /// The response to `Identify`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerRecord {
+    /// The random id of the controller's data directory. A wiped directory gets a new one.
     pub incarnation: Incarnation,
-    /// Id of the controller; `None` until one is assigned.
+    /// Id of the controller; `None` until one is assigned. A controller that waits to join reports its configured id,
+    /// if it has one.
     pub id: Option<ControllerId>,
-    /// Cluster and epoch; `None` while the controller is blank.
+    /// Cluster and epoch; `None` while the controller is blank, which means that it belongs to no cluster yet.
     pub cluster: Option<(ClusterId, Epoch)>,
     pub name: ControllerName,
     /// Addresses for other controllers.
@@ -38,15 +40,18 @@ pub struct PeerRecord {
     pub level_max: FeatureLevel,
     /// Router protocols that the build serves.
     pub protocols: ProtocolRange,
-    /// Reserved for endorsed lists.
+    /// Reserved for future use. This build reports none.
     pub keys: Vec<PublicKey>,
+    /// Index of the last log entry, even if that was purged; `None` if there has been no entry.
     pub last_log: Option<u64>,
+    /// Index of the last applied entry; `None` if there is none.
     pub applied: Option<u64>,
     /// Free space on the disk of the data directory, rounded down to MiB; `None` if not reported.
     pub free_bytes: Option<u64>,
     /// Heartbeat and election times; `None` for older builds.
     pub timing: Option<Timing>,
-    /// This start and all earlier ones; `None` for builds that do not count starts.
+    /// The number and the random id of this start of the controller, and the ids of its recent earlier starts. They
+    /// reveal a process on an older copy of the data directory. `None` for builds that do not count starts.
     pub start: Option<Lineage>,
     /// The configured initial members; empty if the controller joins, or has an older build.
     pub initial_members: Vec<InitialMember>,
@@ -57,6 +62,7 @@ impl PeerRecord {
         self.cluster.is_none()
     }
 
+    /// The controller's record for the membership, under this id and without a zone.
     #[must_use]
     pub fn member(&self, id: ControllerId) -> Member {
         Member {
@@ -71,6 +77,7 @@ impl PeerRecord {
         }
     }
 
+    /// The statement of the controller's build, in the form in which the log stores it, but without the start.
     #[must_use]
     pub fn announcement(&self, controller: ControllerId) -> Announcement {
         Announcement {

@@ -54,6 +54,7 @@ pub fn transfer(message: peer::TransferLeaderRequest) -> Result<peer::TransferLe
 }
 
 pub fn transfer_response(message: peer::TransferLeaderResponse) -> Result<peer::TransferLeaderResponse, Status> {
+    // The request only supplies the expected values in an error, which are not encoded again. So any request will do.
     let request = TransferLeaderRequest::new(Vote::new(1, 1), 2, None);
     let response = convert::parse_transfer_response(&message, &request, &bounds())?;
     Ok(convert::transfer_response(&response, Party::default()))

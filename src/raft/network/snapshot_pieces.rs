@@ -35,10 +35,12 @@ pub(super) async fn send(
     // The member continues with the log behind the snapshot. If that were purged, it would need another snapshot.
     let _pin = pool.context.links.transfers.pin_log(file.position().index);
     let total = file.length_bytes();
+    // The window is the size of the next piece. It adapts to the speed of the link.
     let mut window = Window::FIRST;
     // How many bytes the member has. This is unknown at the start, and after each failure.
     let mut received = None;
     let mut progressed_at = Instant::now();
+    // Publishes the progress of the transfer, from the first response until it is dropped.
     let mut reporter = None;
     while progressed_at.elapsed() < STALL_TIMEOUT {
         let piece = next_piece(channel, vote, file, received, window).await?;
@@ -77,8 +79,10 @@ pub(super) async fn send(
             }
             Err(status) if is_transient(&status) => {
                 channel.backoff.failed(&super::reason(&status));
+                // A failure counts as an endlessly slow response, which shrinks the window.
                 window = window.after(bytes, u64::MAX);
                 received = None;
+                // This sleeps until the next attempt is due. The next round reports its outcome to the backoff.
                 channel.backoff.wait().await.defer();
             }
             Err(status) => return Err(status),
@@ -110,7 +114,8 @@ async fn request(channel: &PeerChannel, piece: SnapshotPieceRequest) -> Result<S
     }
 }
 
-/// Creates the next request. It asks how much the member has, carries the next piece, or tells the member to install
+/// Creates the next request from `received`, the number of bytes that the member has. If that is `None`, the request
+/// only asks for it. Otherwise the request carries the next piece, or after the last piece tells the member to install
 /// the snapshot.
 async fn next_piece(
     channel: &PeerChannel,

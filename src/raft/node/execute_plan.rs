@@ -1,5 +1,9 @@
 //! Executes the steps of a membership plan. [`pilothouse_domain::membership_change::plan`] decides what is allowed.
-//! Here each step becomes one openraft change, which fails if the membership has changed since the plan was made.
+//! A step that writes to the log becomes one openraft change, which fails if the membership has changed since the plan
+//! was made. The other steps transfer the leadership, or wait for a member.
+//!
+//! A change of the voters has two entries: a joint entry with the old and the new voters, and then the final entry. In
+//! this file, the lease is the time after a majority's last answer during which openraft accepts writes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -44,8 +48,8 @@ const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 type MemberChanges = ChangeMembers<u64, NodeRecord>;
 
 impl Node {
-    /// Executes one step of a membership plan. `last` is the position of the last membership entry; the step fails if
-    /// there is a newer one. Returns the position afterwards: the precondition of the next step.
+    /// Executes one step of a membership plan. `last` is the position of the last membership entry; a step that writes
+    /// fails if there is a newer one. Returns the position afterwards: the precondition of the next step.
     pub fn execute_step<'a>(
         &'a self,
         step: &'a Step,
@@ -55,8 +59,9 @@ impl Node {
     }
 
     async fn execute(&self, step: &Step, last: LogPosition) -> Result<LogPosition, ChangeError> {
-        // If this membership is outdated, so is `last`, because the steps of one plan do not change the services
-        // between them.
+        // openraft's record of a member includes that member's services, which are taken from the applied membership.
+        // If they are outdated, so is `last`, and the change fails, because the steps of one plan do not change the
+        // services between them.
         let current = self
             .read(|state| state.membership.clone())
             .map(|applied| applied.membership);
@@ -100,6 +105,7 @@ impl Node {
 /// it half done.
 async fn change_members(node: &Node, members: MemberChanges, last: LogPosition) -> Result<LogPosition, ChangeError> {
     let raft = node.running().map_err(|reason| ChangeError::NotRunning { reason })?;
+    // While this guard is held, a transfer of leadership waits for the change, for a limited time.
     let _changing = node.inner.changing.read().await;
     let task = node.runtime().spawn(write_change(raft, members, log_id_at(last)));
     let deadline = Duration::from_millis(CHANGE_MS_MAX);
@@ -138,6 +144,7 @@ async fn write_with_lease(raft: &RaftHandle, members: &MemberChanges, last: LogI
         let guard = Precondition::LastMembershipLogId {
             last_membership_log_id: Some(last),
         };
+        // With `true`, the members that cease to be voters stay as learners.
         let request = ChangeMembershipRequest::<TypeConfig>::new(members.clone(), true).with_preconditions([guard]);
         match raft.change_membership_with_payload(request).await.map_err(change_error) {
             Ok(outcome) => return Ok(position(outcome.uniform.log_id())),
@@ -207,7 +214,8 @@ async fn enlist(node: &Node, member: &Member) -> Result<(), PeerError> {
     }
 }
 
-/// Waits until a member has applied an entry, unless it does not respond.
+/// Waits until a member has applied an entry. If the member takes too long or does not respond, this logs a warning and
+/// returns, so that the plan goes on.
 async fn await_applied(node: &Node, id: ControllerId, entry: LogPosition) {
     let Some(member) = node.inner.applied.member(id) else {
         return;
@@ -236,7 +244,8 @@ async fn await_applied(node: &Node, id: ControllerId, entry: LogPosition) {
 }
 
 /// Waits until the member responds at each of its peer addresses, and accepts a connection at each address in
-/// `services`. Each address is tried at least once.
+/// `services`. Those are its addresses for routers and operators, not the servers of an application. Each address is
+/// tried at least once.
 async fn confirm_addresses(
     node: &Node,
     id: ControllerId,
@@ -271,7 +280,8 @@ async fn wait_for_retry(deadline: Instant, id: ControllerId, at: &Endpoint, reas
     Ok(())
 }
 
-/// Checks that this very controller responds at `at`. The error says who responds instead, or why nobody does.
+/// Checks that this very controller responds at `at`, with the same incarnation (the random id of its data directory).
+/// The error says which controller responds instead, or why none does.
 async fn check_responder(node: &Node, at: &Endpoint, id: ControllerId, incarnation: Incarnation) -> Result<(), String> {
     let record = discovery::identify(node.dialer(), Some(id), at)
         .await

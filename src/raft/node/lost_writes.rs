@@ -139,7 +139,9 @@ struct Cluster {
     peers: Peers,
     nodes: BTreeMap<u64, Node>,
     folder: tempfile::TempDir,
+    /// How many writes were attempted. Each write registers a router with the next number in its id.
     written: u64,
+    /// The routers whose registration a leader has confirmed. These must not be lost.
     acknowledged: BTreeSet<RouterId>,
 }
 
@@ -169,6 +171,7 @@ impl Cluster {
         }
     }
 
+    /// Founds a cluster of three voters.
     async fn found(seed: u64) -> Self {
         let mut cluster = Self::empty(seed);
         for id in 1..=3 {
@@ -213,6 +216,7 @@ impl Cluster {
         self.peers.lock().remove(&id);
         let node = self.nodes.remove(&id).unwrap();
         node.runs.store(false, Ordering::Release);
+        // A random number of the unsynced writes survives.
         let kept = self.random.random_range(0..=node.disk.unsynced_writes());
         let left = node.disk.cut_power(kept);
         // Its tasks end by themselves, because every sync now fails.
@@ -406,6 +410,7 @@ async fn uncommitted_membership_gives_no_list_even_after_a_restart() {
     };
     let mut cluster = Cluster::empty(1);
     cluster.start(1, Arc::new(MemoryLog::new())).await;
+    // The membership of three voters is committed. The later one, with two voters, is in the log but not committed.
     let entries = vec![membership_of(0, &[1, 2, 3]), identity(1), membership_of(2, &[1, 2])];
     let leader_commit = Some(entries[1].log_id);
     let request = AppendEntriesRequest {

@@ -135,7 +135,8 @@ pub fn lock(file: &File) -> Result<(), TryLockError> {
     }
 }
 
-/// Writes into a locked file which process holds the lock. Only [`lock_holder`] needs it, so it may fail.
+/// Writes the id of this process into a file that it has locked. Errors are ignored, because the text only serves
+/// [`lock_holder`].
 pub fn write_lock_holder(mut file: &File) {
     let _ = file
         .set_len(0)

@@ -1,4 +1,5 @@
-//! Replaces a file at a path that a user named: follows links, keeps the owner, and stages under a name of its own.
+//! Replaces a file at a path that a user named. Symbolic links are followed, each writer has its own temporary file,
+//! and the new file can keep the owner of the old one.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
@@ -51,6 +52,7 @@ impl NewFile {
                     });
                 }
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+                // The name is taken, or another writer has just claimed the file as abandoned: try the next number.
                 _ => {}
             }
         }

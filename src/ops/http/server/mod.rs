@@ -83,7 +83,8 @@ pub async fn serve<S: ByteStream>(
     serve_callers(incoming, |_| Caller::Anonymous, service, shutdown).await;
 }
 
-/// Like [`serve`]. Each request has the [`Caller`] of its connection as an extension.
+/// Like [`serve`]. `caller_of` returns the identity of a connection's client, and each request on that connection has
+/// this [`Caller`] as an axum extension.
 pub async fn serve_callers<S: ByteStream>(
     incoming: impl Stream<Item = io::Result<S>> + Send,
     caller_of: fn(&S) -> Caller,
@@ -114,7 +115,9 @@ pub async fn serve_callers<S: ByteStream>(
 struct Server {
     app: axum::Router,
     timeouts: Timeouts,
+    /// Each open connection holds one of these `CONNECTIONS_MAX` permits.
     slots: Arc<Semaphore>,
+    /// Makes the open connections finish their current request and close.
     stop: CancellationToken,
     connections: TaskTracker,
 }
@@ -138,6 +141,7 @@ impl Server {
     ) {
         let throttle = KeyedLogThrottle::new();
         loop {
+            // The permit is taken before the accept, so that further clients wait in the listener's backlog.
             let slot = self
                 .slots
                 .clone()

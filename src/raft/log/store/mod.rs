@@ -46,6 +46,7 @@ pub struct LogStore {
 
 #[derive(Debug)]
 struct Shared {
+    /// Gives access to the log, and syncs it.
     flusher: Flusher,
     cache: Mutex<Cache>,
     durable: watch::Sender<Durable>,
@@ -143,7 +144,8 @@ impl LogStore {
         self.bounds_for(None)
     }
 
-    /// The limits for a message with this vote, which may raise them.
+    /// The limits for a peer's message with this vote. If the vote's term is beyond them, this call may raise them by
+    /// one step, also for later messages: see `BaseTerm`.
     pub(crate) fn bounds_for(&self, claimed: Option<&store::Vote>) -> TermAndIndexBounds {
         let mut cache = self.shared.cache.lock();
         let own_term = cache.term();
@@ -164,7 +166,7 @@ impl LogStore {
         self.with_cache(|cache| cache.voted)
     }
 
-    /// The newest known term, and the index of the last entry known to be committed.
+    /// The term of the saved vote, and the index of the last entry known to be committed.
     pub(crate) fn progress(&self) -> (u64, Option<u64>) {
         self.with_cache(|cache| (cache.term(), cache.committed.map(|id| id.index)))
     }
@@ -242,6 +244,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
         parts.flat_map(stream::iter)
     }
 
+    /// Reads entries for replication. Entries that are no longer in memory are read in smaller parts, and `CatchUp` may
+    /// then delay the return, so that a member that catches up does not slow down new writes.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         if let Some(recent) = self.with_cache(|cache| cache.recent.range(start, end, REPLICATED_BYTES_MAX)) {
             return Ok(recent);
@@ -350,6 +354,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         self.check_written(self.log().purge_to(codec::position(&log_id)))?;
         self.with_cache(|cache| {
+            // After a snapshot was installed, the purge can go beyond the end of the log.
             cache.last = cache.last.max(Some(log_id));
             cache.recent.purge_to(log_id);
         });
