@@ -1,4 +1,5 @@
-//! The manual. `pilothouse help TOPIC` prints a page. Tests run the commands of the pages, and write the reference.
+//! The manual. `pilothouse help TOPIC` prints a page. Tests run the commands that the pages show, and generate the
+//! reference pages.
 
 /// A page of the guide.
 #[derive(Debug, Clone, Copy)]
@@ -11,6 +12,8 @@ pub struct Page {
     pub text: &'static str,
 }
 
+/// Defines a module for each page, whose documentation is that page, and the lists of pages. The input has groups of
+/// rows of the form `module: topic, file, summary;`.
 macro_rules! pages {
     ($($group:literal { $($module:ident: $topic:literal, $file:literal, $about:literal;)+ })+) => {
         $($(

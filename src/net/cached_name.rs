@@ -1,5 +1,6 @@
-//! The addresses of a name in a template. They are looked up again only when their TTL has ended, because each change
-//! reloads a program, and stay in use while that fails.
+//! The addresses of a host name in a template, from which a router renders a file for a program such as nginx. The name
+//! is looked up again only when its TTL has ended, because each change of the file reloads that program. While look-ups
+//! fail, the earlier addresses stay in use.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +22,7 @@ const TTL_MAX: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub struct CachedName {
     name: String,
-    /// Holds the last good addresses, which outlast a restart.
+    /// Gives access to the last good addresses, which outlast a restart. Its periodic look-ups are not used here.
     server: ServerName,
     resolver: Resolver,
     latest: Mutex<Option<LookUp>>,
@@ -33,7 +34,8 @@ struct LookUp {
     began: Instant,
     /// When callers stop waiting for it, if they have earlier addresses.
     late: Instant,
-    /// Its addresses, once it has succeeded. A forwarder of the same name may know newer ones.
+    /// Its addresses, once it has succeeded. They are a copy, because a forwarder (a TCP proxy of the router) that uses
+    /// the same name refreshes the addresses in `server` more often.
     found: Arc<OnceLock<Vec<IpAddr>>>,
 }
 
@@ -55,6 +57,7 @@ impl CachedName {
     pub async fn addresses(&self) -> Result<Vec<IpAddr>, String> {
         let mut look_up = self.look_up();
         let has_ended = |progress: &Progress| progress.outcome.is_some();
+        // The wait ends at `late` if there are earlier addresses to return, and otherwise with the look-up.
         let _ = timeout_at(look_up.late, look_up.progress.wait_for(has_ended)).await;
         if self.server.known().is_empty() {
             let _ = look_up.progress.wait_for(has_ended).await;

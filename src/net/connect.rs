@@ -1,5 +1,8 @@
 //! Connects to an endpoint. Tries its addresses 250 ms apart, alternating IPv6 and IPv4 (RFC 8305). The first one whose
 //! handshake succeeds wins, so an address with the wrong process behind it does not block the right one.
+//!
+//! The *last good addresses* of a name are those that the resolver remembers from the last successful connection. They
+//! are tried too, in case the nameservers fail or are slow.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -69,6 +72,7 @@ pub async fn connect<T>(
     });
     match stagger::first(Box::pin(arriving.map(attempt)), schedule).await {
         Ok(((won, address), _)) => {
+            // The resolved addresses become the last good ones, if the address that has won is among them.
             resolver.answered(&name, address, &progress.borrow().addresses);
             Ok(won)
         }
@@ -116,7 +120,7 @@ async fn try_address<T>(at: SocketAddr, within: Duration, handshake: &Handshake<
     match timeout(within.saturating_sub(began.elapsed()), handshake(stream)).await {
         Ok(outcome) => outcome.map_err(|(stage, reason)| failed(stage, reason)),
         Err(_) => {
-            // The certificates are the first packets of full size.
+            // The certificates of a TLS handshake are the first packets of full size, so a wrong MTU shows here.
             let mut failure = silent(Stage::Tls);
             failure.reason += ", although TCP connects: unless that process hangs, check the MTU of the path";
             Err(failure)
@@ -128,8 +132,11 @@ async fn try_address<T>(at: SocketAddr, within: Duration, handshake: &Handshake<
 /// last good ones follow once the look-up is late or has ended.
 struct Addresses {
     progress: watch::Receiver<Progress>,
+    /// The last good addresses.
     remembered: Vec<IpAddr>,
+    /// The addresses that `next` has returned so far.
     given: Vec<IpAddr>,
+    /// When the look-up counts as late.
     late: Instant,
 }
 
@@ -170,7 +177,7 @@ impl Addresses {
     }
 }
 
-/// The next untried address, alternating between the families and starting with IPv6.
+/// The next address that is not in `given`, alternating between the families and starting with IPv6.
 pub(super) fn choose(addresses: &[IpAddr], given: &[IpAddr]) -> Option<IpAddr> {
     let wants_ipv6 = given.last().is_none_or(IpAddr::is_ipv4);
     let left = || addresses.iter().copied().filter(|address| !given.contains(address));

@@ -3,6 +3,9 @@
 //! It uses hickory for single queries to one nameserver: hickory repeats them over UDP and falls back to TCP for long
 //! answers. It does not use hickory's resolver, which caches, waits for both address families and stops at the first
 //! nameserver that refuses.
+//!
+//! A *full name* is the name as given, or with a search domain of `resolv.conf` appended. A *family* is IPv4 or IPv6.
+//! Addresses are not returned: they go to the `AddressSink` called `found` as they arrive.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -33,7 +36,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// After an answer for one address family, how long to wait for the other. Some nameservers ignore queries for IPv6,
 /// and each search domain costs this time.
 const OTHER_FAMILY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Least time for each name that a short one may stand for.
+/// Least time for each full name.
 const NAME_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// Looks names up with the files of this host. Changes to them take effect immediately.
@@ -91,6 +94,7 @@ impl HostLookup {
             .collect();
         let search_order = conf.absolute(name);
         let names = self.shortcuts.order(name, &search_order);
+        // Why the latest failed query has failed. It stays `None` while the nameservers answer, even without addresses.
         let mut refused = None;
         // A domain without answers must leave time for the names after it.
         let share = Duration::from_millis(RESOLVE_MS_MAX / names.len() as u64).max(NAME_TIMEOUT_MIN);
@@ -110,6 +114,7 @@ impl HostLookup {
             }
         }
         if refused.is_none() {
+            // The nameservers have answered for each full name, and know no address.
             found.deny();
         }
         Err(refused.unwrap_or_else(|| "the nameservers know no address of this name".to_owned()))
@@ -159,6 +164,7 @@ async fn ask_both(servers: &[NameServerConfig], name: &str, found: &AddressSink)
     } else {
         [Family::Ipv6, Family::Ipv4]
     };
+    // `miss` records a family without an answer, so that its earlier addresses can stay in use.
     if first.is_err() {
         found.miss(families[0]);
     }
@@ -182,7 +188,7 @@ async fn ask_family(
 ) -> Result<bool, String> {
     let records = ask(servers, name, kind).await?;
     let addresses: Vec<_> = records.iter().filter_map(|record| record.data.ip_addr()).collect();
-    // An alias expires too.
+    // The shortest TTL of the records counts, including those of aliases (CNAME).
     for record in &records {
         found.limit(Duration::from_secs(record.ttl.into()));
     }
@@ -205,8 +211,8 @@ async fn ask(servers: &[NameServerConfig], name: &Name, kind: RecordType) -> Res
     }
 }
 
-/// Queries one nameserver. An empty answer means that the name has no such address. Repeats the query while the server
-/// is silent.
+/// Queries one nameserver. An empty answer means that the name has no such address. While the server is silent, it
+/// repeats the query after each `QUERY_TIMEOUT`, until the caller drops the future.
 async fn ask_one(server: NameServerConfig, question: Query) -> Result<Vec<Record>, String> {
     let ip = server.ip;
     let failed = |why: NetError| format!("nameserver {ip}: {why}");

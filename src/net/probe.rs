@@ -8,7 +8,8 @@ use std::time::Duration;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
-/// Begins a handshake without finishing it. The kernel holds back the last packet, and a reset follows instead.
+/// Begins a TCP handshake without finishing it. With `TCP_QUICKACK` off, the kernel holds back the last ACK. With a
+/// linger time of zero, dropping the socket sends a reset instead.
 ///
 /// # Errors
 /// The error of the attempt to connect.

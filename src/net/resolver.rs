@@ -1,5 +1,9 @@
 //! Resolves host names. Concurrent look-ups of one name share a result, and each look-up has its own deadline. The
 //! resolver remembers the last good addresses of each name, in case the nameservers fail.
+//!
+//! The *last good addresses* have two sources. `connect` stores the addresses of a name after a connection has
+//! succeeded. `ServerName` stores those of each successful look-up, under a key of its own. A router saves them on
+//! disk, and passes them to `restore` at its next start.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -26,6 +30,7 @@ pub const REMEMBERED_MAX: usize = 512;
 /// The last good addresses by name. The address that last accepted a connection comes first.
 pub type LastGoodAddresses = BTreeMap<String, Vec<IpAddr>>;
 
+/// The source of addresses: the hosts file and DNS, or a fake in tests.
 pub trait Lookup: fmt::Debug + Send + Sync + 'static {
     /// Sends addresses to `found` as they arrive, and returns when the look-up has ended, with the reason if it failed.
     fn resolve(&self, name: String, found: AddressSink) -> BoxFuture<'static, Result<(), String>>;
@@ -66,6 +71,7 @@ impl AddressSink {
     }
 }
 
+/// The state of one look-up, which its callers watch.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Progress {
     pub(super) addresses: Vec<IpAddr>,
@@ -73,7 +79,9 @@ pub(super) struct Progress {
     pub(super) outcome: Option<Result<(), String>>,
     /// `None` if no nameserver gave the addresses.
     pub(super) ttl: Option<Duration>,
+    /// The families for which a query got no answer.
     unanswered: Vec<Family>,
+    /// Whether the nameservers have answered that the name has no address.
     pub(super) is_denied: bool,
 }
 
@@ -84,7 +92,8 @@ pub(super) enum Family {
 }
 
 impl Progress {
-    /// Whether the look-up says nothing about an address that an earlier one has found.
+    /// Whether the look-up says nothing about an address that an earlier one has found, because the query for that
+    /// address's family got no answer.
     pub(super) fn leaves_open(&self, earlier: &IpAddr) -> bool {
         let family = if earlier.is_ipv4() { Family::Ipv4 } else { Family::Ipv6 };
         self.unanswered.contains(&family) && self.addresses.iter().all(|found| found.is_ipv4() != earlier.is_ipv4())
@@ -101,12 +110,16 @@ pub struct Unresolved {
     pub reason: String,
 }
 
-/// What the users of a server's name share with the task that refreshes it.
+/// What the users of a `ServerName` share with the task that looks the name up every few seconds.
 #[derive(Debug)]
 pub(super) struct NameInUse {
+    /// When the task started.
     pub(super) began: Instant,
+    /// When the name was last used. The task ends after a while without a use.
     pub(super) used: Mutex<Instant>,
+    /// A user that suspects that the addresses are outdated notifies this, to bring the next look-up forward.
     pub(super) doubts: Notify,
+    /// `None` unless the last look-up has failed.
     pub(super) unresolved: Mutex<Option<Unresolved>>,
     /// The outcome of the last look-up; `None` during the first.
     pub(super) outcome: watch::Sender<Option<Result<(), String>>>,
@@ -131,7 +144,9 @@ pub struct Resolver(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     lookup: Arc<dyn Lookup>,
+    /// The look-ups in progress, by name.
     running: Mutex<HashMap<String, watch::Receiver<Progress>>>,
+    /// The names that a task of `ServerName` refreshes. An entry is dead once its task has ended.
     in_use: Mutex<HashMap<String, Weak<NameInUse>>>,
     slots: Arc<Semaphore>,
     remembered: watch::Sender<LastGoodAddresses>,
@@ -197,7 +212,7 @@ impl Resolver {
         let outcome = tokio::time::timeout(within, resolving).await;
         self.running().remove(&name);
         found.0.send_modify(|progress| {
-            // The look-up succeeded if one address family was answered.
+            // The look-up has succeeded if it found any address, even if it timed out afterwards.
             let outcome = outcome.unwrap_or_else(|_| silent());
             progress.outcome = Some(if progress.addresses.is_empty() { outcome } else { Ok(()) });
         });
@@ -211,7 +226,8 @@ impl Resolver {
         self.0.remembered.subscribe()
     }
 
-    /// Adds the addresses that an earlier process saved. Newer ones of this process take precedence.
+    /// Adds the addresses that an earlier process saved. Newer ones of this process take precedence. Subscribers of
+    /// `watch_last_good` are not notified.
     pub fn restore(&self, remembered: LastGoodAddresses) {
         self.0.remembered.send_if_modified(|known| {
             for (name, addresses) in remembered {
@@ -223,7 +239,8 @@ impl Resolver {
         });
     }
 
-    /// Remembers the addresses in `resolved`, with `working` first, because a connection to it has succeeded.
+    /// Stores `resolved` as the last good addresses of `name`, with `working` first. `working` is the address to try
+    /// first, usually because a connection to it has succeeded. Does nothing if `working` is not in `resolved`.
     pub(super) fn answered(&self, name: &str, working: IpAddr, resolved: &[IpAddr]) {
         // `working` may come from an earlier look-up, and then it says nothing about the addresses of this one.
         if !resolved.contains(&working) || is_localhost(name) {

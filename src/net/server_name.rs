@@ -1,7 +1,9 @@
-//! The name of a server that checks and forwarders dial. While it is in use, a task looks it up every few seconds.
+//! The host name of a server of the operator's application, to which the controllers' health checks and the routers'
+//! forwarders (TCP proxies) connect. While the name is in use, a task looks it up every few seconds.
 //!
-//! The TTL does not count: Docker answers with ten minutes, and gives the address to another container a second later. A
-//! verdict belongs to a name, so controllers and routers must agree on where it leads.
+//! The TTL is ignored: Docker answers with ten minutes, and gives the address to another container a second later. The
+//! controllers decide whether a server is healthy by its name, so they and the routers must agree on where that name
+//! leads.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
@@ -26,9 +28,9 @@ const UNUSED_AFTER: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub struct ServerName {
     name: String,
-    /// Its key among the last good addresses. A connection to a controller of that name has another key, whose
-    /// addresses change only once a controller answers there. The keys of servers sort first, so they are dropped first
-    /// at the limit.
+    /// Its key among the addresses that the resolver remembers: the name after a `!`. A connection to a controller of
+    /// that name has the plain name as its key, whose addresses change only once a controller answers there. The keys
+    /// of servers sort first, so they are dropped first at the limit.
     key: String,
     resolver: Resolver,
 }
@@ -49,7 +51,8 @@ impl ServerName {
         }
     }
 
-    /// The addresses, in the order in which to try them. After a pause, this waits briefly for a fresh answer.
+    /// The addresses, in the order in which to try them. The call counts as a use. If the name was not in use, this
+    /// waits briefly for a fresh answer. If no address is known, it waits until the first look-up has ended.
     ///
     /// # Errors
     /// The reason, if the name has never resolved.
@@ -57,7 +60,7 @@ impl ServerName {
         let in_use = self.in_use();
         let mut outcome = in_use.outcome.subscribe();
         let _ = timeout_at(in_use.began + LATE_AFTER, outcome.wait_for(Option::is_some)).await;
-        // The wait below must end if the task does.
+        // `in_use` holds the sender of `outcome`. Without this reference, the wait below ends if the task does.
         drop(in_use);
         if self.known().is_empty() {
             let _ = outcome.wait_for(Option::is_some).await;
@@ -65,7 +68,8 @@ impl ServerName {
         self.known_or(outcome.borrow().clone())
     }
 
-    /// The addresses of the last successful look-up, however old it is.
+    /// The addresses of the last successful look-up, however old it is. If there was none, they are the addresses that
+    /// `connect` has remembered for the same name, if any.
     #[must_use]
     pub fn known(&self) -> Vec<IpAddr> {
         if is_localhost(&self.name) {
@@ -102,12 +106,13 @@ impl ServerName {
         self.resolver.answered(&self.key, address, &self.known());
     }
 
-    /// Counts as a use, without waiting for an answer.
+    /// Starts the periodic look-ups or keeps them running, without waiting for an answer.
     pub fn keep_fresh(&self) {
         self.in_use();
     }
 
-    /// Why the name does not resolve; `None` if the last look-up found an address. The call counts as a use.
+    /// Why the name does not resolve; `None` if the last look-up found an address, or none has ended yet. The call
+    /// counts as a use.
     #[must_use]
     pub fn unresolved(&self) -> Option<Unresolved> {
         self.in_use().unresolved.lock().clone()
@@ -135,6 +140,7 @@ impl ServerName {
         in_use
     }
 
+    /// The task that looks the name up repeatedly. It ends once the name has not been used for `UNUSED_AFTER`.
     async fn refresh(self, in_use: Arc<NameInUse>) {
         loop {
             let began = Instant::now();
@@ -145,6 +151,8 @@ impl ServerName {
             self.note_failure(&in_use, &progress, began);
             in_use.outcome.send_replace(progress.outcome);
             sleep_until(began + REFRESH_PAUSE).await;
+            // A failed look-up is repeated right after that pause. After a success, the task waits for the rest of the
+            // interval, unless `doubt` wakes it.
             if !progress.addresses.is_empty() {
                 let due = began + REFRESH_INTERVAL - spread(REFRESH_INTERVAL / 8, rand::random());
                 let _ = timeout_at(due, in_use.doubts.notified()).await;
@@ -155,7 +163,9 @@ impl ServerName {
         }
     }
 
+    /// Records the failure of the look-up that started at `began`, or clears the record if that look-up has succeeded.
     fn note_failure(&self, in_use: &NameInUse, progress: &Progress, began: Instant) {
+        // The answer "no address" does not count if the query for the family of a known address got no answer.
         let is_denied = progress.is_denied && !self.known().iter().any(|known| progress.leaves_open(known));
         let mut unresolved = in_use.unresolved.lock();
         let before = unresolved.take();
@@ -168,7 +178,8 @@ impl ServerName {
         }
     }
 
-    /// Keeps the addresses of a look-up, if it found any. The preferred one stays first.
+    /// Keeps the addresses of a look-up, if it found any. The preferred one stays first. Earlier addresses of a family
+    /// (IPv4 or IPv6) stay too if the query for that family got no answer.
     pub(super) fn remember(&self, progress: &Progress) {
         if progress.addresses.is_empty() {
             return;

@@ -1,4 +1,7 @@
 //! What a look-up remembers, so that a name which is refreshed every few seconds costs little.
+//!
+//! There are two caches. One has the addresses that a large hosts file gives a name. The other has the *full name* that
+//! answered for a name: the name as given, or with a search domain of `resolv.conf` appended.
 
 use std::collections::HashMap;
 use std::io::Read as _;
@@ -33,6 +36,7 @@ pub(super) struct Shortcuts {
 #[derive(Debug)]
 struct FullName {
     name: String,
+    /// When the full names were last tried in their regular order.
     searched_at: Instant,
 }
 
@@ -54,7 +58,8 @@ impl Shortcuts {
         listed.clone()
     }
 
-    /// The order in which to try the full names. The remembered one comes first, unless a full search is due.
+    /// The order in which to try the full names. The remembered one comes first, unless a search in the regular order
+    /// is due. In that case, the call also begins the next `SEARCH_INTERVAL`.
     pub(super) fn order(&self, name: &str, search_order: &[String]) -> Vec<String> {
         let mut order = search_order.to_vec();
         match self.full_names.lock().get_mut(name) {
@@ -89,7 +94,7 @@ impl Shortcuts {
     }
 }
 
-/// The content of a file, cut at [`FILE_BYTES_MAX`]; empty if the file is missing.
+/// The content of a file, cut at [`FILE_BYTES_MAX`]; empty if the file cannot be opened.
 pub(super) fn read(path: &Path) -> String {
     let mut bytes = Vec::new();
     if let Ok(file) = std::fs::File::open(path) {

@@ -35,8 +35,8 @@ pub struct Changed {
     pub warnings: Vec<String>,
     /// The configuration keys that name a file whose content has changed.
     pub edited: Vec<String>,
-    /// The id and the version of the process that has taken over. The present process must then exit without stopping
-    /// anything.
+    /// The process id and the version of the process that has taken over after an upgrade. The present process must
+    /// then exit without stopping anything.
     pub successor: Option<(u32, String)>,
 }
 
@@ -46,7 +46,7 @@ pub type Outcome = Result<Changed, String>;
 /// The requests that a daemon receives, each with the channel for its answer.
 pub type Changes<C> = mpsc::Receiver<(Change<C>, oneshot::Sender<Outcome>)>;
 
-/// Raises or ends the condition `change_failed`.
+/// Reports a failed change as the condition `change_failed`, which lasts until a change succeeds.
 pub fn report(outcome: &Outcome, events: &Events) {
     match outcome {
         Ok(_) => events.resolve(Kind::ChangeFailed, &Subject::Itself),

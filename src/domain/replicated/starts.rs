@@ -60,8 +60,8 @@ impl Lineage {
     /// Whether this start has all data that the directory held at the start `seen`. That is so if it is the same start,
     /// or a later start of the same directory.
     ///
-    /// A start that is too late to list `seen` is accepted. The controller has then restarted that often without
-    /// meeting a peer.
+    /// If more than `EARLIER_BOOTS_MAX` starts have followed `seen`, its boot id is no longer in `earlier`, and this
+    /// start is accepted unchecked. The controller has then restarted that often without meeting a peer.
     #[must_use]
     pub fn continues(&self, seen: Start) -> bool {
         if self.start.number <= seen.number {
@@ -82,7 +82,8 @@ pub struct AcknowledgedLog {
 }
 
 impl AcknowledgedLog {
-    /// Records that the member acknowledged all entries up to `index` to the leader of this term.
+    /// Records that the member acknowledged all entries up to `index` to the leader of this term. `committed` is the
+    /// leader's own committed index, if it has one.
     pub fn matched(&mut self, term: u64, index: u64, committed: Option<u64>) {
         self.committed = self.committed.max(committed.map(|committed| committed.min(index)));
         self.latest = self.latest.max(Some((term, index)));

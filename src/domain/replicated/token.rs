@@ -3,6 +3,10 @@
 //! The cluster stores only a hash of a token's secret. A token belongs to the first key that is presented with it. The
 //! same key may be presented again until the token expires, because a response may get lost; other keys are rejected.
 //! The text form of tokens and the issuing of certificates are defined elsewhere.
+//!
+//! A router *redeems* a token when it presents it. A *shared* token is for several routers, and binds each router's id
+//! to the first key that is presented for that id. A router is *forgotten* when its registration is deleted. *Applied
+//! time* is the cluster's clock, which comes from the timestamps of the log entries.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -52,9 +56,9 @@ pub struct TokenRecord {
     pub role: RoleKind,
     /// Router that the certificate is for.
     pub subject: RouterId,
-    /// Expiry in milliseconds since 1970 of applied time.
+    /// Expiry in milliseconds since 1970 of applied time; 0 if the token was revoked.
     pub expires_ms: u64,
-    /// Hash of the public key that the token was first used with.
+    /// Hash of the public key that the token was first used with; `None` if the token is unused or shared.
     pub used_by: Option<Sha256>,
     /// Replaces `used_by` if the token is for several routers. `subject` is then the beginning of their ids.
     pub shared: Option<SharedUse>,
@@ -69,7 +73,7 @@ pub struct SharedUse {
     pub users: BTreeMap<RouterId, Sha256>,
 }
 
-/// A request for a certificate with a token.
+/// A request for a certificate with a token. A new controller redeems its invitation with the same request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Redemption {
     /// The token that the router presents.
@@ -78,14 +82,15 @@ pub struct Redemption {
     pub secret_sha256: Sha256,
     /// The id that the router claims.
     pub subject: RouterId,
-    /// Hash of the public key that the certificate is for.
+    /// Hash of the public key that the certificate is for. For an invitation, it is the hash of a random number that
+    /// identifies the host.
     pub key_sha256: Sha256,
 }
 
-/// Whether a token was redeemed before.
+/// Whether this router has redeemed the token before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedemptionKind {
-    /// The token was redeemed for the first time, and now belongs to this key.
+    /// The router redeems the token for the first time, which binds its id to this key.
     First,
     /// The token was redeemed by the same key before.
     Again,
@@ -234,7 +239,7 @@ impl TokenRecord {
         self.shared.as_ref().map_or(1, |shared| shared.uses.get() as usize)
     }
 
-    /// The routers that have used it.
+    /// The routers that have used the token, including forgotten ones that a shared token still lists.
     pub fn users(&self) -> impl Iterator<Item = &RouterId> {
         self.shared
             .iter()
@@ -242,7 +247,7 @@ impl TokenRecord {
             .chain(self.used_by.map(|_| &self.subject))
     }
 
-    /// Hash of the key with which this router has used the token.
+    /// Hash of the key with which this router has used the token; `None` if it has not, or was forgotten since.
     #[must_use]
     pub fn key_of(&self, router: &RouterId) -> Option<&Sha256> {
         match &self.shared {

@@ -1,4 +1,7 @@
 //! One alert for the same event or condition of many routers. The caller passes a monotonic time in milliseconds.
+//!
+//! A *condition* is a problem that lasts. A *group* is a made-up record with the source `many routers`, whose alert
+//! replaces those of the single routers. `Bursts` groups events, and `remote_conditions` calls `group` for conditions.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +11,7 @@ use super::outbox::EVENT_FIRES_FOR;
 use crate::events::{EventRecord, Kind};
 use pilothouse_domain::timing::millis;
 
-/// Most alerts of one kind; beyond that, one alert stands for many routers.
+/// Most routers that get alerts of their own for one kind; beyond that, one alert stands for many routers.
 pub(super) const GROUP_ABOVE: usize = 16;
 /// Number of routers that such an alert names.
 const EXAMPLES: usize = 3;
@@ -24,7 +27,8 @@ pub(super) fn kind_of(record: &EventRecord) -> &'static str {
         .unwrap_or("unknown_kind")
 }
 
-/// The router that a record concerns. A controller is the source of what it observes about its routers.
+/// The router that a record concerns. That is the source of the record, unless a controller has raised it: then the
+/// router is its subject.
 fn router(record: &EventRecord) -> &str {
     if record.source.starts_with("controller") {
         &record.subject
@@ -33,7 +37,8 @@ fn router(record: &EventRecord) -> &str {
     }
 }
 
-/// One record that stands for `routers` routers, of which `records` are the first.
+/// One record that stands for `routers` routers. `records` may be only some of theirs, and gives the examples, the
+/// message and the severity. Returns `None` if `records` is empty.
 pub(super) fn group<'r>(records: impl Iterator<Item = &'r EventRecord> + Clone, routers: usize) -> Option<EventRecord> {
     let first = records.clone().next()?;
     let severity = records.clone().map(|record| record.severity).max()?;
@@ -55,7 +60,7 @@ pub(super) fn group<'r>(records: impl Iterator<Item = &'r EventRecord> + Clone, 
     })
 }
 
-/// The events whose alerts are firing, by kind.
+/// The recent events by kind. A burst begins with the first event of a kind, and lasts while its alert fires.
 #[derive(Debug, Default)]
 pub(super) struct Bursts(BTreeMap<&'static str, Burst>);
 
@@ -69,7 +74,8 @@ struct Burst {
 }
 
 impl Bursts {
-    /// The record to send an alert for: the event itself, or its group once there are too many of its kind.
+    /// Counts an event in its burst, and returns the record to send an alert for: the event itself, or its group once
+    /// too many routers have events of its kind.
     pub(super) fn fold(&mut self, record: EventRecord, now_ms: u64) -> EventRecord {
         self.0.retain(|_, burst| burst.until_ms > now_ms);
         let burst = self.0.entry(kind_of(&record)).or_insert_with(|| Burst {

@@ -1,4 +1,5 @@
-//! Alerts: posts events and active conditions to an Alertmanager, or to any server with its API.
+//! Alerts: posts events and active conditions to an Alertmanager, or to any server with its API. That server is called
+//! the *webhook*. A *condition* is a problem that lasts, and is reported when it starts and when it ends.
 //!
 //! ```text
 //! events ── alert: selects and describes ── outbox: groups and limits the rate ── webhook: posts over HTTP
@@ -58,9 +59,11 @@ const RETRY: Backoff = Backoff {
     cap: Duration::from_secs(60),
 };
 
+/// Posts the alerts of this process to one webhook. A daemon runs one sender for each configured URL.
 pub struct AlertSender {
     pub config: AlertsConfig,
     pub reporter: Reporter,
+    /// The events of this process.
     pub events: Events,
     /// The alerts of routers, on a controller; `None` on a router.
     pub remote: Option<RemoteAlerts>,
@@ -91,6 +94,7 @@ impl AlertSender {
         let mut newest = self.events.newest();
         // The number of the last event that was collected.
         let mut seen = 0;
+        // The number of posts in a row that have failed, and the earliest time of the next post.
         let mut attempt = 0_u32;
         let mut not_before = began;
         let throttle = LogThrottle::new();
@@ -99,6 +103,7 @@ impl AlertSender {
         let elapsed_ms = || millis(began.elapsed());
         loop {
             let now_ms = elapsed_ms();
+            // This comes before `collect`, so that an event which is raised meanwhile wakes the `select!` below.
             newest.mark_unchanged();
             self.collect(&mut outbox, &mut bursts, &mut seen, now_ms);
             self.metrics.waiting(waiting, outbox.waiting());
@@ -124,6 +129,7 @@ impl AlertSender {
                     continue;
                 }
             }
+            // Nothing can be posted now, so the loop sleeps until there is news, or until the next alert is due.
             let next = outbox
                 .next_ms()
                 .map(|ms| (began + Duration::from_millis(ms)).max(not_before));
@@ -137,8 +143,9 @@ impl AlertSender {
         }
     }
 
-    /// Adds new events, and the conditions that are active now. A condition that started and ended since the last call
-    /// causes no alert, and none is lost if the ring dropped its event.
+    /// Adds the events after the number `seen` to the outbox, advances `seen`, and sets the conditions that are active
+    /// now. A condition that started and ended since the last call causes no alert. An active condition is not lost if
+    /// the buffer of recent events has dropped its start.
     fn collect(&self, outbox: &mut Outbox, bursts: &mut Bursts, seen: &mut u64, now_ms: u64) {
         let page = self.events.after(*seen);
         self.metrics.dropped(page.dropped);
@@ -146,6 +153,8 @@ impl AlertSender {
             self.push_event(outbox, bursts, self.own_record(event), now_ms);
         }
         *seen = page.events.last().map_or(*seen + page.dropped, |last| last.number);
+        // The alerts of released conditions are dropped without being resolved, because another controller or the alert
+        // of a group may continue them.
         let (of_routers, released) = self.remote.as_ref().map(RemoteAlerts::take).unwrap_or_default();
         for alert in released.iter().filter_map(|record| self.alert(record)) {
             outbox.release(&alert.labels);
@@ -154,7 +163,7 @@ impl AlertSender {
         let webhook = Subject::Address(self.config.to.to_string());
         let active = own_conditions
             .iter()
-            // Once this webhook responds, its own failure is over.
+            // The failure of this webhook is not posted to it, because that failure is over once it responds.
             .filter(|own| own.event.kind() != Kind::AlertsUndelivered || own.event.subject() != webhook)
             .map(|own| self.own_record(own))
             // The conditions of routers come last, so that they cannot displace those of this process.
@@ -193,7 +202,8 @@ impl AlertSender {
     }
 }
 
-/// The next alert of a router, or `None` after a change of conditions. Waits forever if there is no source.
+/// The next event of a router, or `None` after a change of the routers' conditions. Waits forever if `remote` is
+/// `None`.
 async fn next_remote(remote: &mut Option<RemoteAlerts>) -> Option<EventRecord> {
     match remote {
         Some(remote) => remote.next().await,

@@ -1,5 +1,8 @@
-//! Alerts that wait to be posted, with limits on their rate. The caller passes two times: a monotonic one in
-//! milliseconds, and the time since 1970.
+//! Alerts that wait to be posted, with limits on their rate. The caller passes two times: `now_ms` is monotonic, and
+//! `wall` is the time since 1970. It takes a `batch`, posts it, and reports the result with `acked` or `failed` before
+//! it changes the outbox again.
+//!
+//! An *event* happens once. A *condition* is a problem that lasts: it is active until it is resolved.
 //!
 //! Labels identify an alert, as in the Alertmanager. The alert of an event is posted once. The alert of an active
 //! condition is posted again every minute, each time with an end a few minutes ahead, so that it expires if this
@@ -45,7 +48,9 @@ pub(super) type Labels = BTreeMap<String, String>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
+    /// An event.
     Occurred,
+    /// A condition that still lasts.
     Active,
     /// A condition that ended at this time.
     Resolved(Duration),
@@ -55,10 +60,11 @@ enum State {
 struct Entry {
     alert: Alert,
     state: State,
+    /// When it is to be posted next.
     due_ms: u64,
     /// Counts the alerts in the order of their arrival.
     order: u64,
-    /// When it was first posted successfully.
+    /// When it was first posted successfully as an active condition.
     posted_ms: Option<u64>,
 }
 
@@ -98,7 +104,8 @@ impl Default for Outbox {
 }
 
 impl Outbox {
-    /// Adds the alert of an event. Returns how many alerts were dropped to make room.
+    /// Adds the alert of an event. Returns how many alerts were dropped: if the outbox is full, that of the oldest
+    /// event goes, or else the new one.
     pub(super) fn push_event(&mut self, alert: Alert, now_ms: u64) -> u64 {
         let known = self.entries.contains_key(&alert.labels);
         let mut dropped = 0;
@@ -112,7 +119,8 @@ impl Outbox {
         dropped
     }
 
-    /// Hands an active alert over to another controller without resolving it, which that controller would have to undo.
+    /// Drops an active alert without resolving it. Another controller may continue the alert, and would have to undo
+    /// its end.
     pub(super) fn release(&mut self, labels: &Labels) {
         if self
             .entries
@@ -149,7 +157,8 @@ impl Outbox {
         }
     }
 
-    /// The alerts to post now; empty if none is due.
+    /// The alerts to post now; empty if none is due. The call charges them to the rate limits, and postpones those that
+    /// exceed a limit. The alerts stay in the outbox.
     pub(super) fn batch(&mut self, now_ms: u64, wall: Duration) -> Vec<AlertPayload> {
         let mut due: Vec<_> = self
             .entries
@@ -178,6 +187,7 @@ impl Outbox {
         batch
     }
 
+    /// Handles a batch that the webhook has accepted.
     pub(super) fn acked(&mut self, batch: &[AlertPayload], now_ms: u64) {
         self.settle(batch, now_ms, true);
     }

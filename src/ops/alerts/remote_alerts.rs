@@ -1,5 +1,8 @@
 //! Passes the events and conditions of routers from their connections to the alert sender, without blocking the
 //! connections.
+//!
+//! It is used on a controller, which sends alerts on behalf of its routers. A *condition* is a problem that lasts. A
+//! `source` is a router's name in its records, such as `router edge-7`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +41,7 @@ pub struct AlertSource {
     events: mpsc::Sender<EventRecord>,
     shared: Arc<Shared>,
     metrics: AlertMetrics,
+    /// The lowest severity that is passed on.
     least: Severity,
 }
 
@@ -100,10 +104,13 @@ impl AlertSource {
         self.shared.lock().0.sources()
     }
 
+    /// Records where a router is connected, which decides whether this controller goes on sending its alerts. The
+    /// controller calls this periodically for the routers in `sources`.
     pub fn set_location(&self, source: &str, at: RouterLocation) {
         self.change(|conditions, now_ms| conditions.set_location(source, at, now_ms));
     }
 
+    /// Changes the conditions under their lock, and wakes the alert sender.
     fn change<T>(&self, change: impl FnOnce(&mut RemoteConditions, u64) -> T) -> T {
         let (mut conditions, now_ms) = self.shared.lock();
         let changed = change(&mut conditions, now_ms);
@@ -114,7 +121,8 @@ impl AlertSource {
 }
 
 impl RemoteAlerts {
-    /// The active conditions, and those for which this controller no longer sends alerts.
+    /// The active conditions, and those for which this controller has stopped sending alerts since the last call. It
+    /// also removes the conditions that have ended.
     pub(super) fn take(&self) -> (Vec<EventRecord>, Vec<EventRecord>) {
         let (mut conditions, now_ms) = self.shared.lock();
         conditions.take(now_ms)
@@ -128,7 +136,7 @@ impl RemoteAlerts {
                 tokio::time::sleep(GATHERED_FOR).await;
                 None
             }
-            // The sending half is gone.
+            // This branch is never taken: once the sending half is gone, the branch above still waits.
             else => std::future::pending().await,
         }
     }

@@ -1,4 +1,5 @@
-//! The active conditions of routers, for which a controller sends alerts. The caller passes a monotonic time in
+//! The active conditions of routers, for which a controller sends alerts. A *condition* is a problem that lasts. A
+//! `source` is a router's name in its records, such as `router edge-7`. The caller passes a monotonic time in
 //! milliseconds.
 //!
 //! A controller learns of them in two ways. A router with a session here sends all its active conditions after each
@@ -6,7 +7,9 @@
 //! condition as events, but the end may reach another controller. So a condition that is known only from its start
 //! stays active for as long as the alert of an event fires.
 //!
-//! When a router moves, its alerts are handed over. Each cell is the next state, by the [`RouterLocation`]:
+//! When a router moves, its alerts are handed over. For each router, this controller is *serving* (the router is in
+//! `kept`), *waiting* for its return (it is in `away` too), or has *released* it (it is no longer in `kept`). Each cell
+//! is the next state, by the [`RouterLocation`]:
 //!
 //! | state    | `Here`   | `Away`   | `Away` after [`AWAY_MAX`] | `Elsewhere` | `Forgotten` |
 //! |----------|----------|----------|---------------------------|-------------|-------------|
@@ -39,6 +42,7 @@ pub(super) const CONDITIONS_PER_ROUTER_MAX: usize = 16;
 /// unknown whether its conditions are still active.
 pub const AWAY_MAX: Duration = Duration::from_secs(15 * 60);
 
+/// Where a router has a session, which is its open connection to a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RouterLocation {
     /// Connected to this controller, which receives its active conditions.
@@ -80,7 +84,8 @@ pub(super) struct RemoteConditions {
 }
 
 impl RemoteConditions {
-    /// Handles the start of a condition. Returns how many conditions were dropped to make room.
+    /// Handles the start of a condition that arrives as an event. Its alert ends after `EVENT_FIRES_FOR`, unless
+    /// `replace` has the condition as active. Returns how many conditions were dropped to make room.
     pub(super) fn started(&mut self, record: EventRecord, now_ms: u64) -> u64 {
         let is_active = self
             .kept
@@ -143,7 +148,10 @@ impl RemoteConditions {
         sources
     }
 
-    /// The active conditions, and those for which this controller no longer sends alerts.
+    /// Returns the records to send alerts for, and those that were released since the last call.
+    ///
+    /// It also removes the conditions that have ended, and decides which kinds are grouped. A grouped kind has one
+    /// record for all routers, and the alerts of the single routers are released.
     pub(super) fn take(&mut self, now_ms: u64) -> (Vec<EventRecord>, Vec<EventRecord>) {
         self.kept
             .retain(|_, known| known.until_ms.is_none_or(|until_ms| until_ms > now_ms));
@@ -179,7 +187,8 @@ impl RemoteConditions {
         (active, std::mem::take(&mut self.released))
     }
 
-    /// Adds or updates a condition. Returns how many conditions were dropped to make room.
+    /// Adds or updates a condition, whose alert ends at `until_ms`; `None` keeps it active. Returns how many conditions
+    /// were dropped to make room.
     fn keep(&mut self, record: EventRecord, until_ms: Option<u64>, now_ms: u64) -> u64 {
         let name = name(&record);
         if let Some(known) = self.kept.get_mut(&name) {
@@ -217,6 +226,7 @@ impl RemoteConditions {
         dropped as u64
     }
 
+    /// The condition of this router that arrived first; with `None`, that of any router.
     fn oldest(&self, source: Option<&str>) -> Option<Name> {
         let candidates = self
             .kept

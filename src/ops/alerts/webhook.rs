@@ -1,4 +1,4 @@
-//! Posts alerts to the webhook.
+//! Posts alerts to the webhook, which is an Alertmanager or another server with its API.
 
 use std::io;
 use std::path::PathBuf;

@@ -36,7 +36,7 @@ pub struct AlertsFile {
     pub labels: BTreeMap<String, String>,
 }
 
-/// The validated `[alerts]` table.
+/// The validated `[alerts]` table, for one of its Alertmanagers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlertsConfig {
     /// Host and port of the Alertmanager.

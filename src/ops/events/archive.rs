@@ -1,5 +1,6 @@
-//! Events that a controller keeps beside its own ring: events from before its start, events that routers reported, and
-//! the audit log. Each section has its own limit, so that none can displace another.
+//! Events that a controller keeps beside the recent events of its own process, which are in `ring`: events from before
+//! its start, events that routers reported, and the audit log. Each section has its own limit, so that none can
+//! displace another.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,7 +26,7 @@ pub enum Section {
 
 #[derive(Debug)]
 struct Entry {
-    /// Counts the entries of all sections, from 1.
+    /// The arrival number, which counts the entries of all sections from 1.
     arrival: u64,
     section: Section,
     record: EventRecord,
@@ -39,8 +40,8 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Adds an event and returns `true`, unless it is known already. A reporter that got no answer sends an event
-    /// again.
+    /// Adds an event and returns `true`, unless it is known already: a reporter that got no answer sends an event
+    /// again. If the section is full, an older entry is dropped.
     pub fn add(&mut self, section: Section, record: EventRecord) -> bool {
         if self.of(section).any(|kept| is_same_event(kept, &record)) {
             return false;
@@ -57,7 +58,7 @@ impl Archive {
         true
     }
 
-    /// Up to `limit` events that arrived after the given arrival number, oldest first, each with its own number.
+    /// Up to `limit` events that arrived after the given arrival number, oldest first, each with its arrival number.
     pub fn after(&self, arrival: u64, limit: usize) -> impl Iterator<Item = (u64, &EventRecord)> {
         let later = self.kept.iter().filter(move |kept| kept.arrival > arrival);
         later.map(|kept| (kept.arrival, &kept.record)).take(limit)
@@ -71,7 +72,7 @@ impl Archive {
             .map(|kept| &kept.record)
     }
 
-    /// The events of a section that arrived after the given arrival number, oldest first, each with its own number.
+    /// The events of a section that arrived after the given arrival number, oldest first, each with its arrival number.
     pub fn of_after(&self, section: Section, arrival: u64) -> impl Iterator<Item = (u64, &EventRecord)> {
         let later = self
             .kept

@@ -17,24 +17,29 @@ pub(super) enum Reporter {
     Cluster,
 }
 
+/// Whether an event lasts, and when raising it again counts as a new event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Nature {
+    /// An event without duration.
     Once,
-    /// A condition: it lasts until the process that raised it resolves it.
+    /// A condition: it lasts until the process that raised it resolves it. Raising it again is a new event if any of
+    /// its fields has changed.
     Lasting,
-    /// A condition whose values change with every check, so that only another severity is news.
+    /// A condition whose values change with every check. Raising it again is a new event only if its severity has
+    /// changed.
     Measured,
 }
 
 pub(super) struct Row {
     pub(super) reporter: Reporter,
     pub(super) nature: Nature,
-    /// [`super::Event::severity`] has the exceptions.
+    /// The usual severity. [`super::Event::severity`] has the exceptions.
     pub(super) severity: Severity,
     #[cfg(test)]
     pub(super) meaning: &'static str,
 }
 
+/// Generates `kind_of` and `row` from rows of the form `Kind: Reporter, Nature, Severity, "meaning";`.
 macro_rules! kinds {
     ($($kind:ident: $reporter:ident, $nature:ident, $severity:ident, $meaning:literal;)+) => {
         /// As `Kind::from`, but `const`.

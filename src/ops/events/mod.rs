@@ -14,7 +14,8 @@
 //! | `record` | an event as it is sent to other processes |
 //! | `archive` | events from before the start, events of routers, and the audit log |
 //!
-//! A condition is an event that lasts until it is resolved.
+//! A *condition* is an event that lasts until it is resolved. Its kind and its *subject*, which is what it is about,
+//! identify it. The *ring* is the buffer of the recent events of this process, which are numbered from 1.
 
 mod archive;
 mod event;
@@ -60,6 +61,7 @@ pub struct Events {
     /// A random number by which subscribers detect a restart, after which event numbers begin again.
     instance: u64,
     ring: Arc<Mutex<EventRing>>,
+    /// The number of the newest event, which subscribers watch.
     newest: Arc<watch::Sender<u64>>,
     metrics: EventMetrics,
     log_throttle: Arc<KeyedLogThrottle>,
@@ -93,7 +95,8 @@ impl Events {
         }
     }
 
-    /// Logs, counts and keeps an event. If it repeats an active condition without news, it is only counted.
+    /// Logs, counts and keeps an event. If it repeats an active condition without news, it is counted and logged at the
+    /// debug level, but subscribers get no new event.
     pub fn raise(&self, event: Event) {
         let kind = event.kind();
         self.metrics.counted.of([kind.as_str()]).inc();
@@ -165,6 +168,7 @@ impl Events {
             Event::RouterRefused { .. } => Some(event.severity().as_str()),
             _ => None,
         };
+        // If the line is allowed, `count` is the number of events that it stands for.
         let count = throttled_as.and_then(|key| self.log_throttle.allow(key));
         if throttled_as.is_some() && count.is_none() {
             tracing::debug!(kind, "{event}");
@@ -177,7 +181,8 @@ impl Events {
         }
     }
 
-    /// Announces an event. Threads may call this out of order, but the number never decreases.
+    /// Wakes the subscribers for the event with this number. Threads may call this out of order, but the number never
+    /// decreases.
     fn announce(&self, number: u64) {
         self.newest.send_if_modified(|newest| {
             let rises = number > *newest;

@@ -1,4 +1,5 @@
-//! The parts of messages that depend on the facts of an event.
+//! The parts of messages that depend on the fields of an event. The `error` attributes in `event.rs` call these
+//! functions.
 
 use super::subject::Subject;
 use pilothouse_domain::ids::ControllerId;
@@ -19,6 +20,8 @@ pub(super) fn led_before(controller: Option<ControllerId>) -> String {
         .unwrap_or_default()
 }
 
+/// The end of "controller list … was published". `routers` is the number of sessions, of which a router has several,
+/// and `behind` is the number of sessions that have not acknowledged the list.
 pub(super) fn acknowledged(routers: u64, behind: u64) -> String {
     match (routers, behind) {
         (0, _) => "; no router is connected".to_owned(),
@@ -31,6 +34,7 @@ pub(super) fn acknowledged(routers: u64, behind: u64) -> String {
     }
 }
 
+/// `held` is the version of the list that the router has, if any.
 pub(super) fn in_use(held: Option<&str>) -> String {
     match held {
         Some(version) => format!("the list stays in use (version {version})"),
@@ -38,6 +42,7 @@ pub(super) fn in_use(held: Option<&str>) -> String {
     }
 }
 
+/// The end of "a certificate …". `within` is a text such as `within 7 days`, and `over` means that it has expired.
 pub(super) fn expiry(within: &str, over: bool) -> String {
     if over {
         "has expired: peers reject it".to_owned()
@@ -46,6 +51,8 @@ pub(super) fn expiry(within: &str, over: bool) -> String {
     }
 }
 
+/// The middle of "controller … runs this cluster … in epoch …". `epoch` is that of the other controller; `None` if that
+/// controller only says that this one was removed.
 pub(super) fn elsewhere(epoch: Option<u32>) -> String {
     match epoch {
         Some(epoch) => format!("in epoch {epoch}, this controller is"),

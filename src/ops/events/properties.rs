@@ -1,4 +1,8 @@
 //! What follows from an event: its severity, subject, hint and facts.
+//!
+//! The *subject* is what the event is about, the *hint* says what an operator should do, and the *facts* are its values
+//! for programs. A *condition* is an event that lasts until it is resolved. `row` reads the table in `kinds`, which has
+//! the properties that depend only on the kind.
 
 use strum::EnumMessage as _;
 
@@ -10,6 +14,7 @@ use super::subject::Subject;
 use pilothouse_domain::acceptance::RefusalKind;
 use pilothouse_domain::state_change::{Changed, MemberChange, StateChange};
 
+/// The code of `TokenRefusal::Unknown`.
 const UNKNOWN_TOKEN: &str = "token_unknown";
 
 /// Most facts of an event, to keep it readable.
@@ -22,7 +27,8 @@ impl Kind {
         self.into()
     }
 
-    /// Whether the kind with this name is a result of the judgement of a service.
+    /// Whether the kind with this name is one of the conditions that the controllers derive from the current health of
+    /// a service's servers.
     #[doc(hidden)]
     #[must_use]
     pub fn is_of_a_service(code: &str) -> bool {
@@ -100,7 +106,7 @@ impl Event {
         }
     }
 
-    /// What the event is about. For most kinds it is this process.
+    /// What the event is about. For the kinds that are not listed here, it is this process.
     #[must_use]
     pub fn subject(&self) -> Subject {
         match self {
@@ -168,7 +174,8 @@ impl Event {
     }
 
     /// A number that identifies an event that every controller notices, such as the term of a new leader. It is the
-    /// same on all controllers, and differs between the events of one kind and subject.
+    /// same on all controllers, and differs between the events of one kind and subject. It is `None` for the other
+    /// events, which the reporting process numbers itself.
     pub(super) const fn occasion(&self) -> Option<u64> {
         match self {
             Self::LeaderChanged { term, .. } | Self::PrimaryChanged { term, .. } => Some(*term),
@@ -199,6 +206,7 @@ impl Event {
         }
     }
 
+    /// What the operator should do. Unless an arm here has the hint, it is the `strum(message)` of the variant.
     #[must_use]
     pub fn hint(&self) -> &str {
         match self {

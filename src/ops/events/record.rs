@@ -22,9 +22,11 @@ pub const AUDIT: &str = "audit";
 /// An event with its source and its rendered texts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventRecord {
-    /// Identifies the start of the reporting process. For an event of the cluster it is the same on each controller.
+    /// Identifies the start of the reporting process. For an event that every controller notices, such as a new leader,
+    /// it is a checksum of the code and the subject instead, which is the same on each controller.
     pub instance: u64,
-    /// Number of the event within that instance.
+    /// Number of the event within that instance. For an event that every controller notices, it is a number that they
+    /// share, such as a term or a log index.
     pub number: u64,
     /// Time since 1970 by the clock of the reporting process.
     pub at: Duration,
@@ -32,16 +34,19 @@ pub struct EventRecord {
     pub severity: Severity,
     /// Stable name of the kind. A newer build may send one that is unknown here.
     pub code: String,
-    /// The process that raised it, for example `router edge-7`.
+    /// The process that raised it, for example `router edge-7`; `cluster` if several controllers may report it.
     pub source: String,
+    /// What the event is about. It equals `source` if the event is about the reporter itself.
     pub subject: String,
     pub message: String,
+    /// What the operator should do.
     pub hint: String,
+    /// The event's values for programs, as names and values.
     pub facts: Vec<(String, String)>,
 }
 
 impl EventRecord {
-    /// Creates the record of an event that `source`, this process, raised.
+    /// Creates the record of an event that `source`, this process, raised. `instance` identifies its present start.
     #[must_use]
     pub fn of(recorded: &NumberedEvent, instance: u64, source: &str) -> Self {
         let event = &recorded.event;

@@ -1,4 +1,8 @@
 //! The recent events and active conditions of a process. The caller passes the time.
+//!
+//! A *condition* is an event that lasts until it is resolved, and is identified by its kind and subject. The ring is
+//! not strictly first in, first out: when it is full, the most frequent kind loses its oldest event, so the numbers of
+//! the kept events can have gaps.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -60,7 +64,9 @@ pub struct Page {
 #[derive(Debug, Default)]
 pub(super) struct EventRing {
     kept: VecDeque<NumberedEvent>,
+    /// The active conditions, each with the time at which it started. They stay even if `kept` drops their events.
     lasting: BTreeMap<(Kind, Subject), NumberedEvent>,
+    /// The number of the newest event; 0 before the first.
     newest: u64,
 }
 
@@ -76,7 +82,8 @@ impl EventRing {
             .get_mut(&name)
             .filter(|before| event.repeats(&before.event))
         {
-            // This is no new event, but for these kinds operators must see the current reason.
+            // A repetition is no new event. But for these kinds operators must see the current reason, so the active
+            // condition gets the new values.
             if matches!(
                 name.0,
                 Kind::ServiceDown

@@ -41,7 +41,8 @@ impl Liveness {
         }
     }
 
-    /// Polls the component forever. A poll that hangs counts as no answer.
+    /// Polls the component forever. `ask` returns whether the component has answered. A poll that hangs counts as no
+    /// answer.
     pub async fn poll<F: Future<Output = bool>>(self, ask: impl Fn() -> F) {
         loop {
             if ask().await {

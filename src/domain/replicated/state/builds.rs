@@ -1,4 +1,8 @@
 //! The builds that the members announced, and the protocols and feature levels that all of them support.
+//!
+//! A *build* is the binary that a controller runs. At its start, a controller writes an *announcement* to the log, with
+//! the build's version, the feature levels that it reads, and the router protocols that it serves. A *feature level* is
+//! a version of the data formats in the log and in snapshots. The cluster writes one level, which never decreases.
 
 use super::ClusterState;
 use crate::identity::ids::ControllerId;
@@ -75,7 +79,8 @@ impl ClusterState {
         })
     }
 
-    /// The protocols that all announcements have in common, except that of one controller.
+    /// The protocols that the announcements have in common, leaving out that of the controller `without`. It is `None`
+    /// if no announcement remains.
     fn announced_protocols(&self, without: Option<ControllerId>) -> Option<ProtocolRange> {
         let others = self
             .announcements
@@ -87,7 +92,8 @@ impl ClusterState {
             .reduce(|common, range| common.intersect(range).unwrap_or(common))
     }
 
-    /// The latest start that a member has announced; `None` below [`FeatureLevel::FOUR`].
+    /// The latest start of its process that a member has announced; `None` if it has announced none, as below
+    /// [`FeatureLevel::FOUR`].
     #[must_use]
     pub fn started(&self, controller: ControllerId) -> Option<Start> {
         self.announcements.get(&controller)?.start
@@ -108,6 +114,8 @@ impl ClusterState {
         if announcement.software_version.len() > SOFTWARE_VERSION_BYTES_MAX {
             return Err(CommandRefusal::VersionTooLong);
         }
+        // A start that differs from the known one must have a higher number. Otherwise the announcement is delayed, or
+        // comes from a copy of the data directory.
         if let Some(known) = self.started(announcement.controller)
             && let Some(start) = announcement.start
             && start.number <= known.number
@@ -176,7 +184,8 @@ impl ClusterState {
         if current >= level {
             return Ok(current);
         }
-        // Unlike in `all_read`, a member that has not announced its build counts as unable to read the level.
+        // The members must read both the new level and the entry that raises it, which exists from level 3 on. Unlike
+        // in `all_read`, a member that has not announced its build counts as unable to read the level.
         let needed = level.raised_by();
         for member in applied.membership.members() {
             let announced = self.announcements.get(&member.id);
@@ -190,8 +199,9 @@ impl ClusterState {
         Ok(level)
     }
 
-    /// Checks that the cluster is founded and all builds are known, before a leader proposes an entry that raises the
-    /// level by itself. Applying the entry does not check this, because all builds must apply it in the same way.
+    /// Checks that the cluster is founded, and that it already has `level` or all members have announced their builds.
+    /// A leader calls this before it proposes an entry that raises the level as a side effect, such as the first ban.
+    /// Applying the entry does not check this, because all builds must apply it in the same way.
     ///
     /// # Errors
     /// Returns a [`CommandRefusal`] that names what is unknown.
@@ -212,8 +222,8 @@ impl ClusterState {
         }
     }
 
-    /// Whether every member's build reads this level. Members that have not announced their build are assumed to run
-    /// the same build as this controller.
+    /// Whether the cluster already has this level, or no announced build is too old for it. Members that have not
+    /// announced their build count as able to read the level.
     pub(super) fn all_read(&self, level: FeatureLevel) -> bool {
         self.level >= Some(level)
             || self
@@ -231,6 +241,7 @@ impl ClusterState {
         if let Err(refusal) = self.judge_announcement(announcement) {
             return Outcome::Refused(refusal);
         }
+        // Starts are stored from level 4 on. An announcement without a start keeps the one that is known.
         let start = announcement.start.filter(|_| self.level >= Some(FeatureLevel::FOUR));
         let start = start.or(self.started(announcement.controller));
         self.announcements.insert(

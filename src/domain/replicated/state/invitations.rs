@@ -1,4 +1,8 @@
 //! The invitations of the cluster: when one is created, and which controllers are still to be added or promoted.
+//!
+//! An *invitation* lets one new controller join, and reserves its id. The invitation file holds that controller's key
+//! in sealed form. The cluster stores the secret that opens the key, and releases it to the first host that uses the
+//! invitation. The leader then adds the controller as a learner, and later *promotes* it to a voter.
 
 use super::ClusterState;
 use crate::identity::ids::{ControllerId, TokenId};
@@ -7,7 +11,8 @@ use crate::replicated::invitation::{INVITATIONS_MAX, Invitation};
 use crate::replicated::token::TokenRefusal;
 
 impl ClusterState {
-    /// The lowest id that neither a member nor an invitation has had.
+    /// The id for the next controller. It normally follows the highest id that a member has had, or that a stored
+    /// invitation reserves.
     #[must_use]
     pub fn next_id(&self) -> ControllerId {
         let invited = self.invitations.values().map(|invitation| invitation.controller);
@@ -43,7 +48,8 @@ impl ClusterState {
             .map(|(id, _)| *id)
     }
 
-    /// The invitations that have expired or done their work, but still hold the secret that opens their file.
+    /// The invitations that have expired or done their work, but still hold the secret that opens their file. The
+    /// leader revokes them, which erases that secret.
     #[doc(hidden)]
     #[must_use]
     pub fn spent_invitations(&self, now_ms: u64) -> Vec<TokenId> {
@@ -58,10 +64,13 @@ impl ClusterState {
         spent
     }
 
+    /// Whether the controller has used its invitation, is a member, and is still to become a voter. `is_promoted` means
+    /// that the promotion is still due, not that it has happened.
     fn awaits_promotion(&self, invitation: &Invitation) -> bool {
         invitation.is_promoted && invitation.used_by.is_some() && self.has_member(invitation.controller)
     }
 
+    /// Stores an invitation, and removes expired ones. Returns its expiry in milliseconds since 1970.
     pub(super) fn invite(&mut self, id: TokenId, invitation: &Invitation) -> Result<u64, TokenRefusal> {
         // Another invitation was made at the same time.
         if invitation.controller != self.next_id() || self.invitations.contains_key(&id) {

@@ -1,7 +1,15 @@
-//! The replicated state, and [`ClusterState::apply`], which is the whole state machine.
+//! The replicated state, and the state machine that changes it: [`ClusterState::apply`] for commands, and
+//! `apply_membership` and `apply_blank` for the entries that Raft writes itself.
 //!
 //! Applying is deterministic: every controller that applies the same entries has the same state. Therefore time comes
 //! from the entries, limits are constants of the feature level, and the result does not depend on the order of a map.
+//!
+//! The methods whose names begin with `judge` check a command without changing the state. The leader can call them
+//! before it proposes an entry, and applying the entry checks again.
+//!
+//! The *feature level* is the version of the data formats that the cluster writes. An upgrade raises it. Builds of
+//! different versions must apply an entry in the same way, so a new behaviour begins only at the level that introduces
+//! it.
 
 mod builds;
 mod invitations;
@@ -70,7 +78,7 @@ pub struct ClusterState {
     pub membership: Option<AppliedMembership>,
     /// Ids of all present and former members. Ids are never removed, so that none is reused.
     pub used_ids: BTreeSet<ControllerId>,
-    /// The build that each member announced.
+    /// What each member announced at its start: its version, and the feature levels and protocols that it supports.
     pub announcements: BTreeMap<ControllerId, Announcement>,
     /// All registered routers.
     pub routers: RouterTable,
@@ -85,7 +93,8 @@ pub struct ClusterState {
     pub tokens: Tokens,
     /// Members in maintenance. They still vote, but avoid leadership and sessions. The leader copies this to the list.
     pub drained: BTreeSet<ControllerId>,
-    /// Invitations of controllers. Those that have ended are removed when the next one is created.
+    /// Invitations of new controllers. Expired ones are removed when the next one is created, unless their controller
+    /// still waits for its promotion to a voter.
     pub invitations: BTreeMap<TokenId, Invitation>,
     /// The services that operators have defined. The leader copies their addresses to the list.
     pub definitions: Arc<Definitions>,
@@ -122,7 +131,8 @@ impl ClusterState {
             Change::BanAdmin { admin, lift } => self.ban_admin(admin, *lift),
             Change::Drain { controller, lift } => self.drain(*controller, *lift),
             Change::RevokeToken(id) => {
-                // The record stays like any expired one, because it shows which routers have used the token.
+                // The id names a token or an invitation. A token is revoked by letting it expire. Its record stays like
+                // any expired one, because it shows which routers have used the token.
                 self.tokens.entry(*id).and_modify(|token| token.expires_ms = 0);
                 self.invitations.entry(*id).and_modify(Invitation::revoke);
                 Outcome::Done
@@ -159,6 +169,8 @@ impl ClusterState {
         self.used_ids.extend(membership.members().map(|member| member.id));
         self.announcements.retain(|id, _| membership.member(*id).is_some());
         self.drained.retain(|id| membership.member(*id).is_some());
+        // `is_promoted` means that the invited controller is still to be promoted. That ends once it is a voter, so
+        // that it is not promoted again after a demotion.
         for invitation in self.invitations.values_mut() {
             invitation.is_promoted &= !membership.voters().contains(&invitation.controller);
         }
@@ -190,7 +202,8 @@ impl ClusterState {
         )
     }
 
-    /// Whether the records of routers have notes, which older builds would drop.
+    /// Whether the feature level lets the records of routers have notes, which older builds would drop. Notes are what
+    /// controllers have observed of a router, such as its certificate.
     #[must_use]
     pub fn takes_notes(&self) -> bool {
         self.level >= Some(FeatureLevel::SEVEN)
@@ -231,7 +244,7 @@ impl ClusterState {
         }
     }
 
-    /// Checks whether [`Change::BanAdmin`] would be accepted now.
+    /// Checks whether [`Change::BanAdmin`] would be accepted now. With `lift`, the change ends the ban.
     pub fn judge_ban_of_admin(&self, admin: &AdminId, lift: bool) -> Result<(), CommandRefusal> {
         self.require_level(FeatureLevel::FIVE)?;
         let full = self.banned_admins.len() >= BANNED_ADMINS_MAX && !self.banned_admins.contains(admin);
@@ -277,7 +290,8 @@ impl ClusterState {
         }
     }
 
-    /// The kinds of revocation that apply to at least one identity.
+    /// Which of `retired`, `banned` and `replaced` may apply to at least one identity. If a flag is `false`, the caller
+    /// need not check each identity for it.
     #[must_use]
     pub fn revocations(&self) -> IdentityStatus {
         IdentityStatus {
@@ -292,7 +306,9 @@ impl ClusterState {
     }
 
     /// Whether this controller accepts a notice from the controller `by` that it was removed from the cluster. It
-    /// trusts members. It trusts other controllers only if this state already says the same.
+    /// trusts members. It trusts other controllers only if it is no member according to this state either.
+    ///
+    /// `own` is the id of this controller; `None` if it has no id yet.
     #[must_use]
     pub fn accepts_removal_notice(&self, own: Option<ControllerId>, by: ControllerId) -> bool {
         self.has_member(by) || own.is_none_or(|own| !self.has_member(own))
@@ -304,6 +320,7 @@ impl ClusterState {
             .is_some_and(|applied| applied.membership.member(id).is_some())
     }
 
+    /// Founds the cluster: gives it its identity and its first feature level.
     fn found(&mut self, identity: ClusterIdentity, level: FeatureLevel) -> Outcome {
         if self.identity.is_some() {
             return Outcome::Refused(CommandRefusal::AlreadyFounded);
@@ -327,6 +344,7 @@ impl ClusterState {
         }
     }
 
+    /// Begins the maintenance of a member, or ends it with `lift`. A controller that is no member is not drained.
     fn drain(&mut self, controller: ControllerId, lift: bool) -> Outcome {
         if self.has_member(controller) && !lift {
             self.drained.insert(controller);

@@ -1,5 +1,9 @@
 //! Decides which registrations of routers are accepted. A delayed or repeated registration must not replace a newer
 //! one.
+//!
+//! A router *registers* to store its id, version and labels in the cluster. Two fields order its registrations. The
+//! *boot id* is random, and identifies one start of the router's process. The *sequence number* keeps increasing across
+//! restarts, for as long as the router's data directory exists.
 
 use super::{ClusterState, ROUTERS_MAX, RouterHistory, RouterRecord, SUPERSEDED_BOOTS_MAX};
 use crate::identity::ids::BootId;
@@ -73,12 +77,15 @@ impl ClusterState {
         }
     }
 
+    /// Judges a registration, and stores it unless it is rejected or unchanged.
     pub(super) fn register(&mut self, registration: &Registration) -> Result<RegistrationEffect, RegistrationRefusal> {
         let before = self.routers.get(&registration.router);
         let registered = self.judge_against(registration, before.as_ref(), ROUTERS_MAX)?;
         if registered == RegistrationEffect::Unchanged {
             return Ok(registered);
         }
+        // The notes are what controllers have observed of the router, and outlast a new registration. A router that
+        // registers counts as knowing the present members, up to the highest id.
         let mut notes = before.as_ref().map(|before| before.notes).unwrap_or_default();
         if self.takes_notes() {
             notes.newest_controller = self.newest_controller();

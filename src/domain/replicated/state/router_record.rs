@@ -3,6 +3,10 @@
 //! The packed form is a sequence of LEB128 numbers, and of fields that begin with their length. It ends with two times
 //! of fixed width, which can change in place. The packed form never leaves the process, so it may change with any
 //! build.
+//!
+//! A record has the router's latest *registration*, which is its own description of itself, its history, and the
+//! *notes* that controllers have taken of it. A *boot id* identifies one start of the router's process. *Applied time*
+//! is the cluster's clock, which comes from the timestamps of the log entries.
 
 use crate::identity::ids::{BootId, NAME_BYTES_MAX, RouterId};
 use crate::identity::negotiation::ProtocolRange;
@@ -35,7 +39,7 @@ pub struct RouterRecord<'a> {
     pub router: &'a str,
     /// The start of the router's process that registered last.
     pub boot: BootId,
-    /// As [`Registration::sequence`].
+    /// Orders the registrations of the router; see [`Registration::sequence`].
     pub sequence: u64,
     /// Version of the router's build.
     pub software_version: &'a str,
@@ -180,6 +184,7 @@ impl Packer {
                 .number(known.issuer_s),
             None => self.field(&[]),
         };
+        // `upkeep` says whether the router renews its certificate by itself.
         self.number(notes.upkeep.to_wire())
             .number(notes.newest_controller)
             .number(notes.gone_since_ms)
@@ -207,6 +212,7 @@ impl<'a> Unpacker<'a> {
     }
 
     fn notes(&mut self) -> RouterNotes {
+        // An empty field means that no certificate is known. The certificate's three times are then left out too.
         let key = self.field().try_into().ok();
         let certificate = key.map(|key| RouterCertificate::new(key, self.number(), self.number(), self.number()));
         let mut notes = RouterNotes::new(certificate, Upkeep::from_wire(self.number()), self.number());
@@ -214,7 +220,7 @@ impl<'a> Unpacker<'a> {
         notes
     }
 
-    /// Reads elements until the bytes end.
+    /// Reads elements until the bytes end. It consumes a copy of the `Unpacker`, so a record can be read repeatedly.
     fn each<T>(mut self, element: fn(&mut Self) -> T) -> impl Iterator<Item = T> + use<'a, T> {
         std::iter::from_fn(move || (!self.0.is_empty()).then(|| element(&mut self)))
     }

@@ -29,8 +29,8 @@ pub struct RouterTable {
 
 #[derive(Clone)]
 struct Chunk {
-    /// The packed id with which the chunk began, so that a search need not read the chunk's records. Smaller ids belong
-    /// to earlier chunks, if there are any.
+    /// The id with which the chunk began, after its length byte, so that a search need not read the chunk's records. It
+    /// is a lower bound: smaller ids belong to earlier chunks, if there are any.
     floor: [u8; 1 + NAME_BYTES_MAX],
     /// All ids in the chunk share this many leading bytes with `floor`.
     shared: usize,
@@ -75,12 +75,12 @@ impl RouterTable {
         self.search(router.as_ref()).1.is_ok()
     }
 
-    /// Adds the record of a router, or replaces it.
+    /// Adds the record of a router, or replaces it. The new record has empty notes.
     pub fn insert(&mut self, registration: &Registration, history: &RouterHistory) {
         self.insert_with(registration, history, &RouterNotes::default());
     }
 
-    /// Changes the notes on a router, if it is registered.
+    /// Changes the notes on a router, if it is registered. Notes are what controllers have observed of the router.
     pub(super) fn note(&mut self, router: impl AsRef<str>, change: impl FnOnce(RouterNotes) -> RouterNotes) {
         if let Some(record) = self.get(router) {
             let registration = record.registration();
@@ -144,7 +144,7 @@ impl RouterTable {
         true
     }
 
-    /// Sets later times back to `time_ms`. It works in place, because the state is locked meanwhile.
+    /// Sets registration times after `time_ms` back to it. It works in place, because the state is locked meanwhile.
     pub(super) fn limit_times(&mut self, time_ms: u64) {
         for chunk in self.chunks.iter_mut().map(Arc::make_mut) {
             for at in 0..chunk.spans.len() {
@@ -154,7 +154,7 @@ impl RouterTable {
         }
     }
 
-    /// Forgets since when routers have been gone.
+    /// Clears the times since which routers have been gone, because they may be outdated in a restored state.
     pub(crate) fn clear_gone_times(&mut self) {
         for record in self.clone().iter().filter(|record| record.notes.gone_since_ms != 0) {
             self.note(record.router, |known| RouterNotes {
@@ -245,7 +245,7 @@ impl Chunk {
         (0..self.spans.len()).map(|at| self.record(at))
     }
 
-    /// Replaces or adds a record, where a binary search has pointed. It adds no spare capacity.
+    /// Replaces the record at `Ok(index)`, or inserts one at `Err(index)`. It adds no spare capacity.
     fn put(&mut self, at: Result<usize, usize>, record: &[u8]) {
         if let Ok(found) = at {
             let old = self.span(found);
@@ -276,7 +276,7 @@ impl Chunk {
         }
     }
 
-    /// Keeps the records that fit into half a chunk, at least one, and returns the others.
+    /// Splits a chunk that is over its limit: keeps the records that fit into half, at least one, and returns the rest.
     fn split_if_full(&mut self) -> Option<Self> {
         if self.bytes.len() <= CHUNK_BYTES_MAX || self.spans.len() == 1 {
             return None;

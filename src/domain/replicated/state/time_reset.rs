@@ -1,5 +1,8 @@
-//! Sets the applied time back after a wrong clock advanced it. Otherwise the time would stand still until the wrong
-//! date, and join tokens would not expire before.
+//! Sets the applied time back after a wrong clock advanced it.
+//!
+//! The *applied time* is the cluster's clock: the latest timestamp of the applied log entries, each of which comes from
+//! the leader's clock. Without a reset, it would stand still until the wrong date, and join tokens would not expire
+//! before then.
 
 use super::ClusterState;
 use crate::replicated::command::{CommandRefusal, Outcome};
@@ -12,8 +15,8 @@ impl ClusterState {
         self.require_level(FeatureLevel::FOUR)
     }
 
-    /// Each token keeps its remaining lifetime, so that none is valid for longer than intended. Tokens that expired
-    /// according to the wrong time are deleted.
+    /// Sets the applied time to `time_ms`. If that is earlier, each token and invitation keeps its remaining lifetime,
+    /// so that none is valid for longer than intended. Tokens that expired according to the wrong time are deleted.
     pub(super) fn reset_time(&mut self, time_ms: u64) -> Outcome {
         if let Err(refusal) = self.judge_time_reset() {
             return Outcome::Refused(refusal);
@@ -34,6 +37,8 @@ impl ClusterState {
             let left_ms = expires_ms.saturating_sub(before_ms).min(TOKEN_TTL_MS_MAX);
             *expires_ms = time_ms.saturating_add(left_ms);
         }
+        // A router that enrolled again after a ban needs a certificate from this time or later. A time in the future
+        // would lock it out.
         for since_s in self.certified_since_s.values_mut() {
             *since_s = (*since_s).min(time_ms / 1_000);
         }

@@ -1,4 +1,8 @@
 //! The join tokens of the cluster: when one is created or redeemed, and how that lifts a ban.
+//!
+//! A router *redeems* a token to get a certificate for its key. A token is either for one router id, or *shared*: for a
+//! number of new routers whose ids begin with a prefix. The token's `subject` is that id or prefix. Invitations of
+//! controllers are redeemed by the same command, so they are handled here too.
 
 use super::ClusterState;
 use crate::identity::ids::RouterId;
@@ -53,10 +57,12 @@ impl ClusterState {
         if self.banned.contains(router) {
             return Err(TokenRefusal::Banned);
         }
+        // The key that the cluster already knows for this router may use the token.
         let known = self.routers.get(router).and_then(|record| record.notes.certificate);
         if known.is_some_and(|known| known.key_sha256 == redemption.key_sha256) {
             return Ok(redeemed);
         }
+        // `certified_since_s` has the routers that enrolled again after a ban.
         let was_banned = self.certified_since_s.contains_key(router);
         if was_banned || (redeemed == RedemptionKind::First && self.is_id_in_use(router)) {
             return Err(TokenRefusal::IdTaken);
@@ -99,8 +105,11 @@ impl ClusterState {
         self.level >= Some(FeatureLevel::SEVEN) && self.tokens.values().any(|token| token.key_of(router).is_some())
     }
 
-    /// Lets a shared token enroll the id of a forgotten router again. Older builds do not, so it needs level 7. From
-    /// level 9 on the token keeps the id, because the router's certificate stays valid.
+    /// Lets a shared token enroll the id of a forgotten router again, which is a router whose registration was deleted.
+    /// It also deletes the used tokens that were for this router alone. Older builds do neither, so it needs level 7.
+    ///
+    /// From level 9 on, a shared token still lists the id, with `FORGOTTEN_KEY` in place of its key, because the
+    /// router's certificate stays valid.
     pub(super) fn release_id(&mut self, router: &RouterId) {
         if self.level < Some(FeatureLevel::SEVEN) {
             return;
@@ -115,6 +124,7 @@ impl ClusterState {
             .retain(|_, token| token.used_by.is_none() || token.subject != *router);
     }
 
+    /// Stores a token, and removes expired ones. Returns its expiry in milliseconds since 1970.
     pub(super) fn create_token(&mut self, token: &Token) -> Result<u64, TokenRefusal> {
         let now_ms = self.time_ms;
         self.judge_token(token, now_ms)?;
@@ -159,7 +169,9 @@ impl ClusterState {
                 None => token.used_by = Some(redemption.key_sha256),
             }
         }
-        // Noting the new key ends the grace of every other key of this router.
+        // A router may renew an expired certificate for a grace period. Noting the new key ends that grace for the
+        // router's other keys. The certificate's end and issuer are 0 until the router shows the certificate, and
+        // `Upkeep::Unknown` means that the router has not reported yet whether it renews its certificate.
         if self.takes_notes() {
             let enrolled = RouterCertificate::new(redemption.key_sha256, self.time_ms / 1_000, 0, 0);
             self.routers.note(&redemption.subject, |known| {

@@ -5,8 +5,11 @@
 //! starting: EXTEND_TIMEOUT -> READY, STATUS -> STATUS when it changes, WATCHDOG while it is alive -> STOPPING
 //! ```
 //!
-//! One task on the daemon's main runtime sends all notifications. If that runtime is stuck, they end and the service
-//! manager restarts the process.
+//! One task on the daemon's main runtime sends these notifications. If that runtime is stuck, they end and the service
+//! manager restarts the process. `hand_over` and `keep_waiting` send theirs from the caller's task.
+//!
+//! A *sign of life* is the notification WATCHDOG. A *first start* is one at which the daemon must reach its cluster
+//! before it can run, as a router does to enroll.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -33,7 +36,8 @@ use pilothouse_domain::text::excerpt;
 const START_EXTENSION_US: u32 = 30_000_000;
 /// Time for a first start to reach its cluster, so that `systemctl start` usually returns with an enrolled daemon.
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest pause between two signs of life. A host that stalls survives the watchdog's timeout less this time.
+/// Longest pause between two signs of life. The daemon survives a stall of its host that is shorter than the watchdog's
+/// timeout minus this time.
 const WATCHDOG_INTERVAL_MAX: Duration = Duration::from_secs(15);
 /// Most characters of a problem in the status line.
 const PROBLEM_CHARS_MAX: usize = 200;
@@ -95,6 +99,7 @@ pub fn with_first_problem(line: String, events: &Events) -> String {
     }
 }
 
+/// Lets the daemon tell the notifying task that it is ready.
 #[derive(Debug)]
 pub struct ReadySignal(oneshot::Sender<ServiceStatus>);
 
@@ -110,7 +115,7 @@ impl ReadySignal {
 #[derive(Debug)]
 pub struct ServiceManager {
     socket: Option<UnixDatagram>,
-    /// How often the service manager expects a sign of life.
+    /// How often the service manager expects a sign of life; `None` if its watchdog is off.
     watchdog: Option<Duration>,
     throttle: LogThrottle,
     /// [`NotifyIntervals::DEFAULT`], except in tests.
@@ -144,8 +149,8 @@ impl ServiceManager {
         }
     }
 
-    /// Sends nothing before the daemon is ready. It is for the successor of an upgrade, to which the service manager
-    /// does not listen until then.
+    /// Leaves out the requests for more time during the start. It is for the successor of an upgrade, to which the
+    /// service manager does not listen until it is ready.
     #[doc(hidden)]
     #[must_use]
     pub const fn silent_at_start(mut self) -> Self {
@@ -175,7 +180,8 @@ impl ServiceManager {
         }
     }
 
-    /// Starts to send notifications, until [`NotifierHandle::finish`].
+    /// Starts to send notifications, until [`NotifierHandle::finish`]. The caller cancels `stop` when the daemon begins
+    /// to shut down.
     #[must_use]
     pub fn notify_in_background(self, stop: CancellationToken) -> (ReadySignal, NotifierHandle) {
         let (ready, status) = oneshot::channel();
@@ -187,6 +193,8 @@ impl ServiceManager {
         (ReadySignal(ready), NotifierHandle { end, task })
     }
 
+    /// The notifying task. `stop` means that the shutdown has begun, and `end` that it is complete. Between the two, a
+    /// daemon that was ready still sends signs of life.
     async fn watch(self, status: oneshot::Receiver<ServiceStatus>, stop: CancellationToken, end: CancellationToken) {
         let ready_status = tokio::select! {
             () = stop.cancelled() => None,
