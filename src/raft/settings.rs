@@ -1,4 +1,7 @@
 //! The settings of a node, and [`Seams`]: what tests and simulations replace.
+//!
+//! The *lease* is the time after a leader's last message during which a voter supports no other candidate. A *blank*
+//! controller belongs to no cluster yet.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -57,7 +60,9 @@ pub struct NodeSettings {
     pub id: Option<ControllerId>,
     /// Addresses that other controllers use.
     pub peer: Vec<Endpoint>,
+    /// Addresses that routers use.
     pub router: Vec<Endpoint>,
+    /// Addresses that admin clients use.
     pub admin: Vec<Endpoint>,
     pub bootstrap: Bootstrap,
     pub software_version: String,
@@ -210,8 +215,8 @@ impl NodeSettings {
         Ok(())
     }
 
-    /// Returns openraft's configuration. Its timeouts only limit how late an answer may be, because `elections` has the
-    /// timers.
+    /// Returns openraft's configuration for the controller `id`. openraft's timers for heartbeats and elections are
+    /// off, because `tasks::election` triggers both. So the timeouts here only limit how late an answer may be.
     ///
     /// Pre-vote is on, so that a controller that was away cannot depose a working leader.
     ///

@@ -1,7 +1,8 @@
 //! [`Node`]: the interface between Raft and the rest of the daemon.
 //!
-//! A blank node has a data directory and accepts only `Identify` and `Enlist`. Raft starts once the node has an
-//! identity, without a restart of the process. Raft and the peer connections have their own tokio runtime.
+//! A node is this controller's part in Raft. A *blank* node has a data directory but belongs to no cluster yet, and
+//! accepts only the peer calls `Identify` and `Enlist`. To *enlist* a node is to assign it an id and a cluster. Raft
+//! starts then, without a restart of the process. Raft and the peer connections have their own tokio runtime.
 //!
 //! This file has the accessors of a node, and its requests to other controllers. Its operations, such as proposals and
 //! membership changes, are in the other files of this folder.
@@ -76,6 +77,7 @@ impl Node {
         &self.inner.threads.handle
     }
 
+    /// This controller's identity, as its data directory records it.
     pub fn me(&self) -> Identity {
         let marker = self.inner.directory.marker();
         Identity {
@@ -148,7 +150,7 @@ impl Node {
         self.inner.applied.changes.subscribe()
     }
 
-    /// How many snapshots were skipped since the start because the disk was full.
+    /// How many attempts to write a snapshot have failed since the start, for lack of disk space or file descriptors.
     pub fn skipped_snapshots(&self) -> u64 {
         self.inner.applied.skipped_snapshots.load(Ordering::Relaxed)
     }
@@ -186,6 +188,7 @@ impl Node {
         (self.inner.seams.random)()
     }
 
+    /// What this controller has measured about its connections to the other members.
     pub fn links(&self) -> &Links {
         &self.inner.links
     }
@@ -196,7 +199,8 @@ impl Node {
         self.inner.seams.free_space.free_bytes(self.inner.directory.path()).ok()
     }
 
-    /// A file of the log that was deleted or replaced under this process. The controller then takes no part in Raft.
+    /// Checks the files of the log, and returns one that was deleted or replaced under this process. The controller
+    /// then takes no part in Raft. The result stays even if the file comes back.
     #[doc(hidden)]
     #[must_use]
     pub fn lost_file(&self) -> Option<&std::path::Path> {
@@ -228,6 +232,7 @@ impl Node {
         self.read(|state| disk_space::of_majority(&state.membership.as_ref()?.membership, &live, &shortages))
     }
 
+    /// The members that are short of disk space. A leader considers all members, and any other controller only itself.
     fn disk_shortages(&self) -> Vec<Shortage> {
         let Some(me) = self.me().id else { return Vec::new() };
         let leads = self.status().leads();
@@ -297,6 +302,8 @@ impl Node {
         result
     }
 
+    /// The header of a request to this member. It names the cluster, the sender and the target, and has the sender's
+    /// timing settings.
     #[must_use]
     pub fn header_to(&self, member: &Member) -> Header {
         let timing = Some(timing_to_wire(self.settings().timing()));
@@ -330,6 +337,7 @@ impl Node {
         &self.inner.seams.dialer
     }
 
+    /// The channels to the other members; `None` until Raft has started.
     pub(super) fn pool(&self) -> Option<&ChannelPool> {
         self.inner.raft.get().map(|(_, pool)| pool.as_ref())
     }
@@ -391,6 +399,7 @@ impl Node {
         });
     }
 
+    /// Logs a failure and passes it to the callers of `fatal`, which must end the process.
     pub(super) fn fail(&self, reason: String) {
         let at = self.read(|state| state.applied);
         tracing::error!(%reason, "Raft stopped: the process must be restarted");
@@ -401,6 +410,7 @@ impl Node {
     /// process must exit. If it kept running, it would still receive heartbeats and serve routers, but with a list that
     /// never changes again. If it restarted, the same entry in its log would stop it.
     pub(super) fn report_outdated(&self, vote: &Vote, reason: String) {
+        // A committed vote is that of an elected leader. Candidates and leaders of earlier terms are ignored.
         if !vote.committed || vote.leader_id.term < self.status().term {
             return;
         }

@@ -1,4 +1,7 @@
 //! Checks that a peer is the member that it claims to be, and that a leader's log agrees with what is committed here.
+//!
+//! A *start* is one run of a controller on its data directory. Each peer message with a header names the start of its
+//! sender, which reveals a member that runs on an older copy of that directory. `peers::tracker` compares the starts.
 
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
@@ -16,7 +19,10 @@ use pilothouse_proto::peer::{AppendRequest, Header, Party};
 
 impl Node {
     /// Checks that a peer message is meant for this controller, and that its sender is the member that it claims to be.
-    /// Every service for controllers calls this first.
+    /// Returns the sender's id, and records the timing settings in the header. A rejection is logged.
+    ///
+    /// `caller` is the identity that the connection has proved. Handlers of requests between members call this first.
+    /// `Identify` has no header, and `Enlist` has its own checks.
     #[allow(clippy::result_large_err, reason = "tonic's error type")]
     pub fn admit(&self, caller: &Caller, header: Option<&Header>) -> Result<ControllerId, Status> {
         match self.check_sender(caller, header) {
@@ -35,6 +41,7 @@ impl Node {
     fn check_sender(&self, caller: &Caller, header: Option<&Header>) -> Result<ControllerId, PeerRejected> {
         let me = self.me();
         let live_leader = self.live_leader();
+        // `announced` is the sender's latest start that the log records, and `start` is the one that the header claims.
         let (id, announced) = self.read(|state| {
             let sender = identity::admit(&me, MembershipView::new(state, live_leader), caller, header)?;
             Ok::<_, PeerRejected>((sender.id, state.started(sender.id)))
@@ -96,8 +103,8 @@ impl Node {
         Err(rejection.into())
     }
 
-    /// Notes that the sender of log entries was rejected. If that sender leads all the same, a majority has lost the
-    /// same entries.
+    /// Called after `admit` has rejected a message with log entries. If the sender was rejected as an older copy and
+    /// leads all the same, a majority has lost the same entries. `conflicting_leader` then returns the sender.
     pub(crate) fn note_rejected_leader(&self, message: &AppendRequest) {
         let sender = message
             .header

@@ -58,12 +58,13 @@ impl Node {
         let quorum_deadline = Instant::now() + Duration::from_millis(self.settings().election_max_ms);
         loop {
             self.check_leads()?;
-            // The write fails early here. openraft's lease is longer, and the outcome of each write during that lease
-            // would be unknown.
+            // A leader that has not heard from a majority lately refuses the write at once. openraft would accept
+            // writes for longer, and the outcome of each of them would be unknown.
             if self.status().leads() && !self.is_new_leader() && self.live_leader().is_none() {
                 return Err(ProposeError::NoQuorum);
             }
-            // This is read before the write too, because the first responses may arrive right after the rejection.
+            // `is_new_leader` is read before the write too, because the first responses may arrive right after openraft
+            // has rejected the write.
             let was_new = self.is_new_leader();
             match raft.client_write(command.clone()).await {
                 Ok(written) => return Ok((codec::position(&written.log_id), written.data)),
@@ -93,12 +94,14 @@ impl Node {
         }
     }
 
+    /// Whether this controller leads, but no majority has responded to it yet.
     fn is_new_leader(&self) -> bool {
         self.status().leads_without_answers()
     }
 
-    /// Fails for a follower, and for a leader that is handing over, while a sync is in progress. openraft would refuse
-    /// the request too, but only after it has saved its vote for the successor.
+    /// Rejects a request early if an fsync is in progress, and this controller knows another leader or is transferring
+    /// its leadership. openraft would reject the request too, but only after it has saved its vote for the successor.
+    /// `Ok` does not prove that this controller leads.
     fn check_leads(&self) -> Result<(), ProposeError> {
         let status = self.status();
         let other_leader = status.leader.filter(|leader| Some(*leader) != status.id);
@@ -115,6 +118,8 @@ impl Node {
         let barrier = async move {
             let raft = self.running().map_err(|reason| ProposeError::NotRunning { reason })?;
             self.check_leads()?;
+            // With a maximum age of zero, earlier responses of a majority do not count. With `true`, openraft sends
+            // heartbeats at once to get new responses.
             let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(deadline);
             let position = match raft.get_read_linearizer(option).await {
                 Ok(position) => position,

@@ -56,6 +56,7 @@ pub struct Status {
     pub leader: Option<ControllerId>,
     pub term: u64,
     pub role: RaftRole,
+    /// Index of the last entry in this controller's log.
     pub last_log: Option<u64>,
     pub committed: Option<LogPosition>,
     pub applied: Option<LogPosition>,
@@ -67,6 +68,7 @@ pub struct Status {
     pub members: BTreeMap<ControllerId, Progress>,
     /// On a follower or learner: when it last heard from a leader. On a leader: when a majority last responded.
     pub leader_contact: Option<Instant>,
+    /// Whether this controller is the only voter of the cluster.
     pub is_sole_voter: bool,
 }
 
@@ -99,7 +101,7 @@ impl Status {
         Some(self.last_log?.saturating_sub(matched.index))
     }
 
-    /// Members that responded to this leader within `timeout`, including itself.
+    /// Members that responded to this leader within `timeout`, including itself. Empty on a follower or learner.
     pub fn live(&self, timeout: Duration) -> impl Iterator<Item = ControllerId> {
         self.members.iter().filter_map(move |(id, progress)| {
             let has_responded = progress.contact.is_some_and(|at| at.elapsed() <= timeout);
@@ -117,7 +119,7 @@ impl Status {
         })
     }
 
-    /// Records that Raft has stopped in a process that goes on.
+    /// Records that Raft has stopped while the process goes on, which happens when the log's files are lost.
     pub(crate) fn withdraw(&mut self) {
         self.role = RaftRole::Stopped;
         self.leader = None;
@@ -142,7 +144,8 @@ impl Status {
             leader_contact: contact.at(),
             is_sole_voter: metrics.membership_config.voter_ids().eq([metrics.id]),
         };
-        // The metrics stand still while a vote is saved. Requests must find a new leader without waiting for this disk.
+        // openraft's metrics stand still while it saves a vote. If a leader's message has brought a newer vote, the
+        // status shows that leader already, so that requests find it without waiting for this controller's disk.
         if let Some(vote) = contact.vote().filter(|vote| *vote > metrics.vote) {
             status.leader = ControllerId::new(vote.leader_id.voted_for);
             status.term = vote.leader_id.term;
@@ -151,6 +154,7 @@ impl Status {
             }
         } else if status.leads() {
             status.members = progress(metrics, links);
+            // The contact stays `None` until a majority has acknowledged this leader for the first time.
             status.leader_contact = metrics.last_quorum_acked.and_then(|_| status.majority_contact(metrics));
         }
         status
@@ -211,22 +215,26 @@ fn progress(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> BTreeMap<Contro
     members
 }
 
-/// openraft only knows when the answered request was sent. On a slow link, the response arrives much later.
+/// When a member last responded to this leader. openraft only knows when the answered request was sent, and on a slow
+/// link the response arrives much later. So the time that `links` has recorded counts if it is later.
 fn last_response(metrics: &RaftMetrics<TypeConfig>, links: &Links, member: ControllerId) -> Option<Instant> {
     let sent = instant(metrics.heartbeat.as_ref()?.get(&member.get())?.as_ref()?);
     Some(sent).max(links.answered(member))
 }
 
-/// When a leader last sent a message, which openraft's metrics do not include.
+/// When a leader last sent a message to this controller, which openraft's metrics do not include. The peer port records
+/// the messages, and the tasks for the status and for elections read them.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderContact {
     at: Mutex<Option<Instant>>,
+    /// The vote in the last message that was passed to `received`.
     vote: Mutex<Option<Vote>>,
     heard: Notify,
     lost: Notify,
 }
 
 impl LeaderContact {
+    /// Records contact with a leader at this moment, and wakes the callers of `next`.
     pub(crate) fn heard(&self) {
         *self.at.lock() = Some(Instant::now());
         self.heard.notify_waiters();

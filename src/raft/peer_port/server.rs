@@ -118,8 +118,11 @@ async fn serve<S: Io>(
 /// A connection that times out if the peer sends nothing.
 struct Connection<S> {
     stream: S,
+    /// The identity that the peer has proved, which each request gets as an extension. `Plain` without TLS.
     caller: Caller,
+    /// `None` once the first read has completed.
     first_byte_timeout: Option<Pin<Box<Sleep>>>,
+    /// Counts the connection towards `PEER_CONNECTIONS_MAX`; `None` if the code that accepted it limits connections.
     _permit: Option<OwnedSemaphorePermit>,
 }
 

@@ -1,5 +1,8 @@
 //! The server side of the peer protocol. A message reaches openraft only after [`crate::identity`] has accepted
 //! its sender.
+//!
+//! `proto/peer.proto` defines the calls. A *blank* controller belongs to no cluster yet, and runs no Raft. An
+//! *incarnation* is the random id of a data directory. A *committed* vote is the vote of an elected leader.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -35,8 +38,10 @@ const APPEND_IDLE_MS_MAX: u64 = 60_000;
 
 pub struct PeerService {
     node: Node,
+    /// The snapshot that is arriving through `SnapshotPiece`.
     incoming: IncomingSnapshot,
-    /// The number of the newest stream that carries a snapshot.
+    /// The number of the newest `Snapshot` stream, with which older builds send snapshots. A newer stream aborts an
+    /// older one.
     newest_stream: watch::Sender<u64>,
 }
 
@@ -54,8 +59,8 @@ impl PeerService {
         }
     }
 
-    /// Checks the sender of a request and its vote. Returns openraft's handle, the vote, and the limits for the rest of
-    /// the request.
+    /// Checks the sender of a request and its vote. Returns openraft's handle, the vote, and the highest term and index
+    /// that the rest of the request may contain.
     #[allow(clippy::result_large_err, reason = "tonic's error type")]
     fn admitted(
         &self,
@@ -67,6 +72,7 @@ impl PeerService {
         let bounds = self.node.inner.log.bounds_for(vote);
         let vote = convert::parse_vote(vote, &bounds)?;
         check_own_vote(sender.get(), &vote)?;
+        // The sender is evidently up, so requests to it need not wait for the end of a backoff.
         if let Some(pool) = self.node.pool() {
             pool.reset_backoff(sender);
         }
@@ -137,9 +143,12 @@ impl RaftPeer for PeerService {
         };
         let requests = futures::stream::unfold(Some(input), |input| async { input?.next().await });
         let node = self.node.clone();
+        // Only the first response of the stream identifies this controller.
         let mut from = Some(node.party());
         let answers = raft.stream_append(requests).map(move |answer| match answer {
             Ok(result) => {
+                // Unless this controller has a higher vote, the sender is its leader. Recording the contact postpones
+                // the next election.
                 if !matches!(result, Err(AppendError::HigherVote(_))) {
                     node.inner.contact.heard();
                 }
@@ -161,6 +170,7 @@ impl RaftPeer for PeerService {
         let (caller, message) = split(request);
         let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
         let request = convert::parse_vote_request(&message, self.node.inner.log.vote(), &bounds)?;
+        // If the leader has been silent for the configured lease, openraft's own longer lease must not block the vote.
         self.node.inner.end_lapsed_lease(&raft).await;
         let answer = await_answer(raft.vote(request)).await?;
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
@@ -174,7 +184,8 @@ impl RaftPeer for PeerService {
         let candidate = request.vote.leader_id.voted_for;
         let last_log = request.last_log_id;
         let mut answer = await_answer(raft.pre_vote(request)).await?;
-        // The candidacy is asked only now, because the request may have waited while a vote was saved.
+        // `backs` may still refuse a pre-vote that Raft grants, and remembers the candidate that it accepts. It runs
+        // only now, because the request may have waited while a vote was saved.
         if answer.vote_granted {
             let seen = self.node.inner.seen(answer.vote);
             let mut candidacy = self.node.inner.candidacy.lock();
@@ -225,6 +236,8 @@ struct Input {
 }
 
 impl Input {
+    /// Returns the next request with the state for the next call; `None` ends the stream. If the leader's side of the
+    /// stream ends or breaks, the election task is notified, because the leader may have crashed.
     async fn next(mut self) -> Option<(AppendEntriesRequest<TypeConfig>, Option<Self>)> {
         let idle = Duration::from_millis(APPEND_IDLE_MS_MAX);
         let message = tokio::time::timeout(idle, self.messages.message()).await.ok()?;
@@ -250,6 +263,8 @@ impl Input {
 
     #[allow(clippy::result_large_err, reason = "tonic's error type")]
     fn parse(&mut self, mut message: AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        // `admit` needs the ids of the sender's earlier starts, to detect an older copy of its data directory. Later
+        // messages of a stream omit those ids, so they are restored from the previous message.
         if let Some(sender) = sender_of(&mut message)
             && sender.earlier_boots.is_empty()
             && sender.boot == self.sender.boot
@@ -269,6 +284,8 @@ impl Input {
         }
         let request = request?;
         self.node.check_history(sender, &request)?;
+        // The contact with a current leader is recorded before openraft handles the message, which may wait for the
+        // disk.
         if vote.committed && Some(vote) >= self.node.inner.log.vote() {
             self.node.inner.contact.received(vote);
         }

@@ -1,4 +1,8 @@
 //! Receives a snapshot in pieces, and keeps a partial one so that its transfer can be resumed.
+//!
+//! The leader sends each piece in a call of its own. A response says how many bytes have arrived, which is the offset
+//! of the next piece. A request without data only asks for that number, and the last request has `install` set. A
+//! response with a vote tells the leader that the transfer is over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +33,7 @@ pub(crate) type IncomingSnapshot = Arc<Mutex<Option<PartialSnapshot>>>;
 
 #[derive(Debug)]
 pub(crate) struct PartialSnapshot {
+    /// The checksum of the whole snapshot, which identifies the transfer.
     sha256: Vec<u8>,
     /// Term of the leader that sends it.
     term: u64,
@@ -117,6 +122,8 @@ fn append(
         last_piece: Instant::now(),
         receiver,
     });
+    // A request without data, a repeated piece and a piece after a gap write nothing. The response tells the leader
+    // where to continue.
     if piece.data.is_empty() || piece.offset != received {
         return Ok(ReceiveProgress::Partial(received));
     }
@@ -158,6 +165,7 @@ pub(crate) async fn remove_abandoned(incoming: IncomingSnapshot) {
             .as_ref()
             .is_some_and(|partial| partial.last_piece.elapsed() >= PARTIAL_KEPT_FOR)
         {
+            // Dropping the receiver deletes its file, which may block.
             off_worker(|| *incoming = None);
         }
     }

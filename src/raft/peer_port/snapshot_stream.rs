@@ -1,4 +1,5 @@
-//! Receives a snapshot as a stream of chunks from builds before 0.3, and installs received snapshots.
+//! Receives a snapshot as a stream of chunks, which is how builds before 0.3 send it. Newer builds send pieces, which
+//! `snapshot_pieces` receives. Both modules end with `install`.
 
 use crate::network::snapshot_stream::{CHUNK_MS_MAX, blocking, internal};
 use std::convert::Infallible;
@@ -70,7 +71,8 @@ pub(crate) async fn receive(
     install(node.clone(), raft.clone(), vote, receiver).await
 }
 
-/// Verifies a completely received snapshot, and installs it.
+/// Verifies a completely received snapshot, and installs it. `vote` is that of the sender. If the current leader has
+/// sent a snapshot that only a newer build can read, this also reports a fatal error, which ends the process.
 pub(crate) async fn install(
     node: Node,
     raft: RaftHandle,
@@ -97,7 +99,8 @@ pub(crate) async fn install(
         .map_err(|fatal| Status::unavailable(fatal.to_string()))
 }
 
-/// Rejects a snapshot with which openraft would end the process.
+/// Rejects a snapshot whose term or index is implausibly high, or that contradicts what is committed here. openraft
+/// would end the process for such a contradiction.
 async fn check_snapshot(node: &Node, raft: &RaftHandle, snapshot: LogPosition) -> Result<(), Status> {
     let committed = raft
         .with_raft_state(|state| state.local_committed().map(codec::position))

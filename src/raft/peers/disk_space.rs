@@ -30,8 +30,8 @@ impl MemberDisks {
         };
     }
 
-    /// Returns the members whose disks are nearly full. `own` is this controller with its free space. Controllers that
-    /// are not in `members` are forgotten.
+    /// Returns the members whose disks are nearly full, and remembers them for the next call. `own` is this controller
+    /// with its free bytes; `None` if those are unknown. Controllers that are not in `members` are forgotten.
     pub(crate) fn shortages(&self, members: &[ControllerId], own: Option<(ControllerId, u64)>) -> Vec<Shortage> {
         let mut disks = self.inner.lock();
         disks.free_bytes.retain(|id, _| members.contains(id));

@@ -1,5 +1,11 @@
-//! Identification of peers. Every peer message names its sender and its target, and reaches Raft only after the checks
-//! here.
+//! Identification of peers. The header of a peer message names its sender and its target, and the message reaches Raft
+//! only after the checks here.
+//!
+//! - An *incarnation* is the random id of a data directory. A wiped directory gets a new one.
+//! - A *blank* controller belongs to no cluster yet.
+//! - The *epoch* of a cluster changes when an operator recovers the cluster after a disaster.
+//! - A *start* is one run of a controller on its directory. It has a number and a random *boot id*. A `Lineage` is a
+//!   start with the boot ids of the starts before it.
 //!
 //! These are pure functions. This controller's own membership can only *reject* a sender, because the sender was
 //! removed or has another incarnation. In general it cannot require that the sender is known, because a controller that
@@ -16,6 +22,7 @@ use pilothouse_domain::starts::{EARLIER_BOOTS_MAX, Lineage, Start};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_proto::peer::{Header, Party};
 
+/// Who a controller is, according to its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     /// Its id; `None` until one is assigned.
@@ -199,7 +206,8 @@ impl ParsedHeader {
     }
 }
 
-/// Checks the header of a message against this controller's identity and membership.
+/// Checks the header of a message against this controller's identity and membership. `caller` is the identity that the
+/// connection has proved.
 pub(crate) fn admit(
     own: &Identity,
     view: MembershipView<'_>,
@@ -263,7 +271,8 @@ fn check_membership(view: MembershipView<'_>, sender: &Sender) -> Option<PeerRej
         }),
         Some(_) => None,
         None if view.used_ids.contains(&id) => Some(PeerRejected::Removed { id }),
-        // Hearing from a known leader means that this controller's membership is current.
+        // An unknown sender is rejected only while this controller hears from a leader that is a known member, because
+        // its membership is then current.
         None => {
             let leader = view.live_leader.filter(|leader| *leader != id)?;
             view.membership?
@@ -298,12 +307,14 @@ fn parse_boot(boot: &[u8]) -> Result<BootId, PeerRejected> {
     BootId::from_slice(boot).ok_or(PeerRejected::Incomplete { what: "boot id" })
 }
 
+/// The start that a sender states; `None` without a sender, or if its build does not count starts.
 pub(crate) fn start_of(party: Option<&Party>) -> Result<Option<Lineage>, PeerRejected> {
     party.map_or(Ok(None), |party| {
         parse_start(party.start, &party.boot, &party.earlier_boots)
     })
 }
 
+/// The id and the incarnation of a sender or target; `None` if either is missing or malformed.
 pub(crate) fn parse(party: Option<&Party>) -> Option<(ControllerId, Incarnation)> {
     let party = party?;
     Some((

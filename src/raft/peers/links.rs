@@ -1,4 +1,6 @@
-//! Measured round trips to the other members, and their timing settings. Other modules draw the conclusions.
+//! What this controller has observed about its connections to the other members, which are its *links*: round trips,
+//! last responses and the members' timing settings. It also keeps the snapshot transfers, the broken links between
+//! followers, and the strangers at members' addresses. Other modules record these facts, and draw the conclusions.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -33,6 +35,7 @@ pub struct Links {
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stranger {
+    /// It belongs to no cluster, as after its data directory was wiped.
     Blank,
     OfCluster(ClusterId),
 }
@@ -46,10 +49,13 @@ pub struct RoundTrip {
 
 #[derive(Debug, Default)]
 struct Link {
+    /// When each round trip was recorded and its milliseconds, oldest first.
     round_trips: VecDeque<(Instant, u64)>,
+    /// When the member last accepted a message of this controller as its leader.
     answered: Option<Instant>,
     /// The round trip that was reported last. A small change is not reported, so that messages about it stay the same.
     reported_ms: Option<i64>,
+    /// When the member last sent its timing settings, and those settings.
     timing: Option<(Instant, Timing)>,
 }
 
@@ -71,6 +77,7 @@ impl Links {
         self.strangers.lock().get(&member).copied()
     }
 
+    /// Records who answered at a member's address; `None` if no stranger did, which forgets an earlier one.
     pub(crate) fn record_stranger(&self, member: ControllerId, stranger: Option<Stranger>) {
         let mut strangers = self.strangers.lock();
         match stranger {
@@ -173,6 +180,8 @@ impl Links {
 }
 
 impl Link {
+    /// The median of the recent round trips; `None` if they are too few. The result is remembered, and is returned
+    /// again until the median differs from it by more than a quarter.
     fn typical_ms(&mut self, now: Instant) -> Option<u64> {
         let recent = self
             .round_trips
@@ -200,6 +209,8 @@ fn is_recent(at: Instant, now: Instant) -> bool {
     now.saturating_duration_since(at) < OBSERVATION_MAX_AGE
 }
 
+/// Encodes timing settings. The default profile is sent with the timeouts that builds up to 0.3 expect, so the values
+/// may differ from those in use. See `Timing::announced`.
 pub(crate) fn timing_to_wire(timing: Timing) -> peer::Timing {
     let Timing {
         heartbeat_ms,

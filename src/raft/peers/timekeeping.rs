@@ -1,5 +1,9 @@
 //! The time that this controller writes to the log as leader, and what it knows about the members' clocks. This file
 //! only reads and stores the clocks. [`pilothouse_domain::clocks`] makes the decisions.
+//!
+//! A clock is stored as its *offset*: the time that it shows, minus this controller's monotonic clock. Offsets can be
+//! compared even if the clocks were read at different moments. In this file, `own_ms` is the offset of this machine's
+//! clock. `OwnClock::look` records that offset and returns `held_ms`, which is the offset without a recent jump.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +38,7 @@ pub struct Timekeeper {
 #[derive(Default)]
 struct Readings {
     own: OwnClock,
+    /// When each other member's clock was read, and the reading.
     others: BTreeMap<ControllerId, (Instant, Reading)>,
     /// The skew of each member that was reported last, in seconds. A small change is not reported.
     reported_s: BTreeMap<ControllerId, i64>,
@@ -85,6 +90,8 @@ impl Timekeeper {
         self.record(leader, shows_ms, DELIVERY_MS_MAX / 2);
     }
 
+    /// Stores a reading of a member's clock, unless `shows_ms` is 0. `uncertainty_ms` is half of the period in which
+    /// the clock was read. That period ends now, and the reading is dated to its middle.
     fn record(&self, member: ControllerId, shows_ms: u64, uncertainty_ms: u64) {
         if shows_ms == 0 {
             return;
@@ -110,7 +117,9 @@ impl Timekeeper {
         }
     }
 
-    /// Members whose clocks are wrong, and by how many seconds. `own` is this controller.
+    /// Members whose clocks are wrong, and by how many seconds, which is negative for a clock that is behind. `own` is
+    /// this controller. Each result is remembered, and is returned again until the skew differs from it by more than a
+    /// quarter.
     #[must_use]
     pub fn skewed(&self, own: ControllerId) -> Vec<(ControllerId, i64)> {
         let now_ms = self.monotonic_ms();
@@ -140,7 +149,8 @@ impl Timekeeper {
             .collect()
     }
 
-    /// By how many seconds the time in the log is ahead; `None` if it is within what a correct leader may write.
+    /// By how many seconds `replicated_ms`, the time in the log, is ahead of `now_ms`; `None` if it is within what a
+    /// correct leader may write. As in `skewed`, a small change returns the previous result again.
     #[must_use]
     pub fn ahead_s(&self, replicated_ms: u64) -> Option<u64> {
         let by_ms = i64::try_from(replicated_ms.saturating_sub(self.now_ms())).unwrap_or(i64::MAX);

@@ -1,5 +1,9 @@
-//! Detects members that run on an older copy of their data directory. For that it tracks which start of each member is
-//! the valid one, and which entries each member has acknowledged.
+//! Detects members that run on an older copy of their data directory, such as a restored disk image. For that it tracks
+//! which start of each member is the valid one, and which entries each member has acknowledged.
+//!
+//! A *start* is one run of a controller on its directory, with a number and a random id. A `Lineage` is a start with
+//! the ids of the starts before it. It *continues* a start if it is that start or descends from it. A copy that was
+//! made before the valid start does not continue that start.
 //!
 //! The valid start of a member is learned only from the process at its member address, or from the log. If requests
 //! counted, an older copy that is heard first could lock out the original.
@@ -31,12 +35,15 @@ pub(crate) struct PeerTracker {
 
 #[derive(Debug, Default)]
 struct Peer {
+    /// The newest accepted start in a response from the member's address.
     start: Option<Start>,
+    /// When a response from the member's address last passed the check of its start.
     last_response: Option<Instant>,
     acknowledged: AcknowledgedLog,
     /// Whether the member lacks entries that it had acknowledged.
     has_lost: bool,
-    /// When the member's first and last messages were rejected.
+    /// When the first and the last message of the latest series of rejections were rejected. A pause of `REJECTED_FOR`
+    /// ends a series.
     rejected: Option<(Instant, Instant)>,
 }
 
@@ -69,8 +76,8 @@ impl PeerTracker {
         &self.own
     }
 
-    /// Checks the sender of a request. `announced` is its start in the log. `sent` is `None` for builds that do not
-    /// count starts.
+    /// Checks the sender of a request. `announced` is the sender's latest start that the log records. `sent` is the
+    /// start that the request states; `None` for builds that do not count starts.
     pub(crate) fn check_request(
         &self,
         id: ControllerId,
@@ -104,10 +111,12 @@ impl PeerTracker {
         Ok(())
     }
 
-    /// Records that a member acknowledged the log up to `index` to this controller, the leader of `term`.
+    /// Records that a member acknowledged the log up to `index` to this controller, the leader of `term`. `committed`
+    /// is the index of the last entry that this controller knows to be committed.
     pub(crate) fn acknowledged(&self, id: ControllerId, term: u64, index: u64, committed: Option<u64>) {
         let mut peers = self.peers.lock();
         let peer = peers.entry(id).or_default();
+        // A member that lost entries is accepted again once it lacks none of those that it had acknowledged.
         peer.has_lost = peer.has_lost && peer.acknowledged.has_lost(term, index.saturating_add(1));
         peer.acknowledged.matched(term, index, committed);
     }
@@ -150,6 +159,7 @@ impl PeerTracker {
             .collect()
     }
 
+    /// The members to report: their rejections began at least `REPORT_DELAY` ago, and the last one is recent.
     pub(crate) fn rejected(&self, now: Instant) -> Vec<RejectedMember> {
         let mut members = Vec::new();
         for (id, peer) in self.peers.lock().iter() {
@@ -206,6 +216,7 @@ impl Peer {
         }
     }
 
+    /// Records the time of a rejection, and returns `reason` unchanged.
     fn reject(&mut self, reason: PeerRejected, now: Instant) -> PeerRejected {
         let first = self
             .rejected

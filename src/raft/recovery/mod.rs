@@ -1,5 +1,8 @@
-//! Reads the state of a stopped controller, and makes a data directory from which one controller continues alone. Nothing
-//! here runs Raft.
+//! The steps of a recovery after a disaster, and of a backup. This module reads the state of a stopped controller or of
+//! a snapshot file, and makes a data directory from which one controller continues alone. It also copies the state of a
+//! running controller. Nothing here runs Raft.
+//!
+//! To *salvage* a damaged data directory is to take the state that can still be read from it, and to give up the rest.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -91,7 +94,8 @@ pub fn salvaged_state(remains: &Remains<'_>) -> Result<ClusterState, Error> {
     let newest = remains.snapshots.newest().map(|file| snapshot::read(&file));
     let mut state = newest.transpose()?.unwrap_or_default();
     let Some(log) = remains.log else { return Ok(state) };
-    // The entries are read one by one, because a damaged entry fails the whole read.
+    // The entries are read one by one, because a damaged entry fails the whole read. The first entry that is missing or
+    // unreadable ends the loop. A read returns one entry even with a limit of 0 bytes.
     loop {
         let next = state.applied.map_or(0, |applied| applied.index.saturating_add(1));
         match read(log, next, next.saturating_add(1), 0).unwrap_or_default().pop() {
@@ -146,6 +150,7 @@ pub async fn make_directory(
     directory.log().purge_to(applied)?;
     let vote = store::Vote {
         term: applied.term,
+        // No controller has the id 0, so this vote names no candidate.
         voted_for: 0,
         committed: false,
     };
@@ -169,7 +174,8 @@ pub fn save_former(path: &Path, members: &Membership) -> Result<(), Error> {
     })
 }
 
-/// The members from before the last recovery; empty if there was none, or if the file cannot be read.
+/// The members from before the last recovery of the data directory at `path`; empty if there was none, or if the file
+/// cannot be read.
 #[must_use]
 pub fn former(path: &Path) -> Vec<Member> {
     let bytes = SideFile::former(path).load().unwrap_or_else(|error| {
@@ -180,7 +186,7 @@ pub fn former(path: &Path) -> Vec<Member> {
     membership.iter().flat_map(Membership::members).cloned().collect()
 }
 
-/// The members that respond and belong to the same cluster and epoch.
+/// Those of `members` that respond with their own id, and with the cluster and the epoch of `state`.
 pub async fn answering(dialer: &Arc<dyn Dial>, state: &ClusterState, members: &[Member]) -> Vec<ControllerId> {
     let cluster = state.identity.map(|identity| (identity.cluster, identity.epoch));
     let asked = members.iter().map(async |member| {
@@ -220,7 +226,7 @@ impl Copy {
 }
 
 impl Node {
-    /// Copies the applied state to a temporary file.
+    /// Copies the applied state to a temporary file, for a backup. If the log's files are lost, the file is in memory.
     pub async fn copy_of_state(&self) -> Result<Copy, snapshot::Error> {
         let files = self.inner.directory.snapshots();
         let state = self.read(ClusterState::clone);

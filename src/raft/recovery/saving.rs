@@ -1,4 +1,5 @@
-//! Saves a snapshot under a temporary name first, so that an incomplete one never has the final name.
+//! Saves a snapshot as a backup file. It is written under a temporary name first, so that an incomplete one never has
+//! the final name.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -30,7 +31,7 @@ impl UnfinishedSnapshot {
         Ok(Self(new))
     }
 
-    /// Checks the whole file, then replaces `target` with it. After an error `target` is unchanged.
+    /// Checks the whole file, then replaces the `target` of `begin` with it. After an error `target` is unchanged.
     pub fn complete(self) -> Result<(SnapshotFile, ClusterState), Error> {
         self.0.file().sync_all().map_err(|why| self.failed(why))?;
         let read = state_in(self.0.temporary())?;

@@ -1,7 +1,8 @@
 //! Hashes of the applied state, which reveal replicas that have diverged.
 //!
-//! Every controller hashes its state when it applies an announcement. All builds can read that entry, so the hashes
-//! belong to the same log positions even while versions are mixed. Hashing runs beside the state machine, on a copy
+//! Every controller hashes its state when it applies an *announcement*, which is the log entry that says what a
+//! member's build supports. All builds can read that entry, so the hashes belong to the same log positions even while
+//! versions are mixed. A *checkpoint* is a hash with its log position. Hashing runs beside the state machine, on a copy
 //! that shares its records.
 
 use std::sync::Arc;
@@ -48,6 +49,7 @@ pub(crate) struct StateHasher(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     checkpoints: watch::Sender<Checkpoints>,
+    /// The number of permits that are taken. Each job that hashes holds one.
     running: AtomicUsize,
     /// The newest state that found no free permit. A controller that catches up applies many announcements at once, and
     /// the leader may no longer have the hashes of the older ones.
@@ -55,10 +57,11 @@ struct Shared {
 }
 
 impl Shared {
+    /// Hashes `state`, and publishes the checkpoint. `applied` returns the state machine's current position.
     fn keep_hash(&self, state: &ClusterState, applied: impl Fn() -> Option<LogPosition>) {
         let Some(position) = state.applied else { return };
-        // While all permits are taken, the value never changes, so the hash runs without pauses. The next announcement
-        // then gets a permit sooner.
+        // The hash pauses while the result of `writes` keeps changing. While all permits are taken, that result stays
+        // `None`, so the hash runs without pauses. The next announcement then gets a permit sooner.
         let writes = || (self.running.load(Ordering::Relaxed) < HASHING_MAX).then(&applied);
         let checkpoint = Checkpoint {
             position,
@@ -109,6 +112,7 @@ impl StateHasher {
         }
     }
 
+    /// Takes a permit; `None` if all are taken. The surplus `Permit` is then dropped, which corrects the count.
     fn permit(&self) -> Option<Permit> {
         let running = self.0.running.fetch_add(1, Ordering::Relaxed);
         let permit = Permit(self.0.clone());

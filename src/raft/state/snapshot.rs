@@ -2,6 +2,9 @@
 //!
 //! [`pilothouse_storage::SnapshotFile`] makes the file durable and verifies it; [`codec`] encodes its records. A snapshot
 //! that needs a newer build is an error: nothing in it is skipped.
+//!
+//! A *feature level* is the version of the data formats that a cluster writes. Before an upgrade raises it, a *trial*
+//! writes the state at the new level and reads it back.
 
 use std::io::{self, Read, Write};
 use std::path::PathBuf;

@@ -1,8 +1,10 @@
-//! How a node starts, and how a blank controller gets its identity. It either founds a cluster, or is enlisted by one.
+//! How a node starts, and how a *blank* controller, which belongs to no cluster yet, gets its identity. It either
+//! founds a cluster, or is *enlisted*: another controller assigns it an id and a cluster. To *identify* a controller is
+//! to ask for its `PeerRecord`, which includes its *incarnation*, the random id of its data directory.
 //!
 //! Only the initial member with the lowest id forms the cluster, and only once all other initial members have responded
 //! as blank. If each controller initialized Raft with its own view, all would succeed, and there would be several
-//! clusters. The founder takes these steps:
+//! clusters. All initial members are called founders, but *the* founder has the lowest id. It takes these steps:
 //! - It identifies all initial members. If it finds any trace of another cluster, it does not form one.
 //! - It assigns a new cluster id to its own data directory.
 //! - It enlists the others, each of which writes that id to its disk before it responds.
@@ -38,7 +40,7 @@ use pilothouse_storage::{Assignment, Directory};
 /// The same obstacle is logged at most this often.
 const OBSTACLE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Founders never start at the same instant, so a missing founder causes no warning during this time.
+/// The initial members do not start at the same instant, so a missing one causes no warning during this time.
 const FOUNDERS_START_WITHIN: Duration = Duration::from_secs(10);
 
 impl Node {
@@ -59,7 +61,8 @@ impl Node {
         Ok(node)
     }
 
-    /// Why the cluster of this founder is not formed yet.
+    /// Why this initial member has no cluster yet; `None` once it is enlisted or has formed the cluster, and until an
+    /// attempt has failed.
     #[doc(hidden)]
     #[must_use]
     pub fn founding_obstacle(&self) -> Option<Obstacle> {
@@ -152,6 +155,7 @@ fn awaited_controller(obstacle: &Obstacle) -> Option<ControllerId> {
     }
 }
 
+/// Makes one attempt at the steps in the header. `own` is this controller. `Ok` means that Raft is initialized.
 async fn form_cluster(node: &Node, own: ControllerId, members: &[InitialMember]) -> Result<(), Obstacle> {
     if let Ok(raft) = node.running()
         && raft.is_initialized().await.unwrap_or(false)
@@ -159,6 +163,7 @@ async fn form_cluster(node: &Node, own: ControllerId, members: &[InitialMember])
         return Ok(());
     }
     let others = identify_all(node, members).await?;
+    // An earlier attempt may have written a cluster id to this data directory already.
     let (cluster, epoch) = node
         .me()
         .cluster
@@ -180,6 +185,7 @@ async fn form_cluster(node: &Node, own: ControllerId, members: &[InitialMember])
         }
     }
     check_list(node, &assignment, &others)?;
+    // This writes the assignment to this controller's disk, and starts Raft, which `initialize` needs.
     node.assign(assignment)
         .await
         .map_err(|reason| Obstacle::Disk { reason })?;
@@ -195,6 +201,7 @@ async fn form_cluster(node: &Node, own: ControllerId, members: &[InitialMember])
             .await
             .map_err(|reason| Obstacle::Unreachable(vec![(*id, reason)]))?;
     }
+    // No member may have lost or changed its data directory since it was first identified.
     let enlisted = identify_all(node, members).await?;
     for ((id, record), (_, before)) in enlisted.iter().zip(&others) {
         if record.incarnation != before.incarnation || !is_enlisted_as(record, *id, &assignment) {
@@ -293,6 +300,7 @@ async fn identify_all(node: &Node, members: &[InitialMember]) -> Result<Vec<(Con
     let mut seen = BTreeSet::from([node.me().incarnation]);
     for (member, record) in ask_others(node, members).await? {
         let id = member.id;
+        // A repeated incarnation means that two of the addresses lead to the same controller.
         if !seen.insert(record.incarnation) {
             return Err(Obstacle::SameProcess);
         }
@@ -311,8 +319,9 @@ async fn identify_all(node: &Node, members: &[InitialMember]) -> Result<Vec<(Con
     Ok(records)
 }
 
-/// Controllers with different `initial_members` would form different clusters. Only the spelling of addresses may
-/// differ.
+/// Checks that the controller `id` has the same ids and names in its `initial_members`, because otherwise the two would
+/// form different clusters. Addresses are not compared, because their spelling may differ. A controller that joins, or
+/// has an older build, sends an empty list and passes.
 fn check_initial_members(id: ControllerId, own: &[InitialMember], record: &PeerRecord) -> Result<(), Obstacle> {
     let theirs = &record.initial_members;
     if theirs.is_empty() || ids_and_names(theirs) == ids_and_names(own) {
@@ -337,7 +346,8 @@ fn describe_members(members: &[InitialMember]) -> String {
     descriptions.join(", ")
 }
 
-/// Waits to be enlisted. A member whose data directory was wiped waits in vain; the returned obstacle says so.
+/// Returns `Ok` if this controller has been enlisted, and otherwise what it waits for. The caller repeats the call. A
+/// member whose data directory was wiped waits in vain; the returned obstacle says so.
 async fn await_enlistment(node: &Node, founder: ControllerId, members: &[InitialMember]) -> Result<(), Obstacle> {
     if !node.me().is_blank() {
         return Ok(());

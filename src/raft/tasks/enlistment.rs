@@ -1,4 +1,7 @@
-//! Decides whether a blank controller accepts the id and the cluster that another controller assigns to it.
+//! Decides whether a controller accepts an *enlistment*: the `Enlist` call, with which another controller assigns it an
+//! id and a cluster. The header's target has the new id, and the *incarnation*, which is the random id of the data
+//! directory that the sender means. A controller that has a cluster already accepts only a repetition of its
+//! assignment.
 
 use crate::errors::EnlistRefusal;
 use crate::node::Node;
@@ -55,6 +58,8 @@ pub(super) fn check_enlistment(
             offered: id,
         });
     }
+    // An initial member is enlisted only by the founder, which is the initial member with the lowest id. The founder
+    // assigns its own id itself.
     if let Bootstrap::InitialMembers(members) = &node.settings().bootstrap
         && let Some(founder) = members.iter().map(|member| member.id).min()
         && (sender.id != founder || id == founder)

@@ -1,4 +1,7 @@
 //! Observes a leader, and makes it hand over or step down when `elections::reign` says so.
+//!
+//! To *hand over* is to transfer the leadership to another voter. To *step down* is to end it without a successor. A
+//! leader has *resigned* once it has begun a transfer in its term. `Reign` remembers the earlier observations.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,11 +31,13 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
             continue;
         };
         let decision = reign.decide(&node.limits(), &seen, Instant::now());
+        // A transfer reads this: while commits stall, a successor need not have the uncommitted entries.
         *node.inner.stalled_at.lock() = reign.stalled_at(Instant::now());
         match decision {
             Decision::Stay => {}
             Decision::HandOver(reason) => hand_over(&node, reason).await,
             Decision::StepDown(reason) => {
+                // Without a majority this controller cannot win, so it leaves the next election to the others.
                 if seen.followers == Followers::Minority {
                     node.inner.candidacy.lock().abstain(Instant::now());
                 }
@@ -48,7 +53,7 @@ async fn observe(node: &Node, raft: &RaftHandle) -> Option<Seen> {
     if !before.leads() {
         return None;
     }
-    // A probe of a dead successor would only delay the step down.
+    // After a resignation, the voters are not probed: waiting for a dead successor would only delay the step down.
     let has_resigned = node.resigned(before.term).is_some();
     let is_timely = before.is_sole_voter || has_resigned || majority_is_timely(node, raft).await;
     let status = node.status();
@@ -116,6 +121,7 @@ async fn majority_is_timely(node: &Node, raft: &RaftHandle) -> bool {
 
 async fn hand_over(node: &Node, reason: &str) {
     tracing::warn!(reason, "transferring leadership");
+    // The empty set excludes no voter as the successor.
     if let Err(error) = node.hand_over([].into()).await {
         tracing::warn!(%error, "cannot confirm the leadership transfer");
     }
@@ -124,6 +130,8 @@ async fn hand_over(node: &Node, reason: &str) {
 /// Ends the leadership in `term`. openraft has no call for that, so this controller votes for no candidate in the next term.
 async fn step_down(node: &Node, raft: &RaftHandle, term: u64, reason: &str) {
     tracing::warn!(term, reason, "stepping down");
+    // openraft grants this request to itself: the log that it claims is not behind this controller's, and the transfer
+    // that it claims lifts the lease.
     let request = VoteRequest {
         vote: Vote::new(term.saturating_add(1), NO_CANDIDATE),
         last_log_id: Some(LogId::new_term_index(term, u64::MAX)),

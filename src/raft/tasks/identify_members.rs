@@ -1,4 +1,8 @@
 //! Asks each member who it is, and opens the connections that an election needs.
+//!
+//! Every controller runs this task, whether it leads or not. The responses reveal a *stranger*, which is a controller
+//! of another cluster or of none at a member's address. They also show which run of the member is the valid one, so
+//! that a process on an older copy of its data directory can be rejected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +39,7 @@ struct Process {
 /// The task that identifies the members. Raft's own messages are not enough for that, because followers contact each
 /// other only for elections.
 pub(super) struct MemberChecks {
+    /// The id of this controller.
     pub(super) id: ControllerId,
     pub(super) cluster: Option<ClusterId>,
     pub(super) links: Arc<Links>,
@@ -82,6 +87,8 @@ impl MemberChecks {
         let stranger = record.as_ref().and_then(|record| self.stranger_in(record));
         self.links.record_stranger(member.id, stranger);
         let record = record?;
+        // `check_record` rejects another controller, a replaced data directory and an older copy of it. If it accepts
+        // the record, it also notes the member's run as the valid one.
         if self.pool.check_record(member, &record).is_err() {
             self.pool.reconnect(member.id);
             return None;
@@ -110,6 +117,8 @@ impl MemberChecks {
     /// row: one for the votes, and one for the first entry.
     async fn connect(&self, member: &Member) -> bool {
         let kinds = [Traffic::Control, Traffic::Heartbeat, Traffic::Replication];
+        // Each kind of traffic has a channel of its own, which connects on first use. The requests are sent for that
+        // effect.
         let answers = join_all(kinds.map(|traffic| self.ask(member, traffic))).await;
         answers.iter().all(Option::is_some)
     }

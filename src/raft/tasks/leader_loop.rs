@@ -5,6 +5,11 @@
 //!   start of its term and every few seconds, so that members need no way to propose.
 //! - It writes to the log that a member has lost entries.
 //! - From time to time it has all controllers hash their state at the same log position, to detect diverged replicas.
+//!
+//! An *announcement* is the log entry that says what one member's build supports. From feature level 4 on, it also
+//! names the member's current *start*, which is one run on its data directory. Peers reject a process that is neither
+//! that run nor a successor of it. Each controller hashes its state when it applies an announcement, and such a hash is
+//! a *checkpoint*.
 
 use std::time::Duration;
 
@@ -37,8 +42,11 @@ const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Default)]
 struct Term {
     number: u64,
+    /// When this leader first tried to write the identity of a new cluster.
     founding_since: Option<Instant>,
+    /// When this leader last asked the members for their builds.
     announced_at: Option<Instant>,
+    /// When the current interval between two checkpoints began.
     checkpoint_at: Option<Instant>,
 }
 
@@ -83,8 +91,7 @@ async fn run_round(node: &Node, raft: &RaftHandle, term: &mut Term) {
         term.announced_at = Some(Instant::now());
         announce_builds(node).await;
     }
-    // The interval starts with the term, because the previous leader has had the state hashed. An announcement has
-    // it hashed too.
+    // The first interval begins with this term, because the previous leader took checkpoints until then.
     let since = *term.checkpoint_at.get_or_insert_with(Instant::now);
     if since.elapsed() >= node.settings().checkpoint_every && node.read(|state| state.level.is_some()) {
         term.checkpoint_at = Some(Instant::now());
@@ -93,7 +100,8 @@ async fn run_round(node: &Node, raft: &RaftHandle, term: &mut Term) {
     }
 }
 
-/// Finishes a joint change unless a caller still waits for it, whose own second entry would then fail.
+/// Finishes a joint membership change, unless `changing` is locked. A caller that still waits for its change holds that
+/// lock, and its own second entry would fail if this task wrote one first.
 async fn finish_joint(node: &Node, raft: &RaftHandle, term: &Term) {
     let membership = raft.metrics().borrow_watched().membership_config.clone();
     if membership.get_joint_config().len() < 2 || node.inner.changing.try_write().is_err() {
@@ -107,6 +115,7 @@ async fn finish_joint(node: &Node, raft: &RaftHandle, term: &Term) {
     let guard = Precondition::LastMembershipLogId {
         last_membership_log_id: *membership.log_id(),
     };
+    // Adding no voters makes openraft write the final membership. With `true`, the voters that leave stay as learners.
     let request = ChangeMembershipRequest::<TypeConfig>::new(ChangeMembers::AddVoterIds([].into()), true);
     let change = raft.change_membership_with_payload(request.with_preconditions([guard]));
     match tokio::time::timeout(ENTRY_TIMEOUT, change).await {
@@ -116,6 +125,7 @@ async fn finish_joint(node: &Node, raft: &RaftHandle, term: &Term) {
     }
 }
 
+/// Writes the id, the epoch and the first feature level of a new cluster to the log, unless the state has an identity.
 async fn write_identity(node: &Node, term: &mut Term) {
     let Some((cluster, epoch)) = node.me().cluster else {
         return;
@@ -165,8 +175,9 @@ fn members(node: &Node) -> Vec<Member> {
     })
 }
 
-/// Keeps out each member that has lost entries, also under later leaders. For that it announces a start of that member
-/// which no process can continue.
+/// Keeps out each member that has lost entries which it had acknowledged, also under later leaders. For that it
+/// announces a start of that member with the highest number, which no real start can follow. A member without an
+/// announced start is skipped.
 async fn announce_losses(node: &Node) {
     let start = Some(Start {
         number: u64::MAX,
@@ -187,6 +198,8 @@ async fn announce_builds(node: &Node) {
     futures::future::join_all(members(node).into_iter().map(|member| announce_member(node, member))).await;
 }
 
+/// Asks a member for its build, and proposes an announcement if the state has a different one or none. It also records
+/// the member's free disk space and timing settings.
 async fn announce_member(node: &Node, member: Member) {
     let is_this_controller = node.me().id == Some(member.id);
     let record = if is_this_controller {
@@ -197,7 +210,7 @@ async fn announce_member(node: &Node, member: Member) {
     node.inner
         .disk_space
         .record(member.id, record.as_ref().ok().and_then(|record| record.free_bytes));
-    // The next round asks again.
+    // The member is asked again after `ANNOUNCEMENT_INTERVAL`.
     let Ok(record) = record else { return };
     if !is_this_controller {
         // Neither a copy of the member's directory nor an outdated start may be announced.

@@ -25,7 +25,8 @@ const STATUS_INTERVAL: Duration = Duration::from_millis(10);
 pub const RAFT_STOP_MS_MAX: u64 = 1_500;
 
 impl Node {
-    /// Writes the assignment to disk, and starts Raft. A repeated call changes nothing.
+    /// Writes the assignment (cluster, epoch and this controller's id) to disk, and starts Raft. A repeated call
+    /// changes nothing.
     ///
     /// The work runs in a separate task that continues if the caller is cancelled. Otherwise a directory could have an
     /// identity but no running Raft until the next start.
@@ -45,9 +46,12 @@ impl Node {
         assigning.await.map_err(|error| error.to_string())?
     }
 
-    /// Starts Raft on its runtime, unless it runs already or the controller is blank.
+    /// Starts Raft on its runtime, unless it runs already or the node has shut down. The controller must have an id:
+    /// without one, this drops the log and the state machine, and Raft cannot start later.
     pub(crate) async fn start_raft(&self) -> Result<(), StartError> {
         let inner = &self.inner;
+        // `parts` holds the log and the state machine until the first call takes them. The lock is held until this
+        // function returns, so that a concurrent start or shutdown waits.
         let mut parts = inner.parts.lock().await;
         let (Some((log, machine)), Some(id)) = (parts.take(), self.me().id) else {
             return Ok(());
@@ -80,8 +84,8 @@ impl Node {
         Ok(())
     }
 
-    /// A task gets the whole node only if it acts for the node, by publishing its status, proposing, or transferring
-    /// its leadership.
+    /// Starts the tasks that run beside Raft. A task gets the whole node only if it acts for the node, by publishing
+    /// its status, proposing, standing for election, or transferring its leadership.
     fn spawn_tasks(&self, id: ControllerId, raft: RaftHandle, pool: Arc<ChannelPool>) {
         let inner = &self.inner;
         let applied = Arc::clone(&inner.applied);
@@ -190,7 +194,8 @@ async fn watch_status(node: Node, raft: RaftHandle) {
             },
             () = inner.contact.next() => {}
         }
-        // This pause comes only after a change, so that the timer does not wake an idle controller.
+        // This pause limits the updates to one per `STATUS_INTERVAL`, and ends early if the role, the leader or the
+        // membership changes. It comes only after a change, so that the timer does not wake an idle controller.
         let _ = tokio::time::timeout_at(next, leadership.changed()).await;
     }
 }

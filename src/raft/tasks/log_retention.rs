@@ -1,8 +1,9 @@
 //! How much of the log is kept.
 //!
 //! openraft would purge everything up to the newest snapshot. This task keeps the log from the *second newest* snapshot
-//! on, so that this snapshot can replace a damaged newest one. It also keeps the log from the end of each snapshot that
-//! is being sent, so that the receiver can continue with the log.
+//! on, so that this snapshot can replace a damaged newest one. Up to a size limit, it also keeps the log after each
+//! *pin*, which is an index from which a member must continue. The end of a snapshot that is being sent is a pin, and
+//! so is the last entry of the slowest live member.
 //!
 //! A log that grows too large gets its snapshot early. So does a small state, which would otherwise have no snapshot
 //! for months, although one flipped bit makes the whole log unreadable.
@@ -25,7 +26,8 @@ use pilothouse_storage::Directory;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A log with more bytes behind its newest snapshot gets a new one, however few entries these are.
 const SNAPSHOT_EVERY_BYTES: u64 = 256 * 1024 * 1024;
-/// A state whose last snapshot was smaller gets a new one at each orderly stop, and at this interval if it has changed.
+/// A state is small if its newest snapshot has fewer bytes. A small state that has changed gets a new snapshot at each
+/// orderly stop, and at the following interval.
 const SMALL_STATE_BYTES: u64 = 10_000_000;
 const SMALL_STATE_SNAPSHOT_EVERY: Duration = Duration::from_secs(3_600);
 /// Size up to which the log is kept for slow members. Beyond it, they need another snapshot.
@@ -33,8 +35,8 @@ pub const PINNED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// The log is kept only for members that responded within this time.
 const LIVE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Index up to which the log may be purged: the end of the older snapshot, or the lowest pin while the log is small
-/// enough.
+/// Index up to which the log may be purged; `None` keeps the whole log. It is the end of the second newest snapshot, or
+/// the lowest pin if that is earlier. The pin is ignored if `pinned_bytes`, the size of the log after it, is too large.
 fn purge_target(older_snapshot: Option<u64>, pinned: Option<u64>, pinned_bytes: u64) -> Option<u64> {
     match pinned {
         Some(pinned) if pinned_bytes <= PINNED_BYTES_MAX => older_snapshot.map(|older| older.min(pinned)),

@@ -7,11 +7,12 @@ use pilothouse_domain::command::Outcome;
 use pilothouse_domain::membership::{Member, Membership};
 use pilothouse_domain::services::Services;
 
-/// What openraft stores about a node.
+/// What openraft's membership stores about one controller. The cluster's services are stored in these records too.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRecord {
     pub(crate) member: Member,
-    /// Its own services. Every record repeats the retired ones, because openraft's membership has no other place.
+    /// The part of the services that belongs to this member. Every record also repeats the names of the retired
+    /// (removed) services, because openraft's membership has no other place for them.
     pub(crate) services: Services,
 }
 

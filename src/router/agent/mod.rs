@@ -1,5 +1,12 @@
-//! The router agent. It connects the keeper, the sessions and the outputs. After a panic in the keeper or a session, it
-//! restarts both from disk.
+//! The router agent. It starts and connects the parts of a router:
+//!
+//! - The *keeper* owns the list in use. It judges the lists that controllers offer, saves them and publishes them.
+//! - The *sessions* are the connections to controllers. They bring lists, and *verdicts*, which are the controllers'
+//!   decisions on the health of servers.
+//! - The *outputs* pass the list on: forwarders, templates, a JSON file or a command.
+//! - The *side tasks*, such as alerts and the renewal of the certificate, restart one by one after a panic.
+//!
+//! After a panic in the keeper or a session, the agent restarts both from disk.
 //!
 //! It keeps running while no controller responds. Subscribers keep the last list during a restart.
 
@@ -117,13 +124,16 @@ pub struct Agent {
     pub(super) verdicts: Arc<crate::verdicts::Verdicts>,
     status: watch::Receiver<AgentStatus>,
     liveness: Liveness,
+    /// A handle to the current keeper; `None` during a restart.
     #[cfg(feature = "http")]
     pub(super) keeper: watch::Receiver<Option<LivenessProbe>>,
     registry: Arc<Registry>,
     pub(super) side_tasks: SideTasks,
     pub(super) forwarders: Forwarders,
+    /// The lock that the outputs hold while they apply a list. A reload or an upgrade waits for it.
     #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
     pub(super) applying: Applying,
+    /// The task that restarts the keeper and the sessions; `None` once it has been awaited, or taken for a stop.
     task: Option<JoinHandle<()>>,
     _stop: DropGuard,
 }
@@ -139,10 +149,13 @@ impl Agent {
     /// [`AgentError::Open`] if another process uses the directory.
     pub async fn start(config: RouterConfig, parts: AgentParts) -> Result<Self, AgentError> {
         let mut agent = Self::start_without_forwarders(config, parts).await?;
+        // There are no sockets to take over from an earlier agent.
         agent.forwarders.start(Parked::default());
         Ok(agent)
     }
 
+    /// Works like `start`, but leaves it to the caller to start the forwarders. After a reload or an upgrade, they take
+    /// over the sockets of the earlier forwarders.
     pub(super) async fn start_without_forwarders(config: RouterConfig, parts: AgentParts) -> Result<Self, AgentError> {
         let opened = open(&config, &parts).await?;
         let mut registry = Registry::default();
@@ -152,9 +165,12 @@ impl Agent {
         let mut status = AgentStatus::blank(config.id.clone());
         status.sessions_wanted = config.sessions;
         let telemetry = Telemetry::new(events.clone(), metrics, status);
+        // A router with outputs reports on them in its heartbeats. That report starts out empty.
         if config.output != Output::default() {
             telemetry.applied(Default::default());
         }
+        // Heartbeats also report the serial number of the router's set of CA certificates. It is 0 until the renewal
+        // task has read it, and absent if this router does not renew its certificate.
         telemetry.upkeep.lock().anchors = config.renew_certificate.then_some(0);
         let published = PublishedState::default();
         let lists = published.lists.subscribe();
@@ -166,6 +182,7 @@ impl Agent {
             random: parts.random.clone(),
             stop: stop.clone(),
         };
+        // The certificate is loaded in the background. The default connector waits for it.
         let credentials = load_credentials(&side_tasks, &config, &events, &mut registry);
         watch_for_outage(&side_tasks, &status, &published, config.no_controller_after);
         #[cfg(feature = "alerts")]

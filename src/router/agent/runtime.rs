@@ -1,4 +1,7 @@
 //! Starts the keeper and the sessions, and restarts them from disk after a panic in one of them.
+//!
+//! The *keeper* owns the list in use: it judges, saves and publishes lists. The *sessions* are the connections to
+//! controllers. `Agent` calls `start_parts` once, and then runs `supervise` until the router stops.
 
 use super::{AgentParts, open};
 use crate::certificates::credentials::PendingCredentials;
@@ -34,6 +37,7 @@ pub(super) struct AgentRuntime {
     pub(super) parts: AgentParts,
     pub(super) connector: Arc<dyn Connector>,
     pub(super) verifier: Verifier,
+    /// The channels on which the keeper publishes the list in use and the known controllers.
     pub(super) published: PublishedState,
     pub(super) telemetry: Telemetry,
     pub(super) event_reporter: Arc<EventReporter>,
@@ -43,7 +47,8 @@ pub(super) struct AgentRuntime {
 }
 
 impl AgentRuntime {
-    /// Starts all parts from the content of the data directory. The tasks end when `stop` is cancelled.
+    /// Starts the keeper, the sessions and their auxiliary tasks from the content of the data directory. The tasks end
+    /// when `stop` is cancelled.
     pub(super) async fn start_parts(&self, (store, loaded): (ListStore, SavedState)) -> JoinSet<()> {
         let AgentParts {
             disk, timing, random, ..
@@ -64,6 +69,8 @@ impl AgentRuntime {
         self.probe.send_replace(Some(handle.liveness_probe()));
         let mut tasks = JoinSet::new();
         tasks.spawn(keeper.run());
+        // The resolver gets the IP addresses that last worked for each host name, and a task saves them when they
+        // change.
         let addresses = SavedAddresses {
             dir: self.config.data_dir.clone(),
             disk: disk.clone(),
@@ -76,6 +83,7 @@ impl AgentRuntime {
         tasks.spawn(async {
             saving.await;
         });
+        // This asks the keeper to save the boot id and the sequence number under which this start registers.
         handle.registered(registrar.current()).await;
         let context = Arc::new(Context {
             router: self.config.id.clone(),
@@ -93,6 +101,8 @@ impl AgentRuntime {
             log_throttle: KeyedLogThrottle::new(),
             stop: self.stop.clone(),
         });
+        // Each `slot` keeps one session open. The two tasks after them report a router that depends on addresses which
+        // have left its list, and ask further controllers for their lists in case the sessions miss a newer one.
         for _ in 0..self.config.sessions {
             tasks.spawn(slot(Arc::clone(&context)));
         }
@@ -101,7 +111,8 @@ impl AgentRuntime {
         tasks
     }
 
-    /// Loads the saved primaries, and starts the task that saves new ones.
+    /// Loads the saved primaries, and starts the task that saves new ones. A primary is the one server of a service
+    /// that gets all its connections. `modes` says which services have one.
     pub(super) async fn keep_primaries(&self, tasks: &SideTasks) {
         let saved = SavedPrimaries::new(&self.config.data_dir, self.parts.disk.clone());
         self.telemetry.verdicts.modes.send_replace(saved.read().await);
@@ -145,7 +156,8 @@ impl AgentRuntime {
         }
     }
 
-    /// Restarts the parts, with retries. Returns `None` if the router is stopping.
+    /// Restarts the parts, with retries. `attempt` is the number of earlier restarts, which lengthens the first delay.
+    /// Returns `None` if the router is stopping.
     pub(super) async fn restart(self: &Arc<Self>, attempt: u32) -> Option<JoinSet<()>> {
         for failed in attempt.. {
             tokio::select! {

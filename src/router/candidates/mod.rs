@@ -1,8 +1,13 @@
-//! Orders the controllers that a router tries: those of the held list, the reserve, the previous list, hints, and last
-//! the seeds.
+//! Orders the addresses at which a router tries to open a session. They come from these sources, best first:
 //!
-//! The order is a pure function of its arguments, which include random numbers. A router that repeats it finds every
-//! controller that it ever knew, as long as one of them is alive at a known address.
+//! - The *held list* is the list in use.
+//! - The *reserve* has controllers of earlier lists. It is kept until a member of the newest list has answered.
+//! - The *previous list* is the one before the held list.
+//! - *Hints* are the plain addresses that a controller sends instead of a list if it speaks only protocol 1.
+//! - *Seeds* are the addresses in the router's configuration.
+//!
+//! The order is a pure function of its arguments, which include random numbers. A router that keeps trying the
+//! candidates finds a controller as long as one is alive at one of their addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -111,9 +116,10 @@ impl KnownControllers {
         !self.last_resort && self.retired.contains(&id)
     }
 
-    /// All candidates, best first: by tier, then a suggested controller, then by consecutive failures, then the own zone,
-    /// then by the controller's own order of preference, then at random. Leaves out controllers that another session
-    /// uses, and duplicate endpoints.
+    /// All candidates, best first: by tier, then a suggested controller, then by consecutive failures, then the own
+    /// zone, then by the controller's own order of preference, then at random. Leaves out controllers that another
+    /// session uses, and duplicate endpoints. Unless `last_resort` is set, a removed controller's address is a
+    /// candidate only if it is a hint or a seed.
     pub fn candidates(&self, now: &Circumstances, mut random: impl FnMut() -> u32) -> Vec<Candidate> {
         let mut seen = BTreeSet::new();
         let mut ranked = Vec::new();

@@ -116,6 +116,7 @@ impl Loader {
     pub(crate) async fn run(self: Arc<Self>) {
         let began = Instant::now();
         for attempt in 0.. {
+            // The credentials are there after a successful attempt, and from the beginning over plain text.
             if self.loaded.borrow().is_some() {
                 return;
             }
@@ -143,7 +144,7 @@ impl Loader {
     }
 }
 
-/// Rejects the certificate of another router.
+/// Rejects a certificate that is not that of the router `id`. Plain text has no certificate, and passes.
 fn require_own_certificate(security: Security, id: &RouterId) -> Result<Security, String> {
     let certified = security
         .store()

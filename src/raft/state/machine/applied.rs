@@ -20,7 +20,7 @@ use pilothouse_domain::state_change::{CHANGES_KEPT_MAX, StateChange};
 use pilothouse_ops::Latency;
 use pilothouse_storage::SnapshotFile;
 
-/// Released log lines keep their target, which filters and programs may use.
+/// The log lines of this file have the target of the parent module, because filters and programs may rely on it.
 const LOG_TARGET: &str = "pilothouse_raft::state::machine";
 
 /// An applied membership from which no valid controller list could be derived. Nothing was published for it.
@@ -36,6 +36,7 @@ pub struct ListDefect {
 pub struct AppliedState {
     pub(super) state: RwLock<ClusterState>,
     pub(crate) lists: watch::Sender<Arc<ListState>>,
+    /// The last applied membership that gave no valid list. A later valid list does not clear it.
     pub(crate) defects: watch::Sender<Option<ListDefect>>,
     /// Rises with each entry or snapshot that may have changed which clients have access.
     pub(crate) access_changes: watch::Sender<u64>,
@@ -47,9 +48,12 @@ pub struct AppliedState {
     pub(crate) changes: watch::Sender<VecDeque<StateChange>>,
     /// How many members the newest membership entry removed; 0 after a snapshot, which does not show single entries.
     pub(super) removed_at_once: AtomicUsize,
+    /// The newest snapshot; `None` before the first.
     pub(super) snapshot: RwLock<Option<(Meta, SnapshotFile)>>,
     pub(crate) hasher: StateHasher,
+    /// How many attempts to write a snapshot have failed for lack of disk space or file descriptors.
     pub(crate) skipped_snapshots: AtomicU64,
+    /// Time that the state machine needs for one entry.
     pub(crate) latency: Latency,
 }
 
@@ -79,6 +83,7 @@ impl AppliedState {
         voters.unwrap_or_default()
     }
 
+    /// Notifies subscribers of each router whose earlier registration this change has replaced.
     pub(super) fn notify_registrations(&self, change: &Change, outcome: &Outcome) {
         let (Change::Register(routers), Outcome::Registered(outcomes)) = (change, outcome) else {
             return;
@@ -91,6 +96,7 @@ impl AppliedState {
         }
     }
 
+    /// Notifies subscribers if this change deletes a router's registration. `before` is the state before the change.
     pub(super) fn notify_forgotten(&self, change: &Change, before: &ClusterState) {
         if let Change::Forget(router) = change
             && before.routers.contains(router)
@@ -121,6 +127,8 @@ impl AppliedState {
     /// Derives the list and publishes it. An invalid or unknown list leaves the previous one in place.
     pub(super) fn publish_list(&self) {
         let (position, mut derived) = self.read(|state| (state.applied, state.list()));
+        // An operator's request removes at most one controller. So an entry that removes several counts as a defect,
+        // even if its list is valid.
         let removed = self.removed_at_once.load(Ordering::Relaxed);
         if removed > 1 && derived.is_ok() {
             derived = Err(Defect::RetiresSeveral { count: removed });
@@ -152,6 +160,7 @@ impl AppliedState {
         self.snapshot.read().clone()
     }
 
+    /// Makes this the newest snapshot, unless a later one is known already.
     pub(super) fn keep_snapshot(&self, meta: Meta, file: SnapshotFile) {
         let mut newest = self.snapshot.write();
         if newest

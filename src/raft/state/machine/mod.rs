@@ -1,9 +1,10 @@
 //! The Raft state machine. It keeps [`ClusterState`] in memory, changes it only by committed entries, and writes and
 //! installs its snapshots.
 //!
-//! Controller lists are derived here and nowhere else, when a committed membership or the cluster's identity is
-//! applied. A list is published once its entry is durable on this controller's disk. If a membership gives no valid
-//! list, the error is reported and the previous list stays published.
+//! The controller list for routers is derived here: when a committed membership or the cluster's identity (its id and
+//! epoch) is applied, and when a snapshot is restored or installed. A list is published once its entry is durable on
+//! this controller's disk. If a membership gives no valid list, the error is reported and the previous list stays
+//! published.
 
 mod applied;
 mod snapshot_builder;
@@ -67,9 +68,11 @@ struct AppliedEntry {
 pub struct StateMachine {
     applied: Arc<AppliedState>,
     snapshots: SnapshotFiles,
+    /// Which part of the log is on this controller's disk.
     durable: watch::Receiver<Durable>,
     disk_full_retry_interval: Duration,
     io_mode: IoMode,
+    /// Receives the errors that must end the process.
     on_fatal: OnFatal,
 }
 
@@ -180,7 +183,7 @@ impl StateMachine {
         let level = state.level;
         drop(state);
 
-        // The first level of a new cluster is no change.
+        // A new feature level is recorded as a change, except for the first level of a new cluster.
         if let Some(new_level) = level
             && level_before.is_some()
             && level != level_before
@@ -195,7 +198,8 @@ impl StateMachine {
             Change::Ban(_) | Change::Allow(_) | Change::BanAdmin { .. } | Change::RedeemToken(_) => {
                 self.applied.notify_access_change();
             }
-            // No entry is applied concurrently, so the hash is that of the state right after the announcement.
+            // An announcement, which says what a member's build supports, also makes each controller hash its state. No
+            // entry is applied concurrently, so the hash is that of the state right after the announcement.
             Change::Announce(_) => self
                 .applied
                 .hasher
@@ -298,11 +302,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        // With `false`, this builder fails on a full disk instead of waiting for space.
         SnapshotBuilder::new(self, false)
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        // With `force`, openraft waits for the snapshot; otherwise it can wait for disk space.
+        // With `force`, openraft needs the snapshot now, so a full disk is an error. Otherwise the builder waits for
+        // disk space.
         Some(SnapshotBuilder::new(self, !force))
     }
 
@@ -314,6 +320,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let earlier = self.applied.modify(|current| std::mem::replace(current, state));
         self.applied.removed_at_once.store(0, Ordering::Relaxed);
         self.applied.notify_access_change();
+        // `None` tells subscribers that any registration may have been replaced.
         let _ = self.applied.registrations.send(None);
         self.applied.keep_snapshot(meta.clone(), file);
         self.applied.publish_list();

@@ -1,7 +1,8 @@
 //! Writes a snapshot of the applied state.
 //!
 //! openraft treats every error of a builder as a storage failure and stops. A full disk is no such failure: the log has
-//! its own reserve and continues without a snapshot. The builder therefore waits and retries until there is space.
+//! its own reserve of disk space and continues without a snapshot. The builder therefore waits and retries until there
+//! is space, unless openraft needs the snapshot at once.
 
 use std::io;
 use std::sync::Arc;
@@ -32,6 +33,7 @@ pub struct SnapshotBuilder {
     disk_full_retry_interval: Duration,
     io_mode: IoMode,
     on_fatal: OnFatal,
+    /// Whether a lack of disk space or file descriptors leads to a retry. Otherwise it is an error.
     waits_for_space: bool,
 }
 
@@ -58,6 +60,8 @@ impl SnapshotBuilder {
         let snapshots = self.snapshots.clone();
         let writes = self.applied.position();
         let build = move || {
+            // `pause` sleeps between the steps while entries are being applied, so that the snapshot does not slow
+            // writes down.
             let mut pause = pace::pause_while_busy(writes, pace::SNAPSHOT_PACED_MAX);
             let file = snapshot::write_in_steps(&snapshots, &state, &mut pause)?;
             let meta = snapshot::meta_of(&state).map_err(|source| snapshot::Error::Content {

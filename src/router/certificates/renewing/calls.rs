@@ -1,5 +1,8 @@
 //! The controllers that a router asks about its certificate, and the requests to them. Each request has a connection of
 //! its own.
+//!
+//! *Anchors* are the CA certificates that a router trusts. A certificate has *lapsed* if it has expired, or if its
+//! issuer was replaced. In each request, `security` has the certificate that the router presents.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +29,8 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Controllers {
-    /// Every known address without duplicates: open sessions first, then in the order in which sessions would try them.
+    /// The addresses to ask, without duplicates: first those of open sessions, except with controllers of another
+    /// cluster, and then the others in the order in which sessions would try them.
     pub(super) addresses: Vec<Endpoint>,
     known: Arc<KnownControllers>,
 }
@@ -50,6 +54,7 @@ impl Controllers {
         !self.known.retired.contains(&id)
     }
 
+    /// Whether the list in use has exactly one voter, so that a second controller's response cannot be required.
     pub(super) fn has_sole_voter(&self) -> bool {
         self.known.list.as_ref().is_some_and(|list| list.sole_voter().is_some())
     }
@@ -82,7 +87,9 @@ pub(super) async fn trust(security: Security, at: Endpoint) -> Result<(Controlle
     Ok((id, response.into_inner()))
 }
 
-/// Whether a controller accepts this certificate. The health service requires an identity and responds immediately.
+/// Tests whether a controller accepts the certificate in `security`, and returns the controller's id if it does. An
+/// error may also mean that the controller is unreachable. The test calls the health service, because that requires an
+/// identity and responds immediately.
 pub(super) async fn accepts(security: Security, at: &Endpoint) -> Result<ControllerId, String> {
     let (id, channel) = connect(security, at).await?;
     let mut client = HealthClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);

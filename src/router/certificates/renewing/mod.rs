@@ -2,11 +2,19 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `survey` | asks three controllers for the time and the newest anchors, whatever the own clock shows |
+//! | `survey` | asks up to three responding controllers for the time and the newest anchors, whatever the clock shows |
 //! | `trial` | gets a certificate from one controller after the other, until the others accept it |
 //! | `calls` | the addresses to ask, and the requests |
 //!
 //! `domain::renewal` has the decisions, and `tls` manages the files.
+//!
+//! - The *anchors* are the CA certificates that the router trusts. Each new set of them has a higher number.
+//! - The *issuer* is the CA that signs the certificates of routers. `issuer_s` is when it became valid, in Unix
+//!   seconds.
+//! - A certificate has *lapsed* if it has expired, or if its issuer was replaced.
+//! - The *correction* is a number of seconds that is added to this host's clock when certificates are judged.
+//! - *Hints* are unverified reasons to ask the controllers: newer anchors, a newer issuer, a different time, or a
+//!   session that was refused for a lapsed certificate. The sessions leave them in the mailbox `Telemetry::upkeep`.
 
 mod calls;
 mod survey;
@@ -62,7 +70,8 @@ const HINTS: Rate = Rate {
     burst: 12,
     every_ms: 5 * 60_000,
 };
-/// A whole fleet gets a hint at once, and acting on it costs the controllers about as much as this many reconnects.
+/// A whole fleet gets a hint at once, and acting on it costs the controllers about as much as this many reconnects. So
+/// routers spread their reactions over a period that is this many times as long as the one for reconnects.
 const RECONNECTS_PER_HINT: u32 = 8;
 /// Number of consecutive failures that raises an alert. One or two may be caused by a restart of the controllers.
 const FAILURES_REPORTED: u32 = 3;
@@ -73,7 +82,8 @@ pub(crate) struct CertificateRenewer {
     pub(crate) credentials: PendingCredentials,
     pub(crate) known: watch::Receiver<Arc<KnownControllers>>,
     pub(crate) telemetry: Telemetry,
-    /// Whether it may write the files. Otherwise it only keeps the time.
+    /// Whether the task may replace the certificate and the anchors. Otherwise it only maintains the clock's
+    /// correction.
     pub(crate) renews: bool,
     pub(crate) random: Arc<dyn Fn() -> u32 + Send + Sync>,
 }
@@ -82,6 +92,7 @@ pub(crate) struct CertificateRenewer {
 #[derive(Default)]
 struct Attempts {
     failed: u32,
+    /// `None` if the next attempt is due at once.
     next: Option<Instant>,
 }
 
@@ -115,6 +126,7 @@ impl CertificateRenewer {
         let mut is_refused = false;
         loop {
             let mut hints = self.take_hints(&store);
+            // A repeated refusal is no news. News beyond the rate limit is dropped.
             hints.has_lapsed &= !is_refused;
             let is_news = hints.anchors > 0 || hints.issuer_s > 0 || hints.ahead_s.is_some() || hints.has_lapsed;
             if is_news && hint_limit.take(HINTS, millis(began.elapsed())).is_ok() {
@@ -122,7 +134,9 @@ impl CertificateRenewer {
             } else {
                 hints = Hints::default();
             }
-            // Controllers learn of a certificate only from a new connection.
+            // The certificate counts as new after it was replaced, and again after it was saved. Sessions that wait
+            // after a refusal are then woken. Controllers learn of a certificate only from a new connection, which the
+            // survey below opens.
             let previous = std::mem::replace(&mut certificate, in_use(&store));
             let is_new = previous != certificate;
             if is_new {
@@ -133,6 +147,8 @@ impl CertificateRenewer {
                 last_session_at = Instant::now();
                 is_refused = false;
             }
+            // A survey may correct the clock and install newer anchors. It runs with a backoff while the router is in
+            // trouble, and at once for a new certificate or for a hint about anchors or the time.
             let is_cut_off = last_session_at.elapsed() > CUT_OFF_AFTER && !self.is_banned();
             let is_in_trouble = is_refused || !is_valid(&store) || is_cut_off;
             let is_due = is_in_trouble && surveys.is_due();
@@ -147,12 +163,15 @@ impl CertificateRenewer {
             if !is_in_trouble {
                 surveys = Attempts::default();
             }
+            // A refusal stays a reason to renew until the certificate is replaced or a session opens.
             hints.has_lapsed = is_refused;
             if self.renews && self.renew_if_needed(&store, &hints, drawn, &mut renewals).await {
                 is_refused = false;
                 saves = Attempts::default();
+                // A refusal that has arrived during the renewal is about the former certificate.
                 self.telemetry.upkeep.lock().hints.has_lapsed = false;
             }
+            // After a save, the next pass follows at once, and shows the saved certificate to the controllers.
             if self.save_if_needed(&store, &mut saves).await {
                 continue;
             }
@@ -160,7 +179,8 @@ impl CertificateRenewer {
         }
     }
 
-    /// Writes a renewed certificate to the disk, and returns whether it has.
+    /// Writes the certificate to the disk if it is only in memory and an attempt is due. Returns whether this call
+    /// saved it.
     async fn save_if_needed(&self, store: &CredentialStore, attempts: &mut Attempts) -> bool {
         let events = &self.telemetry.events;
         if !store.has_unsaved() {
@@ -179,7 +199,8 @@ impl CertificateRenewer {
         false
     }
 
-    /// The hints that are news to this router.
+    /// Takes the hints out of the mailbox, and returns those that are news to this router. The others are 0, `None` or
+    /// `false` in the result. It also puts the number of the anchors in use into the mailbox, for the heartbeats.
     fn take_hints(&self, store: &CredentialStore) -> Hints {
         let credentials = store.current();
         let mut mailbox = self.telemetry.upkeep.lock();
@@ -214,7 +235,9 @@ impl CertificateRenewer {
         Controllers::new(&status, known, &*self.random)
     }
 
-    /// Renews the certificate if its time has come, or if the controllers have a newer issuer. Returns whether it has.
+    /// Renews the certificate if its time has come, if a controller has refused it as lapsed, or if the controllers
+    /// have a newer issuer. Returns whether it has. The new certificate is only in memory. `drawn` is the random number
+    /// that decides when the time has come.
     async fn renew_if_needed(
         &self,
         store: &CredentialStore,
@@ -227,6 +250,8 @@ impl CertificateRenewer {
         } = *store.current().leaf();
         let is_needed = hints.has_lapsed || store.now_s() >= due(not_before, not_after, drawn);
         let events = &self.telemetry.events;
+        // `None` accepts a certificate from any issuer. A renewal that only follows a hint requires a newer issuer than
+        // the present one.
         let issuer_after_s = if is_needed && attempts.is_due() {
             None
         } else if hints.issuer_s > 0 {
@@ -255,6 +280,8 @@ impl CertificateRenewer {
         renewed.is_ok()
     }
 
+    /// Postpones the next renewal, by less when the certificate is about to expire. Logs the failure, or raises a
+    /// condition after `FAILURES_REPORTED` failures in a row.
     fn report_failure(&self, store: &CredentialStore, attempts: &mut Attempts, why: &NotRenewed) {
         let Leaf {
             not_before, not_after, ..
@@ -279,7 +306,8 @@ fn changes_correction(ahead_s: i64, store: &CredentialStore) -> bool {
     clocks_differ(correction_s, store.correction_s())
 }
 
-/// The certificate in use, and whether it is only in memory. Controllers ignore it until it is saved.
+/// The certificate in use, and whether it is only in memory. Controllers accept an unsaved certificate, but do not
+/// record it as the router's certificate.
 fn in_use(store: &CredentialStore) -> (Leaf, bool) {
     (store.current().leaf().clone(), store.has_unsaved())
 }
