@@ -1,6 +1,9 @@
-//! Lets the clients of a forwarder wait for a first verdict. While the sessions pause between two attempts to reach a
-//! controller, a client ends that pause, and waits for the outcome of the next attempt, which is called a dial.
-//! `domain::services::first_verdict` has the rules.
+//! Lets the clients of a forwarder wait for the first verdict since the router's start. A verdict is the controllers'
+//! decision on a server's health, and tells the router whether the primary that it has saved is still the right one.
+//!
+//! Verdicts come over sessions. While the router pauses between two attempts to open one, a client ends that pause, and
+//! waits for the outcome of the next attempt, which is called a dial. Forwarders call `dial_for_client`, and the loops
+//! of the sessions call `begin_attempt` and `until_due`. `domain::services::first_verdict` has the rules.
 
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use pilothouse_domain::services::first_verdict::DialSchedule;
 
 #[derive(Debug)]
 pub(crate) struct ClientDials {
+    /// The times in `state` are durations since this instant.
     started: Instant,
     /// Receivers are notified when the pending dial changes.
     state: watch::Sender<DialState>,
@@ -20,6 +24,7 @@ pub(crate) struct ClientDials {
 struct DialState {
     schedule: DialSchedule,
     running_attempts: usize,
+    /// When the newest attempt began.
     newest_attempt: Duration,
 }
 
@@ -35,7 +40,9 @@ impl ClientDials {
         }
     }
 
-    /// Asks for a dial, and returns when the client should go on without a verdict.
+    /// Asks for a dial, and returns when the client should go on without a verdict: at once if the schedule does not
+    /// make it wait, or else when the dial has failed or its deadline has passed. A successful dial does not end this
+    /// wait, so the caller also waits for the verdict.
     pub(crate) async fn dial_for_client(&self) {
         let mut awaited = None;
         self.change(|state| awaited = state.schedule.client_arrived(self.started.elapsed()));
@@ -45,10 +52,12 @@ impl ClientDials {
         let _ = timeout_at(self.started + dial.deadline, failure).await;
     }
 
+    /// Records that a client has reached the saved primary without a verdict. Clients then cause dials less often.
     pub(crate) fn saved_primary_served(&self) {
         self.change(|state| state.schedule.saved_primary_served());
     }
 
+    /// Counts an attempt as running until the result is dropped.
     pub(crate) fn begin_attempt(&self) -> SessionAttempt<'_> {
         self.change(|state| {
             state.running_attempts += 1;
@@ -57,7 +66,9 @@ impl ClientDials {
         SessionAttempt(self)
     }
 
-    /// Returns when clients need a newer attempt than the one that `began` at this time, but not before `earliest`.
+    /// Returns when a session loop should end its pause, because a client has asked for a dial that starts after the
+    /// loop's last attempt `began`. It does not return before `earliest`, which is the end of any pause that a
+    /// controller has asked for.
     pub(crate) async fn until_due(&self, began: Instant, earliest: Instant) {
         let mut states = self.state.subscribe();
         loop {

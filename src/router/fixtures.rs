@@ -50,6 +50,7 @@ pub(super) fn list_of(cluster: u128, log_index: u64, members: &[u64]) -> Control
     .list()
 }
 
+/// An unsigned list of these controllers, in the form in which the router saves it.
 pub(super) fn generation(log_index: u64, members: &[u64]) -> Generation {
     let list = list_of(CLUSTER, log_index, members);
     let bytes = list_codec::encode(&list, ProtocolVersion::STRUCTURED);
@@ -63,6 +64,7 @@ pub(super) fn generation(log_index: u64, members: &[u64]) -> Generation {
     }
 }
 
+/// The message in which a controller offers this list, without signatures.
 pub(super) fn update(list: &ControllerList) -> ListUpdate {
     let bytes = list_codec::encode(list, ProtocolVersion::STRUCTURED);
     let digest = Some(list_codec::digest_to_wire(list_codec::digest(&bytes)));
@@ -75,7 +77,7 @@ pub(super) fn update(list: &ControllerList) -> ListUpdate {
     }
 }
 
-/// A disk that performs this number of changing steps, and fails from then on.
+/// A disk that performs a given number of writes, renames, removals and directory syncs, and is full from then on.
 #[derive(Debug)]
 pub(super) struct FailingDisk {
     left: AtomicUsize,

@@ -23,6 +23,10 @@
 //! | `client_dials` | lets clients wait for the first verdict after a start |
 //! | [`list_store`], [`config`] | the data directory and the settings |
 //!
+//! The *held* list is the one that the router uses. The *data plane* is what uses that list on this host: the
+//! forwarders, and the programs that read the router's files. The *warm* session is the spare, which takes over if the
+//! active one ends. A *verdict* is the controllers' decision on a server's health.
+//!
 //! `http`, `alerts` and `templates` are cargo features, on by default. `pilothouse router run` calls [`run`], which needs `http`.
 #![warn(missing_docs)]
 

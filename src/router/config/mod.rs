@@ -1,5 +1,8 @@
 //! A router's configuration: [`RouterFile`] as written, [`RouterConfig`] as validated by [`RouterFile::validate`]. This
 //! module neither reads nor opens files.
+//!
+//! *Seeds* are the configured addresses of controllers, which the router tries besides those in its lists. The *data
+//! plane* is what uses the list on this host: the router's forwarders, and the programs that read its files.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,7 +25,7 @@ pub use outputs::{Forward, ForwardFile, Template, TemplateFile, TemplateSource};
 
 /// Most seeds of a router. More would not make it safer, and a search tries each of them.
 pub const SEEDS_MAX: usize = 64;
-/// Default number of sessions: one active, one warm.
+/// Default number of sessions: an active one, and a warm spare that takes over if the active one ends.
 pub const SESSIONS_DEFAULT: usize = 2;
 /// Most sessions of a router. Each of them costs its controller memory.
 pub const SESSIONS_MAX: usize = 4;

@@ -62,9 +62,12 @@ pub struct TemplateFile {
 pub struct Forward {
     pub(crate) service: ServiceName,
     pub(crate) listen: SocketAddr,
+    /// How long connections to a drained server stay open.
     pub(crate) grace: Duration,
     pub(crate) connections_max: usize,
+    /// The time within which a connection is reset if its peer's host answers nothing.
     pub(crate) lost_after: Duration,
+    /// Whether all clients go to the same healthy server, instead of round robin.
     pub(crate) is_sticky: bool,
 }
 
@@ -73,7 +76,8 @@ impl Forward {
         format!("{} on {}", self.service, self.listen)
     }
 
-    /// Whether connections should outlast longer breaks than usual.
+    /// Whether the operator has raised `lost_after_s` above its default. The forwarder then leaves a silent host early
+    /// only if the server also fails its health check.
     pub(crate) const fn is_patient(&self) -> bool {
         self.lost_after.as_secs() > LOST_AFTER_S_DEFAULT
     }
@@ -162,10 +166,11 @@ impl Forward {
     }
 }
 
-/// Adds a problem with the key of one table of a list.
+/// Adds a problem with one table of a list. The arguments are the key within that table, the reason and the remedy.
 type Complain<'a> = &'a mut dyn FnMut(&str, String, &str);
 
-/// Validates each table of the list `key`. `validate` also gets the valid tables before its own.
+/// Validates each table of the list `key`. `validate` also gets its results for the earlier tables, to find duplicates.
+/// It may return a value although it has complained, so the result is valid only if `problems` is empty.
 fn validate_tables<W, T>(
     key: &str,
     written: Vec<W>,

@@ -1,4 +1,7 @@
 //! Validates a router's configuration and reports all problems at once.
+//!
+//! Each helper checks the key of its name, and adds what is wrong to `problems`. It may still return the invalid value,
+//! because `validate` builds a configuration only if there is no problem.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

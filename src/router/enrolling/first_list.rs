@@ -29,6 +29,7 @@ pub enum FirstListError {
 /// # Errors
 /// [`FirstListError`] if the agent cannot start or the time runs out.
 pub async fn first_list(config: RouterConfig, within: Duration) -> Result<HeldStatus, FirstListError> {
+    // This short run only fills the data directory, so it opens no port, writes no output and sends no alert.
     let quiet = RouterConfig {
         http: None,
         output: Default::default(),
@@ -72,6 +73,7 @@ fn settled(status: &AgentStatus) -> Option<&HeldStatus> {
         .filter(|_| status.saved && status.sessions.iter().any(serves))
 }
 
+/// The text of an event that may explain why the router has no saved list; `None` for other events.
 fn refusal(event: &Event) -> Option<String> {
     match event {
         Event::OfferRefused { hint, .. } => Some(format!("{event}; {hint}")),

@@ -207,6 +207,7 @@ async fn ask_in_turn<'a, T, F: Future<Output = Result<T, AttemptError>>>(
                     if !is_unknown {
                         return Err(refused);
                     }
+                    // This controller may be of another cluster. Its refusal is returned only if the others fail too.
                     unknown_token.get_or_insert(refused);
                     remaining.retain(|other| *other != at);
                     continue;
@@ -358,6 +359,7 @@ fn classify(status: &Status) -> AttemptError {
     }
 }
 
+/// Whether the other controllers of the same cluster would refuse the request too.
 fn is_final(code: Code, reason: &str) -> bool {
     match code {
         Code::PermissionDenied => match TokenRefusal::from_public_code(reason) {

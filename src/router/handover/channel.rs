@@ -1,5 +1,8 @@
 //! The Unix socket between an agent and its successor. A frame starts with its length in four bytes, big-endian, and
 //! then has the message. The frame's descriptors travel with its first bytes.
+//!
+//! In an upgrade, the old process (the predecessor) passes its listeners and connections over this socket to the new
+//! process (the successor). The parent module shows the order of the frames.
 
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -29,12 +32,13 @@ pub(super) enum Step {
     Failed = 0,
     /// From the successor, which has read its configuration; `text` is its router id and data directory.
     Ready = 1,
-    /// The data directory is free.
+    /// From the predecessor, which has unlocked the data directory.
     Released = 2,
     /// From the successor, which runs without forwarders.
     Started = 3,
+    /// From the predecessor: a batch of sockets, with their descriptors.
     Sockets = 4,
-    /// No more sockets follow.
+    /// From the predecessor: no more sockets follow.
     Complete = 5,
     /// From the successor. Once it has written this, the sockets are its own.
     Taken = 6,
@@ -46,9 +50,10 @@ pub(super) struct Frame {
     pub(super) step: i32,
     #[prost(string, tag = "2")]
     pub(super) text: String,
-    /// With `Ready`: the newest format that the successor reads. `version` is its release.
+    /// With `Ready`: the newest handover format that the successor reads.
     #[prost(uint32, tag = "3")]
     pub(super) format: u32,
+    /// With `Ready`: the successor's release.
     #[prost(string, tag = "4")]
     pub(super) version: String,
     /// With `Released`: about how many descriptors will follow.
@@ -56,7 +61,7 @@ pub(super) struct Frame {
     pub(super) descriptors: u32,
     #[prost(message, repeated, tag = "6")]
     pub(super) sockets: Vec<Socket>,
-    /// With `Complete`: the verdicts that the forwarders had.
+    /// With `Complete`: the results of health checks that the forwarders had; `None` if they had none.
     #[prost(message, optional, tag = "7")]
     pub(super) verdicts: Option<Verdicts>,
     /// With `Ready`: the successor's process id.
@@ -131,7 +136,8 @@ impl Channel {
         Ok((Frame::decode(&body[..])?, descriptors))
     }
 
-    /// Receives the next frame, which must be of this step. Otherwise the error is the frame's text.
+    /// Receives the next frame, which must be of this step. Any other frame, usually `Failed`, becomes an error of the
+    /// kind `Other` with that frame's text.
     pub(super) fn expect(&self, step: Step) -> io::Result<Frame> {
         match self.receive()? {
             (frame, _) if frame.step() == step => Ok(frame),

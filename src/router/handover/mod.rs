@@ -1,7 +1,8 @@
 //! Changes a running agent without cutting a connection.
 //!
-//! A reload and an upgrade both stop the agent, except for its forwarders, and start another. The forwarders then park
-//! their sockets, and the new ones take them up: in this process for a reload, in a new one for an upgrade.
+//! A reload and an upgrade both stop the agent, except for its forwarders, and start another. The forwarders then
+//! *park* their sockets: they stop using their listeners and connections, and give them up still open. The new
+//! forwarders take them up: in this process for a reload, in a new one for an upgrade.
 //!
 //! ```text
 //! old process                                new process
@@ -12,7 +13,8 @@
 //! exits                        <── Taken     takes them up
 //! ```
 //!
-//! After any failure before `Taken`, the old process starts an agent of its own, as for a reload.
+//! If the new process sends no acceptable `Ready`, the old agent simply goes on. After a later failure before `Taken`,
+//! the old process starts an agent of its own, as for a reload.
 
 mod channel;
 mod parties;

@@ -1,5 +1,9 @@
 //! The two sides of an upgrade: the old process and the new one. The channel between them is the new one's standard
 //! input.
+//!
+//! `Successor` is used in the old process, which calls `spawn`, `ready`, `started` and `give` in this order.
+//! `Predecessor` is used in the new process, which calls `released`, `take` and `ended`. *Parked* sockets are the
+//! listeners and connections that the old forwarders have stopped using, but have left open.
 
 use std::io::{self, ErrorKind};
 use std::net::Shutdown;
@@ -51,7 +55,8 @@ impl Successor {
         spawn().map_err(|error| format!("cannot start {program}: {error}"))
     }
 
-    /// Waits until the successor has accepted its configuration.
+    /// Waits until the successor has accepted its configuration, and checks that it can take over. `id_and_directory`
+    /// is the router id and the data directory of this process, which the successor must share.
     pub(super) async fn ready(&mut self, id_and_directory: &str) -> io::Result<()> {
         let ready = blocking(&self.channel, |channel| {
             channel.within(STEP_TIMEOUT)?.expect(Step::Ready)
@@ -69,7 +74,9 @@ impl Successor {
         }
     }
 
-    /// Lets the successor take the data directory, and waits until it runs.
+    /// Tells the successor that the data directory is free, and waits until its agent runs. The caller must have
+    /// stopped its own agent. `connections` is the number of open connections, for whose descriptors the successor
+    /// makes room.
     pub(super) async fn started(&self, connections: usize) -> io::Result<()> {
         let released = Frame {
             descriptors: u32::try_from(2 * connections).unwrap_or(u32::MAX),
@@ -82,7 +89,8 @@ impl Successor {
         blocking(&self.channel, exchange).await
     }
 
-    /// Sends the sockets. After an error, the successor has not touched them, and never will.
+    /// Sends the sockets, and waits until the successor has taken them. An error gives them back to the caller: the
+    /// successor has not touched them, and never will.
     pub(super) async fn give(&self, parked: Parked) -> Result<(), (Parked, io::Error)> {
         let exchange = |channel: &Channel| {
             let sent = channel
@@ -96,6 +104,7 @@ impl Successor {
             let _ = channel.0.shutdown(Shutdown::Both);
             match channel.expect(Step::Taken) {
                 Ok(_) => Ok(()),
+                // The successor has sent its own reason, which says more than the first error.
                 Err(reported) if reported.kind() == ErrorKind::Other => Err((parked, reported)),
                 Err(_) => Err((parked, error)),
             }
@@ -147,7 +156,7 @@ impl Predecessor {
         let _ = self.0.send(&failed, &[]);
     }
 
-    /// Waits until the data directory is free.
+    /// Tells the predecessor that this process is ready, and waits until the data directory is free.
     pub(super) async fn released(&self, id_and_directory: String) -> io::Result<()> {
         let ready = Frame {
             text: id_and_directory,
@@ -162,7 +171,8 @@ impl Predecessor {
                 .expect(Step::Released)?
                 .descriptors
                 .saturating_add(SPARE_DESCRIPTORS);
-            // Each growth of the table of descriptors takes the kernel milliseconds, so it must happen before the stall.
+            // Duplicating a descriptor to a high number grows the kernel's table of descriptors; the copy is closed at
+            // once. Each growth takes milliseconds, so it must happen before the connections stand still.
             let highest = u64::from(wanted).min(pilothouse_ops::descriptors::limit() - 1);
             let _ = rustix::io::fcntl_dupfd_cloexec(&channel.0, i32::try_from(highest).unwrap_or_default());
             Ok(())
@@ -180,8 +190,10 @@ impl Predecessor {
         blocking(&self.0, exchange).await
     }
 
-    /// Waits until the predecessor has named this process to the service manager, and exited.
+    /// Waits until the predecessor has named this process to the service manager and exited, for at most
+    /// `HANDOVER_TIMEOUT`.
     pub(super) async fn ended(self) {
+        // No frame is due. The read ends when the predecessor exits, which closes the channel.
         let wait = |channel: &Channel| channel.within(HANDOVER_TIMEOUT)?.expect(Step::Failed);
         let _ = blocking(&self.0, wait).await;
     }

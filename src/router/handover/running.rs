@@ -1,4 +1,8 @@
 //! Runs the agent of a router's process, and replaces it at each reload or upgrade.
+//!
+//! The forwarders of the old agent keep serving while the next agent starts. Then they *park* their sockets: they stop
+//! using their listeners and connections, and leave them open for the next agent's forwarders. A reload starts the next
+//! agent in this process. An upgrade starts it in a new process, the *successor*, whose *predecessor* is this one.
 
 use std::io::{self, Read as _};
 use std::sync::Arc;
@@ -33,7 +37,7 @@ pub enum RunError {
     /// The agent cannot start, or has ended.
     #[error(transparent)]
     Agent(#[from] AgentError),
-    /// The old process goes on.
+    /// This process was started for an upgrade, and could not take over. The old process goes on.
     #[error("cannot take over from the running router")]
     Handover(#[from] io::Error),
 }
@@ -45,18 +49,23 @@ struct Running {
     config: RouterConfig,
     /// The content of each template when the agent started.
     sources: Vec<Option<Vec<u8>>>,
-    /// What its forwarders could not do at their start.
+    /// What its forwarders and its HTTP API could not do at their start.
     warnings: Vec<String>,
 }
 
 /// What becomes of this process after a request.
 enum Transition {
+    /// This process goes on, with the same agent or a new one. The outcome is the reply to the request.
     Continues(Box<Running>, Outcome),
     /// Another process has the sockets. The texts are warnings for the operator.
     HandedOver(Box<Successor>, Vec<String>),
 }
 
-/// Like [`crate::run`], but it also carries out `changes`. After an upgrade it never returns.
+/// Like [`crate::run`], but it also carries out `changes`. After a successful upgrade it never returns, and the sender
+/// of the request has to end the process.
+///
+/// `predecessor` is the old process, if this one was started for an upgrade. `conditions` are lasting problems that the
+/// caller has found at the start, and that each agent is to report.
 ///
 /// # Errors
 /// [`RunError`]
@@ -69,7 +78,7 @@ pub async fn run_with_changes(
     conditions: Vec<Event>,
 ) -> Result<(), RunError> {
     let mut running = match predecessor {
-        // A stop must wait, or it would reset the connections.
+        // `stop` does not cancel a takeover, because dropping the received sockets would reset the connections.
         Some(predecessor) => Running::take_over(config, predecessor).await?,
         None => match stop.run_until_cancelled(start(&config)).await {
             Some(agent) => Running::begin(agent?, config, Parked::default()).await,
@@ -79,6 +88,7 @@ pub async fn run_with_changes(
     let status = Arc::new(Mutex::new(running.agent.service_status()));
     ready.notify(latest(&status));
     loop {
+        // Each agent has events of its own, and a change may have replaced the agent.
         for condition in &conditions {
             running.agent.events().raise(condition.clone());
         }
@@ -103,6 +113,7 @@ pub async fn run_with_changes(
                     warnings,
                     ..Changed::default()
                 }));
+                // The sender of the request now ends this process, without stopping anything.
                 return std::future::pending().await;
             }
         };
@@ -136,6 +147,7 @@ impl Running {
         Ok(running)
     }
 
+    /// Starts the agent's forwarders with the `parked` sockets, and then its HTTP API.
     async fn begin(mut agent: Agent, config: RouterConfig, parked: Parked) -> Self {
         let mut warnings = agent.forwarders.start(parked);
         let http = HttpServer::start(&agent, config.http.clone()).await;
@@ -153,8 +165,9 @@ impl Running {
         }
     }
 
-    /// Stops all but the forwarders, which keep their list and their verdicts.
+    /// Stops all but the forwarders, which go on serving with the list and the results of health checks that they have.
     async fn pause(self) -> Forwarders {
+        // This waits for the outputs' running commands, up to a timeout. While the guard lives, no new command begins.
         let _idle = self.agent.applying.finished().await;
         self.http.stop().await;
         self.agent.stop_except_forwarders().await
@@ -163,6 +176,7 @@ impl Running {
     /// Checks that the list in use is saved. The next agent starts from the disk, and would cut the connections to
     /// addresses that an older list lacks.
     async fn check_saved(&self) -> Result<(), String> {
+        // The keeper is the task that owns and saves the list. It first rewrites files that were damaged or deleted.
         let keeper = self.agent.keeper.borrow().clone();
         if let Some(keeper) = keeper {
             keeper.repair_files().await;
@@ -176,7 +190,8 @@ impl Running {
         Ok(())
     }
 
-    /// Fails if the next agent would serve less than intended. Returns warnings for the operator.
+    /// Fails if the list in use is not saved, or if `next` would take a working port away by mistake. Returns warnings
+    /// for the operator.
     async fn preflight(&self, next: &RouterConfig) -> Result<Vec<String>, String> {
         self.check_saved().await?;
         self.agent.forwarders.preflight(&next.output.forward)
@@ -195,6 +210,7 @@ impl Running {
         if sources(&config) != self.sources {
             changed.edited.push("output.template".to_owned());
         } else if config == self.config {
+            // Nothing has changed, so the agent stays. The reply still names the outputs that fail.
             let outputs = self.agent.status().borrow().outputs.clone();
             let failing = outputs.iter().filter(|output| output.error.is_some());
             changed.warnings = failing.map(OutputStatus::problem).collect();
@@ -204,7 +220,8 @@ impl Running {
             Ok(warnings) => changed.warnings = warnings,
             Err(reason) => return Ok(self.refuse(reason)),
         }
-        // The next agent has events of its own.
+        // This resolves the condition of an earlier failed change. The caller's report reaches only the next agent,
+        // which has events of its own.
         change::report(&Ok(Changed::default()), self.agent.events());
         let forwarders = self.pause().await;
         let agent = start_again(&config).await?;
@@ -213,6 +230,8 @@ impl Running {
         Ok(Transition::Continues(running.into(), Ok(changed)))
     }
 
+    /// Hands over to the process that `command` starts. `next` is the configuration that the successor will read;
+    /// `None` if this release cannot read it, in which case the present configuration is checked instead.
     async fn upgrade(
         self,
         command: std::process::Command,
@@ -231,6 +250,7 @@ impl Running {
         }
         let config = self.config.clone();
         let forwarders = self.pause().await;
+        // If the successor fails, `parked` is `None` unless the forwarders have already given up their sockets.
         let (parked, error) = match successor.started(forwarders.connections()).await {
             Err(error) => (None, error),
             Ok(()) => match successor.give(forwarders.park().await).await {
@@ -252,6 +272,7 @@ async fn start(config: &RouterConfig) -> Result<Agent, AgentError> {
     Agent::start_without_forwarders(config.clone(), AgentParts::default()).await
 }
 
+/// Like `start`, but retries while another process, such as a successor that was just killed, has the data directory.
 async fn start_again(config: &RouterConfig) -> Result<Agent, AgentError> {
     for _ in 1..START_ATTEMPTS_MAX {
         match start(config).await {

@@ -1,5 +1,5 @@
-//! A router's HTTP API for its own host: `/api/v1/status`, `/api/v1/controllers` and the readiness checks. It is
-//! read-only.
+//! A router's HTTP API for its own host: `/api/v1/status`, `/api/v1/controllers`, `/api/v1/conditions` and the
+//! readiness checks. It is read-only.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -42,10 +42,13 @@ struct AgentWatches {
     lists: watch::Receiver<Option<HeldList>>,
     zone: Option<Zone>,
     verdicts: watch::Receiver<Option<View>>,
+    /// One permit for each request that may wait for a newer list.
     waiting: Arc<Semaphore>,
 }
 
-/// The two API routes. `/api/v1/controllers` responds with 404 until the router holds a list.
+/// The routes for the status and the list. `/api/v1/controllers` responds with 404 until the router holds a list.
+/// `zone` is the router's own zone. `verdicts` are the results of the controllers' health checks, or `None` while the
+/// router has none.
 pub(super) fn routes(
     status: watch::Receiver<AgentStatus>,
     lists: watch::Receiver<Option<HeldList>>,
@@ -100,7 +103,7 @@ fn is_local(authority: &str) -> bool {
 }
 
 /// The checks of `/readyz`. A router is ready as soon as it holds a saved list and its outputs work, even if no
-/// controller is reachable: its data plane can work with that.
+/// controller is reachable: its forwarders and the readers of its files need no more than that.
 pub(super) fn checks(status: &watch::Receiver<AgentStatus>) -> Vec<Check> {
     let check = |name, run: fn(&AgentStatus) -> Result<(), String>| {
         let status = status.clone();
@@ -162,6 +165,7 @@ async fn show_controllers(State(mut agent): State<AgentWatches>, Query(query): Q
         };
         let is_newer = |held: &HeldList| (held.list.version().epoch.get(), held.list.version().index) > after;
         let newer = agent.lists.wait_for(|held| held.as_ref().is_some_and(is_newer));
+        // After a timeout, the response has the list in use, although that is not newer.
         drop(tokio::time::timeout(WAIT_TIMEOUT, newer).await);
     }
     let held = agent.lists.borrow().clone();

@@ -61,7 +61,8 @@ impl ApiListener {
         }
     }
 
-    /// Lets `health` and `status` reach a router that cannot create its socket. Returns only after `stop`.
+    /// Serves on a spare socket that needs no file, so that `pilothouse health` and `pilothouse status` reach a router
+    /// that cannot create its Unix socket. A TCP address has no spare. Returns only after `stop`.
     async fn serve_spare(&self, service: pilothouse_ops::HttpService, stop: impl Future<Output = ()>) {
         match &self.at {
             HttpListen::Unix(path) => match spare_socket::listen(path) {
@@ -79,10 +80,11 @@ impl ApiListener {
         service: pilothouse_ops::HttpService,
         tasks: &SideTasks,
     ) {
+        // `supervise` calls the closure again after a panic, and only its first call can have this listener.
         let first = Mutex::new(first);
         let listening = Arc::new(self);
         let serve = || {
-            // This is `None` after a panic, because the listener was closed with its task.
+            // This is also `None` after a panic, because the listener was closed with its task.
             let first = first.lock().take();
             let listening = Arc::clone(&listening);
             let service = service.clone();
@@ -91,6 +93,7 @@ impl ApiListener {
             async move {
                 let listener = match first {
                     Some(listener) => Some(listener),
+                    // The spare socket serves until a retry succeeds.
                     None => tokio::select! {
                         listener = listening.retry(&*random) => Some(listener),
                         () = listening.serve_spare(service.clone(), stop.cancelled()) => None,

@@ -1,4 +1,8 @@
 //! How sessions reach the keeper: the requests in its queue, and its responses.
+//!
+//! The *keeper* is the task that owns the *held* list, which is the list that the router uses. An *offer* is a list
+//! that a controller sends. The keeper *adopts* it as the new held list, finds nothing new in it, or refuses it. In
+//! protocol 1, an offer has only addresses, which never replace the held list.
 
 use std::time::Duration;
 
@@ -38,7 +42,7 @@ pub enum Answer {
         version: Option<ListVersion>,
         /// Digest of the held list; in protocol 1, of the offer.
         digest: Digest,
-        /// What the signatures of the held list are worth.
+        /// How well the held list is signed; `Unsigned` in protocol 1.
         rank: Rank,
     },
     /// The offer was refused, and the held list stays in use.
@@ -50,6 +54,7 @@ pub enum Answer {
     },
 }
 
+/// The methods of `KeeperHandle` and `LivenessProbe` that send these requests say what they mean.
 pub(super) enum Request {
     Offer {
         update: ListUpdate,
@@ -88,7 +93,9 @@ impl KeeperHandle {
         answer
     }
 
-    /// Returns the refusal of an offer that is bad whichever other controllers respond. It adopts nothing.
+    /// Checks an offer without adopting it, while a search for a controller is still going on. If the offer would be
+    /// refused even when no member of the held list responds, the keeper reports that refusal, and this returns the
+    /// `Nack`. Otherwise it returns `None`.
     pub(crate) async fn refuse_if_bad(&self, update: ListUpdate, from: SessionPeer) -> Option<Answer> {
         let (reply, answer) = oneshot::channel();
         self.send(Request::RefuseIfBad { update, from, reply }).await;
@@ -100,7 +107,9 @@ impl KeeperHandle {
         let _ = self.requests.send_timeout(request, QUEUE_WAIT_MAX).await;
     }
 
-    /// Reports contact with a controller. Dropped if the queue is full, because the next heartbeat repeats it.
+    /// Reports a heartbeat of a controller. If the held list names that controller, the keeper may take the list as
+    /// confirmed, and forget the former controllers. The report is dropped if the queue is full, because the next
+    /// heartbeat repeats it.
     pub fn heard(&self, from: SessionPeer) {
         let _ = self.requests.try_send(Request::Heard(from));
     }

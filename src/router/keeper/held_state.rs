@@ -1,4 +1,9 @@
 //! What a router holds, and how offers and contacts with controllers change it. Nothing here does I/O.
+//!
+//! An *offer* is a list that a controller sends, and the *held* list is the one in use. A list's *rank* says how well
+//! it is signed. The *floor* is the rank and version of the best list that the router has adopted; lists below it are
+//! refused. The *reserve* has the controllers of replaced lists, in case the newest list is wrong. *Retired*
+//! controllers were removed from the cluster.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +18,7 @@ use pilothouse_domain::ids::{ClusterId, ControllerId};
 /// Everything that a router holds: lists, trust and fallback controllers.
 #[derive(Debug, Clone)]
 pub struct HeldState {
-    /// The input for judging offers.
+    /// The input for judging offers. It repeats the list of `current`, and has a copy of the fields of `trust`.
     pub held: Held,
     /// The list in use, with its canonical bytes.
     pub current: Option<Generation>,
@@ -65,7 +70,7 @@ impl HeldState {
     }
 
     /// Continues from the state of an earlier keeper in this process if that is newer, because it may not have been
-    /// saved. Also returns whether the disk lags behind.
+    /// saved. `self` is the state from the disk. Also returns whether the disk lags behind, so that a save is needed.
     #[must_use]
     pub fn resumed(mut self, earlier: Option<&Self>) -> (Self, bool) {
         let Some(earlier) = earlier else { return (self, false) };
@@ -76,6 +81,7 @@ impl HeldState {
         // Without a list, the cluster may come from the configuration only.
         self.trust.cluster = earlier.trust.cluster;
         self.held.cluster = earlier.trust.cluster;
+        // A place orders lists and floors by rank first, and then by version.
         let version = |state: &Self| state.held.list.as_ref().map(|held| held.floor().place());
         let floor = |state: &Self| state.trust.floor.map(|floor| floor.place());
         if version(&self) < version(earlier) {
@@ -114,7 +120,8 @@ impl HeldState {
         self.source = Source::Newest;
     }
 
-    /// Removes the floor, so that any list of the cluster can be adopted. The held list stays in use.
+    /// Forgets the floor, the retired controllers and the last list that two controllers signed, when an operator
+    /// resets the trust. The router keeps its cluster, and the held list stays in use.
     pub(super) fn forget_floor(&mut self) {
         self.trust = Trust {
             cluster: self.trust.cluster,
@@ -126,8 +133,9 @@ impl HeldState {
     }
 
     /// Handles contact with a controller. A member of the newest list that responds at its listed address confirms the
-    /// list: the reserve is cleared, and the controllers that the list retires are avoided from now on. An unsigned
-    /// list must be confirmed by another controller than the one that delivered it. Returns whether anything changed.
+    /// list: the reserve is cleared, and the controllers that the list retires are avoided from now on. Unless a
+    /// majority of the voters and at least two controllers signed the list, the controller that delivered it cannot
+    /// confirm it. Returns whether anything changed.
     pub fn contact(&mut self, from: &SessionPeer) -> bool {
         let Some(current) = self.current.as_ref().filter(|_| self.source == Source::Newest) else {
             return false;
@@ -146,8 +154,9 @@ impl HeldState {
         self.trust.retire(&list) || cleared
     }
 
-    /// Whether contact with this controller confirms that the newest list is in use, so that fallback conditions can be
-    /// resolved.
+    /// Whether this controller is a member of the newest list, and that list is in use. Contact with it resolves the
+    /// conditions which say that the router runs on its previous list or on its seeds. This test is weaker than the
+    /// confirmation in `contact`.
     #[must_use]
     pub fn is_confirmed_by(&self, from: &SessionPeer) -> bool {
         self.source == Source::Newest && from.id.is_some_and(|id| self.is_member(from.cluster, id))

@@ -1,5 +1,8 @@
 //! Collects the facts that an offer is judged by, besides the offer itself: verified signers, how often its sender
 //! replaces lists, and whether members of the held list still respond.
+//!
+//! An *offer* is a list that a controller sends, and the *held* list is the one in use. An *endorsement* is a
+//! controller's signature on a list's *canonical bytes*, which are the encoded list as the router received it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,8 +23,8 @@ use pilothouse_proto::router::{Endorsement, ListUpdate};
 use pilothouse_rpc::list_codec::endorsement_from_wire;
 use pilothouse_tls::CredentialStore;
 
-/// Rate of unsigned lists that one controller can have adopted. More than an operator's membership changes need, and
-/// few enough that a malicious controller cannot wear out the disk.
+/// The rate at which the router adopts unsigned lists from one controller. It is more than an operator's membership
+/// changes need, and low enough that a malicious controller cannot wear out the disk.
 pub const UNSIGNED_ADOPTIONS: Rate = Rate {
     burst: 256,
     every_ms: 5_000,
@@ -37,6 +40,7 @@ type Verify = dyn Fn(&[u8], &[Endorsement]) -> BTreeSet<ControllerId> + Send + S
 #[derive(Clone)]
 pub struct Verifier {
     verify: Arc<Verify>,
+    /// Returns the router's credentials, for their corrected clock; `None` while there are none.
     store: Arc<dyn Fn() -> Option<CredentialStore> + Send + Sync>,
 }
 
@@ -104,8 +108,8 @@ fn one_of_each(endorsements: &[Endorsement]) -> Vec<pilothouse_tls::endorsement:
 }
 
 impl Keeper {
-    /// Judges a refused offer again, as a router of this cluster without any list would. Returns a verdict only if that
-    /// router adopts the offer.
+    /// Judges a refused offer again, for an operator's trust reset: as a router of this cluster without any list would.
+    /// Returns a verdict only if that router adopts the offer.
     pub(super) fn decide_without_history(&self, offer: &Offer) -> Option<Verdict> {
         let Held {
             cluster, latest_time_s, ..
@@ -121,7 +125,8 @@ impl Keeper {
         matches!(verdict, Verdict::Adopt(_)).then_some(verdict)
     }
 
-    /// Drops the floor, because an operator has the router adopt `next`. The held list stays in use until then.
+    /// Reports an operator's trust reset, and drops the floor, which is the record of the best list adopted so far. The
+    /// caller then adopts `next`, and the held list stays in use until then.
     pub(super) fn forget_history(&mut self, next: &HeldList, from: Offerer) {
         self.telemetry.events.raise(Event::TrustReset {
             before: self.state.version_text(),
@@ -159,7 +164,7 @@ impl AdoptionLimiter {
     }
 }
 
-/// When members of the held list last responded.
+/// When members of the held list last responded. `since` is the start of the keeper.
 #[derive(Debug)]
 pub(super) struct MemberContacts {
     since: Instant,
@@ -180,6 +185,8 @@ impl MemberContacts {
 
     /// Whether removed controllers should be tried. That is the case if no member has responded for
     /// [`LAST_RESORT_AFTER`], or only one while connecting to others failed: that one may be isolating the router.
+    /// `others_fail` gets the id of that member, and says whether another member is unreachable. The call also forgets
+    /// older contacts.
     pub(super) fn is_last_resort(&mut self, now: Instant, others_fail: impl FnOnce(ControllerId) -> bool) -> bool {
         self.heard.retain(|_, at| now.duration_since(*at) < LAST_RESORT_AFTER);
         if now.duration_since(self.since) < LAST_RESORT_AFTER {

@@ -1,6 +1,10 @@
 //! The keeper: the only owner of the held list. Offers arrive in a bounded queue and are judged one at a time, so that
 //! offers from two controllers cannot interleave.
 //!
+//! An *offer* is a list that a controller sends over a session, and the *held* list is the one that the router uses.
+//! Beside it the keeper has the *floor*, the record of the best list adopted so far, and the *reserve*, the former
+//! controllers to fall back to. After a panic, the agent starts a new keeper from the disk.
+//!
 //! ```text
 //! offer -> decide -> save -> publish -> answer (Ack or Nack)
 //! ```
@@ -61,16 +65,19 @@ pub struct PublishedState {
 /// Judges offers and owns the held list. Create it with [`Keeper::new`] and drive it with [`Keeper::run`].
 pub struct Keeper {
     state: HeldState,
+    /// The list store, or the write that has it at the moment.
     saving: Saving,
     /// [`SAVE_MAX`], except in tests.
     save_max: Duration,
     disk: Arc<dyn Disk>,
     published: PublishedState,
     telemetry: Telemetry,
+    /// Tells which controllers have a session, and which addresses are unreachable.
     registry: Arc<SessionRegistry>,
     random: Arc<dyn Fn() -> u32 + Send + Sync>,
     requests: mpsc::Receiver<Request>,
-    /// The save that has failed, and is to be repeated.
+    /// The save that is still due, because an earlier one has failed or the directory is read-only; `None` if no save
+    /// is due.
     unsaved: Option<PendingSave>,
     /// Version and time of the last adoption in this process.
     adopted: Option<(ListVersion, Instant)>,
@@ -97,6 +104,7 @@ impl Keeper {
             report_set_aside(&telemetry, file);
         }
         let read_only = loaded.read_only.take();
+        // A floor or an unusable file shows that this is not the first start. That matters if no list is usable.
         let has_lost_list = loaded.trust.floor.is_some() || !loaded.set_aside.is_empty();
         let state = HeldState::from_loaded(loaded, seeds);
         // An earlier keeper in this process may have adopted a list that it could not save.
@@ -200,10 +208,12 @@ impl Keeper {
             self.resolve_fallback();
         }
         let retired_before = self.state.trust.retired.len();
+        // If the contact confirms the newest list, this clears the reserve and takes over the retired controllers.
         if !self.state.contact(from) {
             return;
         }
         tracing::info!(endpoint = %from.endpoint, "the newest list is confirmed; forgetting the former controllers");
+        // The retired controllers are in the file of the floor, which `save_reserve` does not write.
         if self.state.trust.retired.len() == retired_before {
             self.save_reserve().await;
         } else {
@@ -233,7 +243,7 @@ impl Keeper {
         }
     }
 
-    /// Resolves the fallback conditions once the newest list is known to be in use.
+    /// Resolves the conditions which say that the router runs on its previous list or on its seeds.
     fn resolve_fallback(&self) {
         for kind in [Kind::FellBack, Kind::RunningOnSeeds] {
             self.telemetry.events.resolve(kind, &Subject::Itself);
@@ -262,6 +272,8 @@ impl Keeper {
     }
 }
 
+/// Raises or resolves the condition for services that the held list lacks although no operator has retired them. The
+/// router keeps their last addresses.
 fn report_kept_services(telemetry: &Telemetry, state: &HeldState) {
     let kept = state.held.list.as_ref().map(|held| held.list.kept_services());
     match kept.filter(|kept| !kept.is_empty()) {

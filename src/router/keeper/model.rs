@@ -1,15 +1,17 @@
 //! Searches exhaustively for ways to mislead a router, over the functions that judge, hold and publish lists. This is a
 //! test.
 //!
-//! In the first search, the third of the three founding controllers lies. It offers every list that it can make up,
-//! unsigned or with its own signature, and every signed list of the past with any subset of its signatures. Meanwhile
+//! In the first search, the third of the three founding controllers lies. It offers lists that it makes up, unsigned or
+//! with its own signature, and the signed lists of the past with none, the first or all of their signatures. Meanwhile
 //! the cluster removes it, shrinks to one voter, grows again, and is restored and recovered. The router restarts and
-//! loses one of its files.
+//! loses one of its files. Without `EXHAUSTIVE=1`, this search tries a sample of the lies.
 //!
 //! In the second, the cluster shrinks to the first controller, outlives the signatures of those that left, and grows
 //! again. Then that controller lies: it replays this history, signs alone, and uses the keys of the removed ones.
 //!
-//! Each search is a queue and a set of visited states.
+//! Each search is a queue and a set of visited states. A state is a router together with the current *era*, which is
+//! one step of the cluster's history. The *floor* is the router's record of the best list that it has adopted. A list
+//! is *cosigned* if a majority of its voters and at least two controllers have signed it.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fmt::Debug;
@@ -43,14 +45,14 @@ fn list(epoch: u32, index: u64, voters: &[u64], retired: &[u64]) -> ControllerLi
     draft(voters).version(epoch, index).retired(retired).list()
 }
 
-/// An offer from one controller: a list with valid signatures of some others.
+/// An offer from one controller: a list, and the controllers whose signatures count as valid.
 #[derive(Debug, Clone)]
 pub(crate) struct Offered {
     from: u64,
     endpoint: Endpoint,
     pub(crate) offer: Offer,
     pub(crate) bytes: Bytes,
-    /// The list as an honest controller holds it.
+    /// The list as an honest controller holds it; `None` for an offer that a lying controller has put together.
     published: Option<HeldList>,
 }
 
@@ -106,7 +108,8 @@ pub(crate) fn history() -> Vec<Era> {
     ]
 }
 
-/// What an honest controller publishes after each change, including the intermediate lists.
+/// What an honest controller offers in each era, in order: the earlier lists that a router may need after the cluster
+/// has shrunk to one voter (the bridge), and then the list of the era.
 pub(crate) fn publications(history: &[Era]) -> Vec<Vec<Offered>> {
     let mut last: Option<Arc<Publication>> = None;
     let mut publications = Vec::new();
@@ -167,7 +170,7 @@ pub(crate) fn stale(era: &Era) -> Vec<Offered> {
         .collect()
 }
 
-/// A router, and the removals that two signers have told it of.
+/// A router, and the controllers that were retired in the cosigned lists that it has adopted.
 #[derive(Clone)]
 struct Router {
     state: HeldState,
@@ -203,7 +206,8 @@ impl Router {
         self.state.trust.floor.map_or(Rank::Unsigned, |floor| floor.rank)
     }
 
-    /// Handles an offer as the keeper does.
+    /// Handles an offer as the keeper does, and then the contact with its sender. `member_answers` says whether a
+    /// member of the held list responds. Panics if a list that is not cosigned lowers the floor.
     fn receives(&mut self, offered: &Offered, member_answers: bool) {
         let state = &mut self.state;
         state.held.member_answers = member_answers && state.held.list.is_some();
@@ -259,7 +263,8 @@ impl Router {
         lies.flat_map(|lie| [after(lie, true), after(lie, false)]).collect()
     }
 
-    /// Restarts the router without one of its files.
+    /// Restarts the router without one of its files: without its list if `without_list`, and else without its floor.
+    /// The previous list and the reserve are lost either way.
     fn restarts(&self, without_list: bool) -> Self {
         let current = self.state.current.clone().filter(|_| !without_list);
         let mut trust = self.state.trust.clone();
@@ -295,7 +300,8 @@ impl Router {
     }
 }
 
-/// Visits every state that `step` and the passing of the eras lead to. Returns their number.
+/// Visits every state that `step` and the passing of the eras lead to. Returns their number. `step` gets a router and
+/// the index of the current era, checks its assertions, and returns the routers that can follow.
 fn search(eras: usize, step: impl Fn(&Router, usize) -> Vec<Router>) -> usize {
     let mut queue = VecDeque::from([(Router::new(), 0)]);
     let mut seen = HashSet::new();
@@ -366,6 +372,7 @@ fn former_sole_voter_wins_neither_by_replays_nor_with_removed_keys() {
         era(1, 11, &[1, 5, 6], &[2, 3, 4, 7], &[5, 6], true),
     ];
     let published = publications(&history);
+    // The index of the era from which the first controller lies.
     let lies_from = 5;
     let honest: HashSet<Digest> = published.iter().flatten().map(Offered::digest).collect();
     let mut lies = Vec::new();
@@ -398,7 +405,8 @@ fn former_sole_voter_wins_neither_by_replays_nor_with_removed_keys() {
         timed.receives(&endless, false);
         assert_eq!(timed.digest(), router.digest(), "no later list could pass this one");
 
-        // Two keys mislead a router that cannot know better. So does the loss of its floor under a false list.
+        // Two cases are left out, because they do mislead a router: a lie with the key of a controller whose removal
+        // the router has not learned, and the loss of the floor while it holds a false list.
         let is_known = |lie: &&Offered| lie.offer.signers.iter().skip(1).all(|key| router.removed.contains(key));
         let tried = lies.iter().filter(is_known).chain(published[..=now].iter().flatten());
         let mut next = router.misled(tried.filter(|_| now >= lies_from));

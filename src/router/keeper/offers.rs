@@ -1,5 +1,8 @@
 //! What the keeper does with an offered list: it has the rules of `domain` judge the offer, and then adopts the list,
 //! acknowledges it, or refuses it.
+//!
+//! The *held* list is the one that the router uses. A `Verdict` is the decision on an offer here, not on a server's
+//! health. An offer of protocol 1 has only addresses, which the router keeps as *hints* beside the held list.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,11 +28,13 @@ impl Keeper {
             .registry
             .member_answers(|cluster, id| self.state.is_member(cluster, id));
         let mut verdict = self.decide(&offer, member_answers);
+        // An operator can ask the router to adopt a list that it would refuse, if its configuration allows that.
         let resets_trust = update.reset_trust && self.trust_resets && matches!(verdict, Verdict::Refuse(_));
         if resets_trust && let Some(fresh) = self.decide_without_history(&offer) {
             verdict = fresh;
         }
         let is_unsigned = matches!(&verdict, Verdict::Adopt(held) if held.rank == Rank::Unsigned);
+        // `take` counts this adoption against the sender's rate limit.
         if is_unsigned && self.adoptions.take(&from, Instant::now()).is_err() {
             verdict = Verdict::Refuse(Refusal::TooOften { from: offer.from });
         }
@@ -68,7 +73,8 @@ impl Keeper {
         }
     }
 
-    /// Refuses an offer that is bad whichever controllers respond. It adopts nothing.
+    /// Reports and returns the refusal of an offer that is bad even if no member of the held list responds. Returns
+    /// `None` for any other offer, and for an allowed trust reset, which `judge` decides later. It adopts nothing.
     pub(super) fn refuse_if_bad(&mut self, update: &ListUpdate, from: &SessionPeer) -> Option<Answer> {
         if update.reset_trust && self.trust_resets {
             return None;
@@ -130,15 +136,19 @@ impl Keeper {
         own_s.max(self.verifier.now_s()).max(LATEST_TIME_S_MIN)
     }
 
-    /// Puts a list into use: it is saved first, and then published.
+    /// Puts a list into use: it is saved first, and then published, even if the save has failed.
     async fn adopt(&mut self, update: ListUpdate, mut held: HeldList, from: &SessionPeer) {
+        // The list was judged without its services, so they are decoded now. `after` then keeps the last addresses of
+        // services that the new list lacks without having retired them.
         let list = list_codec::with_services(Arc::unwrap_or_clone(held.list), &update.list);
         held.list = Arc::new(match &self.state.held.list {
             Some(before) => list.after(&before.list),
             None => list,
         });
         let before = self.state.held.list.as_ref().map(|before| before.list.version());
+        // A higher epoch means that the cluster was recovered or restored.
         let earlier_epoch = before.filter(|before| before.epoch < held.list.version().epoch);
+        // This is read before the adoption, which may take the sender off the retired controllers.
         let returned = from.id.filter(|id| self.state.trust.retired.contains(id));
         self.adopted = Some((held.list.version(), Instant::now()));
         self.state.adopt(Generation {
@@ -149,6 +159,7 @@ impl Keeper {
             offered_by: from.id,
         });
         self.telemetry.adopted();
+        // A failure to save this list counts as a first failure, whatever happened to earlier saves.
         self.unsaved = None;
         self.save().await;
         self.publish();
@@ -168,7 +179,8 @@ impl Keeper {
         self.resolve_fallback();
     }
 
-    /// Reports a refused offer. Returns whether it was only late.
+    /// Reports a refused offer. Returns whether it was only late, which means that a newer list overtook it a moment
+    /// ago.
     pub(super) fn refuse(&self, from: &SessionPeer, refusal: &Refusal) -> bool {
         verdict_log::refused(from, refusal);
         let late = self

@@ -1,5 +1,6 @@
-//! Saves the keeper's state: with a timeout, with retries, and one write at a time. A failing or hanging disk never
-//! delays the list itself.
+//! Saves the keeper's state: with a timeout, with retries, and one write at a time. The keeper is the task that owns
+//! the router's list. A failing or hanging disk does not keep a new list out of use, but each disk operation can delay
+//! it by up to `SAVE_MAX`.
 
 use std::io;
 use std::path::PathBuf;
@@ -35,7 +36,8 @@ pub(super) enum Saving {
 pub(super) struct PendingSave {
     attempts: u32,
     pub(super) next: Instant,
-    /// Whether the list in use is not on disk. Otherwise it is, but newer lists could not be saved.
+    /// Whether the disk lags behind the state in memory. It is `false` only if the directory was opened read-only, and
+    /// the keeper has adopted no list since.
     lags: bool,
 }
 
@@ -70,7 +72,8 @@ impl Keeper {
             .saved(self.unsaved.as_ref().is_none_or(|unsaved| !unsaved.lags));
     }
 
-    /// Saves the list again if its file was emptied, deleted or replaced: memory may have the only good copy.
+    /// Saves the list again if its file or that of the floor was emptied, deleted or replaced: memory may have the only
+    /// good copy. It does nothing while a save is due anyway.
     pub(super) async fn repair(&mut self) {
         let Some(held) = self.state.held.list.clone().filter(|_| self.unsaved.is_none()) else {
             return;
@@ -130,6 +133,7 @@ impl Keeper {
         self.unsaved = Some(PendingSave { attempts, next, lags });
     }
 
+    /// Saves the former controllers that the router falls back to. A failure is logged, and not retried.
     pub(super) async fn save_reserve(&mut self) {
         let reserve = self.state.reserve.clone();
         if let Err(error) = self.on_disk(move |store| store.save_reserve(&reserve)).await {

@@ -1,4 +1,5 @@
-//! Logs the verdict on each offered list, with its reason.
+//! Logs the router's decision on each list that a controller offers, with its reason. A `Verdict` is that decision
+//! here, not one on a server's health.
 
 use tracing::Span;
 
@@ -13,8 +14,8 @@ fn list_span(from: &SessionPeer) -> Span {
     tracing::debug_span!("list", endpoint = %from.endpoint)
 }
 
-/// Logs any verdict but a refusal. `held` is the list in use before the verdict. [`refused`] logs refusals, because not
-/// all of them are verdicts.
+/// Logs any verdict but a refusal. `held` is the list in use before the verdict. [`refused`] logs refusals, because a
+/// message that cannot be decoded is refused without a verdict.
 pub(super) fn accepted(from: &SessionPeer, verdict: &Verdict, held: Option<&HeldList>) {
     let _span = list_span(from).entered();
     match verdict {
@@ -40,6 +41,7 @@ fn reason_to_adopt(offered: &HeldList, held: Option<&HeldList>) -> String {
     let advantage = match held.map(|held| held.list.version()) {
         None => "the router holds no list".to_owned(),
         Some(version) if version < offered.list.version() => format!("it is newer than list {version}"),
+        // The list is not newer. Usually it is better signed.
         Some(version) => format!("it outranks list {version}"),
     };
     let signatures = counted(offered.signers.len(), "valid signature");

@@ -1,5 +1,5 @@
 //! Saves the last good addresses of host names, so that a router that starts without a working nameserver still reaches
-//! its controllers. The file only saves time: an unusable one is overwritten.
+//! its controllers. The file is a cache, so an unusable one is not set aside, but overwritten.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -1,4 +1,5 @@
-//! Carries a router's saved state to a new data directory, so that it keeps its list and its floor.
+//! Carries a router's saved state to a new data directory, so that it keeps its list and its floor. The floor is the
+//! record of the best list that the router has adopted, and makes it refuse older lists.
 
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
@@ -12,7 +13,9 @@ use super::{
     primaries,
 };
 
+/// The file in a copy that has the path of the original directory.
 const COPIED_FROM: &str = "copied-from";
+/// The file in the original directory that has the path of its latest copy.
 const COPIED_TO: &str = "copied-to";
 /// The lists come last, because a directory with a list counts as complete.
 const COPIED_FILES: [&str; 7] = [
@@ -25,8 +28,9 @@ const COPIED_FILES: [&str; 7] = [
     PREVIOUS,
 ];
 
-/// Copies the state into a directory that has no list. A call after a failure or a crash completes the copy.
-/// If an earlier copy of `original` has a newer list, the state comes from there.
+/// Copies the state into `to`, unless that directory already has a list. After a failure or a crash, another call
+/// starts over, unless a list was already copied. If an earlier copy of `original` has a newer list, the state comes
+/// from there.
 ///
 /// # Errors
 /// A router uses one of the directories, or a file cannot be copied.

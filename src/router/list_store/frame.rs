@@ -1,5 +1,5 @@
-//! The envelope of every file that a router saves. It distinguishes empty, truncated, damaged and foreign files from
-//! valid ones.
+//! The envelope of the files in which a router saves its state. It distinguishes empty, truncated, damaged and foreign
+//! files from valid ones.
 //!
 //! ```text
 //! 8 bytes  "PLTHROUT"
@@ -25,9 +25,9 @@ pub(super) const FILE_BYTES_MAX: u64 = 1024 * 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FileKind {
     List = 1,
-    /// The router's cluster and the version and rank of the best list that it has adopted.
+    /// The router's cluster, and the version of the best list that it has adopted, with how well that list was signed.
     Floor = 2,
-    /// Controllers held since the last contact with a member of the newest list.
+    /// Controllers of replaced lists, which the router falls back to until a member of the newest list has responded.
     Reserve = 3,
     /// Boot id and sequence number of the last registration.
     Registration = 4,

@@ -1,4 +1,7 @@
 //! Reads a data directory for `pilothouse router list`. Changes nothing, and works while a router uses the directory.
+//!
+//! The *floor* is the record of the best list that the router has adopted. The *reserve* has the former controllers
+//! that it falls back to.
 
 use std::path::{Path, PathBuf};
 
@@ -20,7 +23,7 @@ pub struct Inspection {
     pub data_dir: PathBuf,
     /// The router's cluster; `None` before the first list.
     pub cluster: Option<ClusterId>,
-    /// The router rejects lists older than this version.
+    /// The version at the floor: the router rejects older lists, unless they are better signed. `None` without a floor.
     pub floor: Option<ListVersion>,
     /// Controllers that were removed from the cluster. The router avoids them.
     pub retired: Vec<ControllerId>,
@@ -63,7 +66,7 @@ pub struct ListView {
     pub list: ControllerList,
     /// Digest of the list's canonical bytes, in hexadecimal.
     pub digest: String,
-    /// What the signatures of the list are worth.
+    /// How well the list is signed.
     pub rank: Rank,
     /// Controllers whose signatures were verified.
     pub signers: Vec<ControllerId>,
@@ -72,7 +75,8 @@ pub struct ListView {
 }
 
 impl Inspection {
-    /// The list that a router would start with.
+    /// The first usable list: `list.current`, or else `list.previous`. A router would start with it, except with a
+    /// previous list that the floor shows to be less well signed than a later one.
     #[must_use]
     pub fn in_use(&self) -> Option<&ListView> {
         self.lists.iter().find_map(|file| match &file.state {
@@ -99,6 +103,8 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OpenError> {
         name: FLOOR,
         state: state(&trust, |_| ()),
     };
+    // As at a start, the floor decides which cluster the lists must belong to. Without a floor, the current list
+    // decides.
     let mut trusted = trust
         .as_ref()
         .ok()

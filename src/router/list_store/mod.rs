@@ -1,5 +1,9 @@
 //! The data directory: what a router remembers across restarts. It holds a usable list after a crash at any moment.
 //!
+//! A list's *rank* says how well it is signed. The *floor* is the rank and version of the best list that the router has
+//! adopted; the router refuses lists below it. *Retired* controllers were removed from the cluster. A `Generation` is
+//! one saved list.
+//!
 //! | file | what |
 //! |---|---|
 //! | `lock` | locked by the router that uses the directory, before it reads anything |
@@ -12,8 +16,9 @@
 //! | `primaries` | the services that have a primary, with its address, for a start without controllers |
 //! | `copied-from`, `copied-to` | after a change of `data_dir`, the path of the first directory, and of its latest copy |
 //!
-//! Each file is replaced atomically: write a temporary file, fsync it, rename it, fsync the directory. An unusable file
-//! never stops the router. It is renamed to `*.rejected-<milliseconds since 1970>`.
+//! Each file but `lock` is replaced atomically: write a temporary file, fsync it, rename it, fsync the directory. An
+//! unusable file never stops the router. It is *set aside*, which means renamed to
+//! `*.rejected-<milliseconds since 1970>`. An unusable `addresses` or `primaries` is overwritten instead.
 
 mod addresses;
 mod copy;
@@ -63,7 +68,7 @@ const FLOOR: &str = "floor";
 const RESERVE: &str = "reserve";
 const REGISTRATION: &str = "registration";
 const ADDRESSES: &str = "addresses";
-/// Files that a start reads, except for `addresses`.
+/// The files that `load` reads. `addresses` and `primaries` are read by their own modules.
 const FILES: [&str; 5] = [CURRENT, PREVIOUS, FLOOR, RESERVE, REGISTRATION];
 /// Suffix of a file that is being written.
 const TEMPORARY: &str = ".tmp";
@@ -250,6 +255,7 @@ impl ListStore {
         let previous = self.read(PREVIOUS, &mut set_aside, |list| same_cluster(cluster, list));
         let reserve = self.read(RESERVE, &mut set_aside, |_| Ok(())).unwrap_or_default();
         let registration = self.read(REGISTRATION, &mut set_aside, |_| Ok(()));
+        // The previous list is dropped if a later list has overruled it, because it may be a false one.
         let floor = trust.as_ref().and_then(|trust| trust.floor);
         let floor = current.as_ref().map(|current| current.held.floor()).or(floor);
         let previous = previous.filter(|previous| !floor.is_some_and(|floor| was_overruled(&previous.held, &floor)));
@@ -345,7 +351,8 @@ fn same_cluster(trusted: Option<pilothouse_domain::ids::ClusterId>, generation: 
     }
 }
 
-/// Whether one controller had signed this list alone, and an earlier version has replaced it since.
+/// Whether a sole voter had signed `held` alone, and a list with a lower version has replaced it since. `floor`
+/// describes that later list. A list that two controllers signed can do that, because the sole voter may have lied.
 fn was_overruled(held: &HeldList, floor: &Floor) -> bool {
     let is_alone = held.rank == Rank::Majority && !held.is_cosigned();
     is_alone
@@ -354,7 +361,8 @@ fn was_overruled(held: &HeldList, floor: &Floor) -> bool {
         && floor.sole_voter != held.list.sole_voter()
 }
 
-/// The floor describes the best list in any of the files, so that losing one file does not lower it.
+/// Combines the saved floor with the saved lists. The result describes the best list in any of the files, so that
+/// losing one file does not lower the floor.
 fn trust_of(saved: Option<Trust>, current: Option<&Generation>, previous: Option<&Generation>) -> Trust {
     let mut trust = saved.unwrap_or_default();
     // In the order of their adoption, because the newest list decides which controllers are retired.
@@ -372,11 +380,14 @@ impl Trust {
         let list = &generation.held.list;
         self.cluster = Some(list.identity().cluster);
         let floor = generation.held.floor();
+        // A list that two controllers signed replaces a floor that a sole voter has raised alone, even with a lower
+        // version.
         if let (Some(last), Some(ours)) = (&self.cosigned, &self.floor)
             && last.overrules(ours, &generation.held)
         {
             self.floor = None;
         }
+        // A place orders floors by rank first, and then by version.
         if self.floor.is_some_and(|ours| ours.place() > floor.place()) {
             return;
         }

@@ -1,5 +1,5 @@
-//! Saves which services have a primary, and where, so that a router that starts without a controller sends no write to a
-//! replica. The next verdicts replace an unusable file.
+//! Saves which services have a primary, and where, so that a router that starts without a controller sends no write to
+//! a replica. An unusable file is overwritten when the router next learns of a primary.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,11 @@
 //! Records in the data directory, and their conversion from and to domain types.
 //!
-//! The canonical bytes of a list are stored as they were received. Every start checks them by the same rules as an
-//! offer. Records live on disks: add new fields, never change or reuse a field number.
+//! The *canonical bytes* of a list are its encoding as the controllers sign it, and are stored as they were received.
+//! Every start checks them by the same rules as a list that a controller offers, but does not verify the signatures
+//! again. Records live on disks: add new fields, never change or reuse a field number.
+//!
+//! A list's *rank* says how well it is signed. The *floor* is the rank and version of the best list that the router has
+//! adopted. The *reserve* has the former controllers that the router falls back to.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,18 +79,19 @@ struct ListRecord {
     protocol: u32,
     #[prost(bytes = "bytes", tag = "2")]
     list: Bytes,
+    /// The list's cluster, version, digest and rank.
     #[prost(message, optional, tag = "3")]
     held: Option<wire::HeldVersion>,
     #[prost(uint64, tag = "4")]
     adopted_ms: u64,
-    /// Reserved for endorsed lists.
+    /// Not used: it is written as `None`, and never read.
     #[prost(message, optional, tag = "5")]
     trust_floor: Option<wire::HeldVersion>,
     // Number 6 is reserved for endorsements.
     /// Controllers whose signatures were verified at the adoption.
     #[prost(uint64, repeated, tag = "7")]
     signers: Vec<u64>,
-    /// 0 if unknown.
+    /// The id of the controller that delivered the list; 0 if unknown.
     #[prost(uint64, tag = "8")]
     offered_by: u64,
     /// The last addresses of services that the list lacks.
@@ -94,7 +99,8 @@ struct ListRecord {
     kept: Vec<KeptRecord>,
 }
 
-/// One address of a service that the list lacks.
+/// One address of a service that an earlier list had, and that this list lacks although no operator has retired it.
+/// `controller` and `name` are the id and the name of the member under which the address was listed.
 #[derive(Clone, PartialEq, Message)]
 struct KeptRecord {
     #[prost(string, tag = "1")]
@@ -152,9 +158,10 @@ struct TrustRecord {
     /// The only voter of the list at the floor; 0 if it had several.
     #[prost(uint64, tag = "5")]
     sole_voter: u64,
-    /// The last list that two controllers signed, and the ids that were retired up to it.
+    /// The version of the last list that two controllers signed.
     #[prost(message, optional, tag = "6")]
     cosigned: Option<wire::ListVersion>,
+    /// The ids that were retired up to that list.
     #[prost(uint64, repeated, tag = "7")]
     cosigned_retired: Vec<u64>,
 }
@@ -233,6 +240,7 @@ impl Record for Generation {
             content: list_codec::decode(record.protocol, &record.list, stated.digest),
             signers: BTreeSet::new(),
         };
+        // The list is judged as a router without any state would judge it. Its saved rank is restored below.
         let adopted = match acceptance::decide(&Held::default(), &offer) {
             Verdict::Adopt(held) if held.list.version() == stated.version => held,
             Verdict::Adopt(_) => return Err(undecodable("the version of the list differs from the stored one")),
@@ -241,6 +249,7 @@ impl Record for Generation {
                 return Err(undecodable("it contains addresses instead of a list"));
             }
         };
+        // Judging leaves out the services, so they are decoded now.
         let list = list_codec::with_services(Arc::unwrap_or_clone(adopted.list), &record.list)
             .keeping(record.kept.iter().filter_map(KeptRecord::parse).collect());
         // The signatures were verified at the adoption. They remain valid for a held list after certificates have

@@ -1,4 +1,7 @@
 //! Writes the data directory. Every file is replaced atomically, and the directory is usable after each step.
+//!
+//! The *floor* is the record of the best list that the router has adopted, and is saved as part of a `Trust`. The
+//! *reserve* has the former controllers that the router falls back to.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -70,7 +73,7 @@ impl ListStore {
         self.replace(FLOOR, &trust.seal())
     }
 
-    /// Saves only the reserve.
+    /// Saves only the reserve. It writes nothing if the file already has this content.
     pub fn save_reserve(&self, reserve: &[ReserveController]) -> Result<(), SaveError> {
         let bytes = reserve.to_vec().seal();
         let path = self.dir.join(RESERVE);
@@ -89,15 +92,16 @@ impl ListStore {
         self.replace(REGISTRATION, &registered.seal())
     }
 
-    /// Replaces the floor and keeps a copy of the former one. Everything that needs disk space is written first, so
-    /// that the former floor is intact after an error.
+    /// Replaces the floor, and keeps a copy of the `former` one if there is any. Returns the path of that copy.
+    /// Everything that needs disk space is written first, so that the former floor is intact after an error.
     pub(super) fn switch_trust(&self, former: Option<&Trust>, next: &Trust) -> Result<Option<PathBuf>, SaveError> {
         let temporary = self.write_temporary(FLOOR, &next.seal())?;
         let switched = self.put_floor_in_place(former, &temporary);
         if switched.is_err() {
             let _ = self.disk.remove(&temporary);
         } else if let Err(error) = self.prune(FLOOR, Quarantine::Replaced) {
-            // The replacement is complete. At worst, a power failure restores the former floor.
+            // `prune` removes surplus copies, and also syncs the directory. The replacement is complete without that:
+            // at worst, a power failure restores the former floor.
             tracing::warn!(%error, "could not sync the data directory after the floor was replaced");
         }
         switched

@@ -18,9 +18,13 @@ use pilothouse_tls::{CredentialStore, Security};
 const WITNESSES: usize = 3;
 
 impl CertificateRenewer {
-    /// Returns whether any controller has answered.
+    /// Asks the controllers, and acts on their answers: it corrects the time by which `store` judges certificates, and
+    /// installs newer anchors if the router renews its own certificate. Returns whether any controller that is not
+    /// retired has answered.
     pub(super) async fn survey(&self, store: &CredentialStore) -> bool {
         let controllers = self.controllers();
+        // The own clock may be wrong, so a controller's certificate counts if it was valid at any time since the
+        // router's own certificate began.
         let security = Security::Tls(store.ignoring_the_clock(store.current().leaf().not_before));
         let requests = stream::iter(controllers.addresses.clone()).map(|at| calls::trust(security.clone(), at));
         let mut asked = requests.buffer_unordered(WITNESSES);
@@ -34,16 +38,21 @@ impl CertificateRenewer {
                 answers.insert(id, answer);
             }
         }
+        // This cancels the requests that are still running.
         drop(asked);
         let times: Vec<_> = answers.values().filter_map(|answer| ahead_s(answer.time_s)).collect();
+        // The answers of two controllers must agree. A lone answer counts if the cluster has one voter, or if the
+        // router's certificate is not valid by the time in use.
         if let Some(by_s) = clock_correction(&times, controllers.has_sole_voter() || !is_valid(store)) {
             store.correct_clock(by_s);
+            // `by_s` is what the router adds to its clock. The event states how far that clock is ahead.
             match by_s {
                 0 => self.telemetry.events.resolve(Kind::ClockWrong, &Subject::Itself),
                 _ => self.telemetry.events.raise(Event::ClockWrong { by_s: -by_s }),
             }
         }
         for (controller, answer) in &answers {
+            // A statement is a numbered set of anchors.
             let is_newer = |statement: &Statement| self.renews && statement.number() > store.current().anchors_number();
             let Some(statement) = Statement::from_bytes(&answer.anchors).filter(is_newer) else {
                 continue;

@@ -43,8 +43,10 @@ fn list_attempts(attempts: &[Attempt]) -> String {
     named.concat()
 }
 
-/// Replaces the certificate in memory. With `issuer_after_s`, the new certificate's issuer must have begun after that
-/// time.
+/// Replaces the certificate in memory; the caller saves it. With `issuer_after_s`, the new certificate's issuer must
+/// have become valid after that Unix time. `has_lapsed` says that the present certificate is outside its period of
+/// validity, by this router's time or by a controller's. Then one controller that accepts the new certificate may be
+/// enough.
 pub(super) async fn renew(
     store: &CredentialStore,
     controllers: &Controllers,
@@ -95,6 +97,8 @@ async fn try_out(
     controllers: &Controllers,
     has_lapsed: bool,
 ) -> Result<(), String> {
+    // Each trial yields the controller's id and whether it accepts the new certificate, or `None` if the controller
+    // responds to neither certificate.
     let trials = stream::iter(controllers.addresses.clone()).map(|at| {
         let present = Security::Tls(store.clone());
         let next = successor.security();
@@ -109,6 +113,7 @@ async fn try_out(
     let mut verdicts = BTreeMap::new();
     let trials: Vec<_> = trials.buffer_unordered(TESTED_AT_ONCE).collect().await;
     for (id, accepts) in trials.into_iter().flatten().filter(|(id, _)| controllers.counts(*id)) {
+        // A controller may have several addresses. It accepts the certificate if it does so at any of them.
         *verdicts.entry(id).or_default() |= accepts;
     }
     let accepted = verdicts.values().filter(|accepts| **accepts).count();

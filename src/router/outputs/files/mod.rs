@@ -1,4 +1,5 @@
-//! Replaces files that the data plane reads.
+//! Replaces the files that a router writes for other programs on its host (the data plane): the JSON file and rendered
+//! templates. The *readers* of a file are the users and groups that may read it.
 
 mod readers;
 
@@ -25,7 +26,8 @@ const FILE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 pub(super) struct Written {
     path: PathBuf,
     checksum: u32,
-    /// An open handle, which keeps the content and the permissions of the file if another program deletes it.
+    /// An open handle, which keeps the content and the permissions of the file if another program deletes it. It is
+    /// `None` if the file could not be opened.
     file: Option<Arc<File>>,
 }
 
@@ -39,7 +41,8 @@ impl Written {
         }
     }
 
-    /// Puts the file back if it was deleted, and returns whether it was.
+    /// Puts the file back if it was deleted, and returns whether it was. A following `replace` then keeps the readers
+    /// of the deleted file.
     pub(super) fn undelete(&self) -> io::Result<bool> {
         let Some(file) = &self.file else {
             return Ok(false);
@@ -54,7 +57,8 @@ impl Written {
         Ok(true)
     }
 
-    /// Whether another program has deleted or changed it.
+    /// Whether another program has deleted or changed the file. If so, this logs a warning, and the caller has to write
+    /// the file again.
     pub(super) async fn is_changed(&self) -> bool {
         let path = self.path.clone();
         let found = blocking(move || read(&path)).await;
@@ -86,6 +90,7 @@ pub(super) fn replace_like(path: &Path, model: &Path, bytes: &[u8]) -> io::Resul
 /// The reason, with its remedy.
 #[doc(hidden)]
 pub fn check_destination(path: &Path) -> io::Result<()> {
+    // The temporary file is dropped at once, which removes it.
     stage(path, path)?;
     read(path).map(drop)
 }
@@ -100,6 +105,7 @@ fn stage(path: &Path, model: &Path) -> io::Result<NewFile> {
         };
         io::Error::new(error.kind(), format!("{error}: {remedy}"))
     })?;
+    // These two cases would make the final rename fail, with an error that names no remedy.
     if let Ok(old) = statx(CWD, new.target(), AtFlags::empty(), StatxFlags::UID) {
         let directory = std::fs::metadata(new.target().with_file_name("."))?;
         let may_remove = [0, old.stx_uid, directory.uid()].contains(&geteuid().as_raw());

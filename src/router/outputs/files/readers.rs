@@ -1,5 +1,5 @@
-//! Keeps the readers of a file that is replaced. An owner or group that the new file cannot have gets an entry in its
-//! access control list.
+//! Lets the users and groups that can read a file also read the file that replaces it. If the new file cannot have the
+//! old owner or group, that owner or group gets an entry in the new file's access control list (ACL).
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,6 +21,7 @@ const OWNING_GROUP: u16 = 4;
 const GROUP: u16 = 8;
 const MASK: u16 = 16;
 const OTHERS: u16 = 32;
+/// The id of an entry that names no particular user or group.
 const NO_ID: u32 = u32::MAX;
 const READ: u16 = 4;
 
@@ -41,7 +42,10 @@ pub(super) fn keep(model: &Path, new: &File) -> io::Result<()> {
     let mut acl = written.as_deref().map_or_else(|| of_mode(old.mode()), decode);
     let now = new.metadata()?;
     let permissions = acl.clone();
+    // A missing entry restricts nothing. An ACL without named users or groups need not have a mask.
     let reads = |tag| permissions.get(&(tag, NO_ID)).is_none_or(|allowed| allowed & READ != 0);
+    // The old owner or group loses access if the new file has another one, and is not readable by all. An old owner
+    // that is root can read it anyway.
     let loses_owner = ![0, now.uid()].contains(&old.uid()) && reads(OWNER) && !reads(OTHERS);
     let loses_group = now.gid() != old.gid() && reads(OWNING_GROUP) && reads(MASK) && !reads(OTHERS);
     if loses_owner {
@@ -51,6 +55,7 @@ pub(super) fn keep(model: &Path, new: &File) -> io::Result<()> {
         acl.insert((GROUP, old.gid()), READ);
     }
     if loses_owner || loses_group {
+        // The mask limits the entries of named users and groups, so it must allow reading too.
         *acl.entry((MASK, NO_ID)).or_insert(permissions[&(OWNING_GROUP, NO_ID)]) |= READ;
     } else if written.is_none() {
         return Ok(());

@@ -1,13 +1,15 @@
 //! The order in which a sticky forwarder prefers equal servers. It is rendezvous hashing, so routers spread evenly, and a
 //! server that comes or goes moves only its own routers.
+//!
+//! A forwarder is *sticky* if it sends all its clients to the same healthy server.
 
 use sha2::{Digest as _, Sha256};
 
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::services::Address;
 
-/// The weight of a server for a router. It must not change between releases, or an upgrade would move the clients of
-/// every router.
+/// The weight of a server for a router; the router prefers the lowest. It must not change between releases, or an
+/// upgrade would move the clients of every router.
 pub(super) fn of(router: &RouterId, server: &Address) -> u64 {
     u64::from_be_bytes(Sha256::digest(format!("{router} {server}")).as_chunks().0[0])
 }

@@ -1,5 +1,9 @@
-//! The open connections of a forwarder. Each has a task that only passes bytes. Everything that ends a connection early
-//! is in this file.
+//! The open connections of a forwarder. Each has a task that only passes bytes. The forwarder ends connections early
+//! through the methods of this file: they take a connection out of its slot, and dropping it resets both its sockets.
+//!
+//! A *target* is one listed address of the service, and a *peer* is the IP address and port that it has led to. A
+//! connection is *stalled* while the server does not acknowledge its bytes. The forwarder then *traces* the fault: it
+//! probes that server and the others, to tell a lost host from a break of its own link.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -41,9 +45,9 @@ pub(super) struct Connections {
 /// The servers that leave bytes unacknowledged.
 #[derive(Default)]
 pub(super) struct Ignoring {
-    /// They have been silent for long enough to be traced.
+    /// The servers that have been silent for long enough that the forwarder should trace the fault.
     pub(super) stalled: BTreeSet<SocketAddr>,
-    /// They have missed several retransmissions. Each has its target, and the longest round trip to expect.
+    /// The servers that have missed several retransmissions. Each has its target, and the longest round trip to expect.
     pub(super) overdue: BTreeMap<SocketAddr, (Arc<Target>, Duration)>,
 }
 
@@ -57,10 +61,14 @@ struct Connection {
     relay: Relay,
     from: ClientAddress,
     task: Task,
+    /// Whether TCP keepalive is on for the socket to the server. `inspect` turns it on.
     has_keepalive: bool,
+    /// Whether `close` has already scheduled the end of this connection.
     is_closing: bool,
+    /// What traces have shown since the connection stalled.
     stall: Stall,
-    /// A connection from an earlier forwarder is kept even if the connection limit is reached.
+    /// `None` for a connection that was taken over from an earlier forwarder when the connection limit was reached.
+    /// Such a connection is kept all the same.
     _permit: Option<Permit>,
 }
 
@@ -83,7 +91,7 @@ impl Connection {
     }
 }
 
-/// Wakes the task of a connection that is gone.
+/// Wakes a connection's task when the connection is dropped, so that the task finds its slot empty and ends.
 struct Task(Waker);
 
 impl Drop for Task {
@@ -129,6 +137,7 @@ impl Connections {
                     Ok(()) => connection.log_end(format_args!("both sides have closed it")),
                     Err(error) => connection.log_end(format_args!("{error}")),
                 }
+                // The task is ending by itself, so dropping the connection need not wake it.
                 connection.task.0 = Waker::noop().clone();
             }
             *held = None;
@@ -145,7 +154,8 @@ impl Connections {
         self.all.lock().iter().map(|(_, slot)| slot.clone()).collect()
     }
 
-    /// Takes every connection away from its task, between two turns.
+    /// Takes every connection away from its task, between two polls. The connections stay open while the caller keeps
+    /// them.
     pub(super) fn take_all(&self) -> Vec<Relay> {
         let taken = self.slots().into_iter().filter_map(|slot| slot.lock().take());
         taken.map(|connection| connection.relay).collect()
@@ -191,7 +201,8 @@ impl Connections {
         }
     }
 
-    /// Resets the connections to a target, each at its next pause, or after `patience`.
+    /// Resets the connections to a target in a background task. Each waits a random part of `CLOSING_INTERVAL`, and is
+    /// then reset at its next pause, or after `patience` at the latest.
     pub(super) fn close(
         &self,
         target: &Arc<Target>,
@@ -199,6 +210,7 @@ impl Connections {
         patience: Duration,
         random: &dyn Fn() -> u32,
     ) {
+        // This marks each connection as closing, and skips those that an earlier call has marked.
         let slots = self.slots_to(target, |connection| {
             !std::mem::replace(&mut connection.is_closing, true)
         });
@@ -265,7 +277,8 @@ impl Connections {
         found.into_iter().map(|(_, slot)| slot).collect()
     }
 
-    /// Resets the connections whose bytes have been ignored for `lost_after`. Returns the servers that ignore some.
+    /// Resets the connections whose bytes have been ignored for about `lost_after`, and turns on TCP keepalive for new
+    /// connections. Returns the servers that ignore some bytes. The forwarder calls it about once a second.
     pub(super) async fn inspect(&self, lost_after: Duration) -> Ignoring {
         let keepalive = Keepalive::within(lost_after);
         let mut found = Ignoring::default();
@@ -297,6 +310,7 @@ impl Connections {
         found
     }
 
+    /// Resets the connections to a server that have missed several retransmissions.
     pub(super) fn reset_overdue(&self, server: SocketAddr) {
         for slot in self.slots() {
             reset_if(&slot, ResetReason::Lost, |connection| {
@@ -305,13 +319,14 @@ impl Connections {
         }
     }
 
-    /// Applies what probes have found out about a server to its stalled connections.
+    /// Applies the result of a trace to the stalled connections of that server, and resets those that cannot recover.
     pub(super) fn judge(&self, server: SocketAddr, path: Path) {
         for slot in self.slots() {
             reset_if(&slot, ResetReason::Lost, |Connection { relay, stall, .. }| {
                 if relay.link.peer == server
                     && let Some(silence) = sockets::stalled_for(&relay.server)
                 {
+                    // A connection cannot recover if this host has lost the connection's local IP address.
                     let has_source = relay.server.local_addr().is_ok_and(|at| sockets::is_own(at.ip()));
                     *stall = stall.traced(path, silence, has_source);
                 }

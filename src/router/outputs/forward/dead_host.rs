@@ -23,12 +23,16 @@ const PROBES: u32 = 10;
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Forwarder {
+    /// Applies the rule above. `Forwarder::watch` calls it for a `server` that has missed several retransmissions.
+    /// `suspect` is the listed address that has led to that server, and `round_trip` is the longest round trip that the
+    /// kernel expects.
     pub(super) async fn leave_dead_host(
         self: Arc<Self>,
         suspect: Arc<Target>,
         server: SocketAddr,
         round_trip: Duration,
     ) {
+        // `needed` says which other servers count as an alternative. Without it, the rule does not apply now.
         let Some(needed) = self.targets.lock().alternative_to(&suspect, self.config.is_patient()) else {
             return;
         };
@@ -39,7 +43,8 @@ impl Forwarder {
         let patience = round_trip + retry::spread(CLOSING_INTERVAL, (self.tasks.random)());
         // The alternatives are probed first. That shows that the router's own link works while the server is probed.
         if trace::any(alternatives.into_iter().map(Target::probe)).await && !answers_within(server, patience).await {
-            // The clients that reconnect need not wait for this host again.
+            // The address is marked as failed, so that clients that reconnect need not wait for this host again. A name
+            // that also leads to other hosts is not marked.
             if suspect.known() == [server] {
                 suspect.failed(&"its host answers nothing");
             }

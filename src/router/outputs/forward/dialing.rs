@@ -1,4 +1,8 @@
 //! Finds a server for one client, which may have to wait for a primary.
+//!
+//! A *verdict* is the controllers' decision on a server's health, and also tells which server is the primary. Until the
+//! first verdict, the router knows only the primary that it saved before its start. A *vacancy* is the limited time for
+//! which clients wait while the primary is unknown or fails its check.
 
 use std::sync::Arc;
 
@@ -17,7 +21,7 @@ pub(super) enum Dialed {
     Connected(TcpStream, Link),
     Refused(Refusal),
     ClientLeft,
-    /// The forwarder is stopping. A successor may try again.
+    /// The forwarder is stopping. After a reload or an upgrade, the next forwarder may try again.
     Interrupted,
 }
 
@@ -25,6 +29,7 @@ impl Forwarder {
     /// Finds a server for a client. A slow attempt is given up if the client has left without sending a byte, because
     /// the server would count an aborted connection.
     pub(super) async fn connect_for(&self, client: &TcpStream) -> Dialed {
+        // The result is `false` if the client has sent bytes. While the client is silent, the peek goes on waiting.
         let has_left = async {
             sleep(ATTEMPTS.interval).await;
             !matches!(client.peek(&mut [0]).await, Ok(1..))
@@ -51,6 +56,7 @@ impl Forwarder {
         self.await_first_verdict().await;
         let connected = self.connect_to_primary(deadline).await?;
         if !*self.has_had_verdict.borrow() {
+            // The network works, so later clients make the router try the controllers less often.
             self.verdicts.dials.saved_primary_served();
         }
         Ok(connected)
@@ -66,6 +72,7 @@ impl Forwarder {
         let mut has_had_verdict = self.has_had_verdict.subscribe();
         tokio::select! {
             _ = has_had_verdict.wait_for(|has_had| *has_had) => {}
+            // This makes the router try the controllers now, and ends when the client should go on without them.
             () = self.verdicts.dials.dial_for_client() => {}
         }
     }
@@ -77,6 +84,8 @@ impl Forwarder {
         loop {
             let outcome = tokio::select! {
                 biased;
+                // Before the deadline, another primary or a change to balancing cancels the attempt and starts a new
+                // one.
                 _ = mode.changed(), if Instant::now() < deadline => continue,
                 outcome = Box::pin(self.connect_to_first()) => outcome,
             };
@@ -89,7 +98,7 @@ impl Forwarder {
         }
     }
 
-    /// Connects to the first address that answers.
+    /// Waits for the end of a vacancy, if there is one, and then connects to the first address that answers.
     async fn connect_to_first(&self) -> Result<(TcpStream, Link), Refusal> {
         let vacant_until = *self.vacancy.borrow();
         if let Some(until) = vacant_until {
@@ -100,11 +109,15 @@ impl Forwarder {
         }
         let order = self.targets.lock().order(&self.config.service);
         let mut refusal = Refusal::Unreachable;
+        // The attempts of one round overlap. The next round has worse addresses, such as failing or drained ones, and
+        // begins only when this round has failed.
         for group in order.chunk_by(|(_, round), (_, next)| round == next) {
             let attempts = (0..group.len()).map(|index| Target::connect(group[index].0.clone()));
             match stagger::first(futures::stream::iter(attempts), ATTEMPTS).await {
                 Ok(((server, link), others)) => {
-                    // Later connections need not wait for an address that hangs. A probe brings it back.
+                    // `others` are the attempts that still run. If there are any, the addresses before the winner are
+                    // marked as failed, so that later connections need not wait for one that hangs. A probe brings them
+                    // back.
                     if !others.is_empty() {
                         for (target, _) in group
                             .iter()

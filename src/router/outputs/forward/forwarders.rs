@@ -1,4 +1,8 @@
 //! All forwarders of an agent: their start with the sockets of earlier ones, their pause for a successor, and their stop.
+//!
+//! A reload or an upgrade replaces the agent. The old forwarders then *park* their sockets: they stop using their
+//! listeners and connections, and give them up still open. The forwarders of the next agent, the *successor*, take them
+//! up. If a forwarder has left the configuration, its connections stay open for their *grace*, which is its `grace_s`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -177,6 +181,8 @@ impl Forwarders {
                 .or_else(|| self.find(|config| config.service == service && config.listen.port() == listen.port()))
                 .unwrap_or_else(|| self.keep_removed(Forward::removed(service, listen), grace_ms));
             for (socket, mut descriptors) in sockets {
+                // A socket is a listener, an open connection, or else a client that has no server yet. A listener
+                // without an heir is closed.
                 match (socket.listener, socket.connection, &heir) {
                     (Some(listener), _, Some(heir)) => heir.inherit_listener(descriptors.pop(), &listener),
                     (Some(_), _, None) => {}
@@ -200,7 +206,8 @@ impl Forwarders {
         configured.find(|forwarder| is_wanted(&forwarder.config)).cloned()
     }
 
-    /// Creates a forwarder for connections whose own has left the configuration. They end after their grace.
+    /// Creates a forwarder that only finishes the connections of a forwarder that has left the configuration. They end
+    /// after their grace.
     fn keep_removed(&mut self, config: Forward, grace_ms: u64) -> Arc<Forwarder> {
         let forwarder = Forwarder::new(&config, &self.shared);
         let until = Instant::now() + Duration::from_millis(grace_ms);
@@ -213,7 +220,7 @@ impl Forwarders {
         forwarder
     }
 
-    /// Stops the forwarders, and leaves each connection where it is.
+    /// Stops the forwarders, and returns their sockets, still open, with the results of health checks that they had.
     pub(crate) async fn park(&self) -> Parked {
         join_all(self.all().map(|forwarder| forwarder.halt(CONNECTING_TIMEOUT))).await;
         let configured = self
@@ -246,7 +253,8 @@ impl Forwarders {
     }
 }
 
-/// A drain has to count the connections of removed forwarders too.
+/// Reports the open connections of removed forwarders until none is left, because draining a server has to count them
+/// too.
 async fn report_removed(forwarders: Vec<Arc<Forwarder>>, progress: Progress) {
     loop {
         let mut open = Vec::new();
@@ -275,10 +283,13 @@ async fn report_removed(forwarders: Vec<Arc<Forwarder>>, progress: Progress) {
 }
 
 impl Forwarder {
-    /// Stops accepting and watching. Afterwards each client is connected, or in `unserved`.
+    /// Stops accepting and watching, and gives clients that are still connecting the time `patience`. Afterwards each
+    /// remaining client is connected, or in `unserved`.
     async fn halt(&self, patience: Duration) {
         self.tasks.stop.cancel();
+        // The accepting task holds this lock, so this waits until that task has ended.
         drop(self.port.lock().await);
+        // Without this, `wait` would not return when the last client has its server.
         self.connecting.close();
         let _ = timeout(patience, self.connecting.wait()).await;
         self.gives_up.cancel();
@@ -290,6 +301,7 @@ impl Forwarder {
         self.port.lock().await.release();
     }
 
+    /// Stops the forwarder at once, and resets its clients and connections by dropping them.
     pub(super) async fn end(&self) {
         self.close_port().await;
         self.halt(Duration::ZERO).await;
@@ -300,6 +312,7 @@ impl Forwarder {
         self.targets.lock().log_resets();
     }
 
+    /// Moves the listener, the waiting clients and the connections to `sockets`. The caller has called `halt`.
     async fn park(&self, grace: Duration, sockets: &mut Vec<(Socket, Vec<OwnedFd>)>) {
         let listener = self.port.lock().await.release();
         let listen = self.config.listen.to_string();

@@ -25,7 +25,8 @@ pilothouse_ops::metrics! {
     }
 }
 
-/// The metrics of all forwarders, with the labels of one. Clones share their values.
+/// The metrics of all forwarders, with the labels of one. The labels are empty after `new`, and `of` sets them. Clones
+/// share their values.
 #[derive(Debug, Clone, Default)]
 pub(in crate::outputs) struct ForwardMetrics {
     all: Families,
@@ -85,6 +86,8 @@ impl ForwardMetrics {
         }
     }
 
+    /// Removes the series of an address, except for its resets. A removal resets connections, and a scrape must still
+    /// see that, so `remove_resets` is called later.
     pub(super) fn remove(&self, address: &Address) {
         let labels: [&str; 3] = [&self.service, &self.listen, &address.to_string()];
         self.all.up.remove(labels);

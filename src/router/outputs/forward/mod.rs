@@ -3,6 +3,10 @@
 //! One task follows the list and accepts connections, and another one watches them. Each connection has a task that
 //! passes its bytes.
 //!
+//! A *target* is one listed address of the service. A *verdict* is the controllers' decision on a server's health, and
+//! also tells which server is the primary. A *probe* is a test connection of this router. After a reload or an upgrade,
+//! a new forwarder, the *successor*, takes over the sockets.
+//!
 //! | module | content |
 //! |---|---|
 //! | `forwarders` | start, handover and stop of all |
@@ -14,6 +18,7 @@
 //! | `connections` | all that ends a connection early |
 //! | `strays` | connections that the primary's name has led to another server |
 //! | `trace` | tells a lost host from a lost link |
+//! | `dead_host` | leaves a host that answers nothing after about a second |
 //! | `sockets` | options and probes |
 //! | `refusals`, `resets`, `metrics`, `client_address` | what the operator sees |
 
@@ -78,7 +83,7 @@ use pilothouse_ops::descriptors;
 const CHECK_INTERVAL: Duration = Duration::from_millis(900);
 /// Longest wait for a pause in a connection that has to end because of the list.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same wait for a connection that has to end because of a verdict.
+/// Longest wait for a pause in a connection that has to end because of a verdict.
 const FAILING_PAUSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Pause after a failed accept, for example without a free descriptor.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -100,7 +105,9 @@ struct Forwarder {
     port: tokio::sync::Mutex<Port>,
     targets: Mutex<Targets>,
     connections: Arc<Connections>,
+    /// The permits for this forwarder's `connections_max`.
     own_limit: Arc<Semaphore>,
+    /// The permits that all forwarders share, by the limit of open files.
     shared_limit: Arc<Semaphore>,
     /// The clients that have no server yet. Once `gives_up` is cancelled, they move to `unserved`, for a successor.
     connecting: TaskTracker,
@@ -110,8 +117,10 @@ struct Forwarder {
     verdicts: Arc<Verdicts>,
     /// Until when new clients wait for a primary; `None` while there is one, or none is needed.
     vacancy: watch::Sender<Option<Instant>>,
-    /// Clients that are still dialing start again when the mode changes.
+    /// Whether the service is balanced or has a primary, and which. Clients that are still connecting to a primary
+    /// start again when it changes.
     mode: watch::Sender<Mode>,
+    /// Whether verdicts have told where the clients belong. Until then, `mode` is the saved one, which may be outdated.
     has_had_verdict: watch::Sender<bool>,
     tasks: SideTasks,
 }
@@ -147,6 +156,7 @@ impl Forwarder {
                 ..tasks.clone()
             },
         });
+        // The shared token is cancelled when `Forwarders` is dropped. This task then resets the remaining connections.
         let ending = forwarder.clone();
         let dropped = tasks.stop.clone();
         tokio::spawn(async move {
@@ -184,6 +194,7 @@ impl Forwarder {
         let mut verdicts = self.verdicts.merged.subscribe();
         let mut pause = Box::pin(self.pause());
         let mut is_starting = true;
+        // This makes the first turn of the loop apply the list that is already held.
         lists.mark_changed();
         while !self.tasks.stop.is_cancelled() {
             tokio::select! {
@@ -198,13 +209,16 @@ impl Forwarder {
                     reported = None;
                 }
                 _ = verdicts.changed() => {}
+                // The reporter holds a condition back while the router starts, and raises it here.
                 () = reporter.publish_after_start(), if is_starting => is_starting = false,
                 () = &mut pause => {
                     self.check();
                     pause.set(self.pause());
                 }
+                // This accepts clients until another branch is ready.
                 () = self.accept(port.listener()) => {}
             }
+            // After each event, the forwarder opens or gives up its port, follows the verdicts, and reports its state.
             let outcome = self.listen(&mut port).and(
                 list.as_deref()
                     .map_or(Ok(()), |list| self.check_service_is_listed(list)),
@@ -224,6 +238,7 @@ impl Forwarder {
 
     /// Follows the verdicts, and ends the connections that they or the list have no use for.
     fn steer(self: &Arc<Self>) {
+        // `judge` applies the verdicts to the targets. It returns whether the service lacks a working primary.
         let is_vacant = self.targets.lock().judge(&self.config.service, &self.verdicts);
         self.vacancy.send_if_modified(|until| {
             let before = *until;
@@ -239,6 +254,7 @@ impl Forwarder {
             .send_if_modified(|before| std::mem::replace(before, mode) != *before);
         let has_had_verdict = self.targets.lock().has_had_verdict;
         self.has_had_verdict.send_replace(has_had_verdict);
+        // Among other things, this forgets the former addresses that have no connections left.
         self.targets.lock().settle();
         let ending = self.targets.lock().ending();
         for (target, reason) in ending {
@@ -256,8 +272,8 @@ impl Forwarder {
         }
     }
 
-    /// Whether this router reaches a server that passes its check. A verdict ends connections only if their clients
-    /// have another address to go to (P14).
+    /// Whether this router reaches a server that passes its check. A failing verdict ends connections only if their
+    /// clients have another address to go to (promise P14 of the manual).
     async fn reaches_passing(&self) -> bool {
         let passing = self.targets.lock().passing();
         trace::any(passing.into_iter().map(Target::probe)).await
@@ -313,6 +329,7 @@ impl Forwarder {
     /// Probes the addresses that need it, and logs what has happened since the last check.
     fn check(&self) {
         for target in self.targets.lock().listed() {
+            // This takes in what the connections have noticed since the last check, and returns whether a probe is due.
             if target.check() {
                 tokio::spawn(target.probe());
             }
@@ -321,9 +338,12 @@ impl Forwarder {
         self.refusals.check();
     }
 
-    /// Looks for connections that have the wrong server, or whose bytes the server ignores.
+    /// Looks for connections that have the wrong server, or whose bytes the server ignores. For a server that has
+    /// ignored bytes for a while, it starts a *trace*: probes of that server and of the others, which tell a lost host
+    /// from a break of the own link.
     async fn watch(self: Arc<Self>) {
         let mut traces = JoinSet::new();
+        // The servers whose trace is running.
         let mut traced = BTreeSet::new();
         loop {
             self.pause().await;
@@ -337,6 +357,7 @@ impl Forwarder {
                     lost.for_each(|target| target.failed(&"its host answers nothing"));
                 }
             }
+            // This also resets the connections that have been ignored for too long.
             let ignoring = self.connections.inspect(self.config.lost_after).await;
             for (server, (target, round_trip)) in ignoring.overdue {
                 tokio::spawn(self.clone().leave_dead_host(target, server, round_trip));
@@ -376,6 +397,8 @@ impl Forwarder {
         Some([own, shared])
     }
 
+    /// Starts a client's task, or refuses the client at the connection limit. To make room, it may reset a half-closed
+    /// connection.
     fn admit(self: &Arc<Self>, client: TcpStream, from: ClientAddress) {
         let mut permit = self.permit();
         if permit.is_none() && self.connections.evict() {
@@ -419,6 +442,7 @@ impl Forwarder {
             self.connections.reset(&target, ResetReason::NotPrimary);
         }
         drop(target);
+        // The client has its server, so `halt` need not wait for it any longer.
         drop(connecting);
         relaying.await;
     }
