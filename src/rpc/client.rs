@@ -1,7 +1,12 @@
-//! The client for operators. It finds a controller that responds, and every error names the controller.
+//! The client of the admin service. Operators' commands use it, and so does a controller that forwards a request to
+//! another controller. It finds a controller that responds, and its errors name that controller.
 //!
 //! Controllers forward requests to the leader, so any live member can receive a change. The front page of the crate
 //! `pilothouse` shows a whole call.
+//!
+//! A *target* is an address at which the client may reach a controller. A client with several targets prefers the
+//! controller with the best *view*, which is the most current knowledge of the cluster. The module `best` selects that
+//! controller.
 
 mod best;
 mod calls;
@@ -53,6 +58,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const FORWARDED_ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Largest response in bytes: a page of routers, or the status of 64 members.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The reason with which a controller that is not a member refuses a request.
 const NOT_MEMBER: &str = "not_member";
 /// Metadata: the number of times that controllers forwarded the request.
 pub const HOPS_METADATA: &str = "pilothouse-hops";
@@ -70,18 +76,20 @@ pub const OTHER_CLUSTER: &str = "other_cluster";
 /// The controller that a client is connected to.
 type Connection = Option<(Target, Wire<Channel>)>;
 
-/// A client of the admin service, connected to any controller that responds. Clones share the connection.
+/// A client of the admin service, connected to any controller that responds. A clone shares the connection until it
+/// selects the controller with the best view anew.
 #[derive(Debug, Clone)]
 pub struct AdminClient {
     targets: Vec<Target>,
     connection: Arc<Mutex<Connection>>,
-    /// How often the request has been forwarded; 0 for an operator's own client.
+    /// How often the request has been forwarded; 0 for an operator's own client. `ask` briefly sets `NO_HOPS_LEFT`.
     hops: u32,
     /// The time limit for each response.
     patience: Duration,
     security: Security,
     /// The only controller that may respond, if one is required.
     whom: Option<ControllerId>,
+    /// The id of the cluster that the requests are meant for; `None` accepts a controller of any cluster.
     cluster: Option<MetadataValue<Ascii>>,
     /// Whether the connection leads to the controller with the best view.
     has_chosen: bool,
@@ -90,7 +98,8 @@ pub struct AdminClient {
 }
 
 impl AdminClient {
-    /// Connects to the first endpoint that responds. The socket is tried first.
+    /// Connects to the first endpoint that responds. `socket` is the Unix socket of a controller on this host, and is
+    /// tried first.
     pub async fn connect(
         endpoints: &[Endpoint],
         socket: Option<PathBuf>,
@@ -106,7 +115,7 @@ impl AdminClient {
         Ok(client)
     }
 
-    /// Creates a client for requests that a controller forwards. It connects with the first one.
+    /// Creates a client for requests that a controller forwards. It connects when it sends its first request.
     #[must_use]
     pub fn forwarding(endpoints: &[Endpoint], security: Security) -> Self {
         Self {
@@ -274,7 +283,8 @@ impl AdminClient {
 
     /// Returns recent events of every controller that responds, and with `follow` also later ones.
     pub async fn events(&mut self, follow: bool) -> Result<EventStream, ClientError> {
-        // An earlier response may have been forwarded, and one that is cut off has only its own events.
+        // This makes `ask` choose the controller again. The connected one may have been chosen for a response that it
+        // only forwarded, and a controller that is cut off returns only its own events.
         self.has_chosen = false;
         let request = EventsRequest { follow };
         let stream = self.ask(request, calls::events).await?;
@@ -342,6 +352,8 @@ impl AdminClient {
     }
 
     /// Prepares another connection after a failed request, or returns the error if no other connection can help.
+    /// `may_reconnect` is true until this request has replaced a lost connection. A controller whose refusal another
+    /// controller might not share is removed from `targets` for good.
     async fn prepare_repeat(
         &mut self,
         at: Target,
@@ -361,12 +373,14 @@ impl AdminClient {
         Err(self.explained(refused(at, &status)).await)
     }
 
+    /// Drops the connection, so that the next request opens a new one, and returns the error for the timeout.
     fn give_up_waiting(&self, at: Target) -> ClientError {
         *self.connection() = None;
         let message = format!("no response within {:?}", self.patience);
         ClientError::Broken { at, message }
     }
 
+    /// Returns the current connection. If there is none, it connects to the first target that responds.
     fn channel(&mut self) -> BoxFuture<'_, Result<(Target, Wire<Channel>), ClientError>> {
         Box::pin(self.connected())
     }

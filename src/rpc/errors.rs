@@ -56,6 +56,7 @@ pub enum NotServing {
     Banned,
     #[error("this router opens sessions too often")]
     TooOften { retry_after_ms: u64 },
+    /// A watch is a call of `Watch`, which streams the lists to a simple client without a session.
     #[error("this router has {limit} watches on this controller, which is its limit")]
     TooManyWatches { limit: usize },
 }
@@ -103,11 +104,12 @@ pub struct ForwardedError {
     pub hint: String,
 }
 
+/// Why a controller refuses a call of the enrollment service, which issues and renews certificates.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EnrolmentError {
     #[error("{what} is unusable: {reason}")]
     Invalid { what: &'static str, reason: String },
-    /// The message is the one that the client may receive.
+    /// The join token was refused. The message is the public one, which may hide the exact reason from the client.
     #[error("{}", .0.public_message())]
     Refused(TokenRefusal),
     /// Too many attempts failed.
@@ -128,6 +130,8 @@ pub enum EnrolmentError {
     NoLeader { waited_s: u64 },
     #[error("the certificate could not be issued: {reason}")]
     NotSigned { reason: String },
+    /// The router's certificate has expired or its issuer was replaced, and the grace period for renewing such a
+    /// certificate does not apply.
     #[error(transparent)]
     NoGrace(#[from] pilothouse_domain::certificates::grace::GraceRefusal),
     #[error("this controller cannot reach the invited host at {peer}: {reason}")]
@@ -171,6 +175,7 @@ impl From<InvalidId> for EnrolmentError {
     }
 }
 
+/// Why a controller refuses an operator's request, or fails to complete it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AdminError {
     /// The membership change was rejected before anything was proposed.
@@ -202,7 +207,7 @@ pub enum AdminError {
     /// A step of a plan failed or took too long. The previous steps stay in effect.
     #[error("{step} did not succeed: {reason}")]
     StepFailed { step: String, reason: String },
-    /// An interrupted download cannot continue, because this controller does not have that snapshot any more.
+    /// An interrupted download cannot continue, because this controller does not have that copy of a snapshot any more.
     #[error("this controller does not keep the snapshot that was begun")]
     CopyGone,
     #[error("{limit} snapshots are being saved from this controller, which is its limit")]
@@ -217,6 +222,8 @@ pub enum AdminError {
     LeaderTooOld { leader: ControllerId },
     #[error("leadership was not handed over: {reason}")]
     TransferFailed { reason: String },
+    /// Without the controller `leaving`, some routers would have no controller. `routers` is their number, and
+    /// `examples` names a few of them.
     #[error(
         "{} no controller in service except controller {leaving}, and would be cut off",
         routers_that(.routers, .examples, "reaches", "reach")
@@ -233,7 +240,8 @@ pub enum AdminError {
     /// A request for one certain controller or router got no response.
     #[error("{whom} could not be asked: {reason}")]
     NotAsked { whom: String, reason: String },
-    /// The data planes of routers use an older list, in which they would have no address left.
+    /// The outputs of some routers, such as forwarders and rendered files, use an older list. In that list they might
+    /// have no server left without the controller `leaving`.
     #[error(
         "{} an old list, in which controller {leaving} may be the only working host",
         routers_that(.routers, .examples, "still uses", "still use")
@@ -243,10 +251,11 @@ pub enum AdminError {
         routers: usize,
         examples: String,
     },
-    /// Certificate files stay as they were.
+    /// New certificate files were rejected, or could not be written. Earlier parts of the same request may be in
+    /// effect.
     #[error("{reason}")]
     NotInstalled { reason: String },
-    /// A drain or removal would leave a service with worse addresses than the one that it takes.
+    /// A service would be at risk without its server `address`, which a drain or a removal would take away.
     #[error("the service {service} needs {address}: {reason}")]
     NoWorkingAddress {
         service: String,

@@ -1,11 +1,16 @@
 //! Filters and counts routers, for the commands and pages that show a fleet. Nothing here does I/O.
+//!
+//! A router *holds* a list once it has accepted the list, and its *outputs*, such as forwarders and rendered files,
+//! then put the list to use. A router's *source* says whether it uses its newest list or a fallback, such as the
+//! addresses in its configuration.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use pilothouse_proto::admin::{RouterFilter, RouterGroup, RouterStatus, RouterSummary};
 
-/// Most names in one grouping. Routers choose these names, so the others are counted as `other`.
+/// Most names in one grouping. Routers choose these names, so their number needs a limit. Routers with further names
+/// are counted as `other`.
 pub const GROUPS_MAX: usize = 32;
 /// Number of routers that a group or a message names.
 pub const EXAMPLES: usize = 3;
@@ -16,9 +21,11 @@ pub const EXAMPLES: usize = 3;
 pub enum RouterState {
     /// It holds the committed list, and its outputs use it.
     Current,
+    /// It has a session, but does not hold the committed list or has not applied it, and no refusal is recorded.
     Behind,
     /// It holds another list, and rejected the last offer.
     Refusing,
+    /// It has no session with a controller that has reported.
     Disconnected,
     Banned,
 }
@@ -47,7 +54,8 @@ impl RouterState {
     }
 }
 
-/// Whether a router meets all conditions. `silent_ms` is how long it has certainly not been heard.
+/// Whether a router meets all conditions of the filter. An empty text or a 0 in the filter is no condition. `silent_ms`
+/// is the time for which the router has certainly not been heard.
 #[must_use]
 pub fn matches(filter: &RouterFilter, router: &RouterStatus, silent_ms: u64) -> bool {
     let is = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
@@ -113,6 +121,7 @@ pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
         if let Some(certificate) = &router.certificate {
             certificates.add(&certificate.state, &router);
         }
+        // Everything below counts connected routers only.
         match state {
             RouterState::Disconnected | RouterState::Banned => continue,
             RouterState::Current => summary.current += 1,
@@ -120,6 +129,7 @@ pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
             RouterState::Behind => {}
         }
         summary.connected += 1;
+        // `applied` is present if the router reports outputs.
         summary.unapplied += u64::from(router.applied.is_some() && !router.current);
         *summary.using_older.get_or_insert(0) += u64::from(router.uses_older);
         for condition in &router.conditions {

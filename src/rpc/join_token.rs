@@ -1,7 +1,7 @@
 //! The text form of a join token: one line with the router's id, the certificates and controllers to trust, and the
 //! secret.
 //!
-//! Only the cluster can tell whether a token is valid.
+//! A new router exchanges the token for its certificate. Only the cluster can tell whether a token is valid.
 
 use std::fmt;
 use std::str::FromStr;
@@ -48,6 +48,7 @@ impl fmt::Debug for Secret {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
+    /// The role of the certificate that the token is for.
     pub role: RoleKind,
     pub router: RouterId,
     /// Whether the token is for several routers, and `router` is only the beginning of their ids.

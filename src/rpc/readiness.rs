@@ -1,7 +1,9 @@
 //! Decides whether a server is ready, by giving `domain::services::readiness` the facts in a status and in fresh
 //! trials. Nothing here does I/O.
 //!
-//! The leader does that. The command line does it only for a leader before 0.11, which sends no answer.
+//! A *trial* is one run of a server's health check, made for this question. The leader decides when a command waits for
+//! a server, as `undrain --wait` does. The command line decides by itself only for a leader before 0.11, which sends no
+//! answer.
 
 use std::collections::BTreeSet;
 
@@ -29,6 +31,8 @@ pub const fn result_of(trial: &AddressTrial) -> MajorityResult {
 }
 
 impl ReadinessFacts<'_> {
+    /// Decides whether the server at `address` is ready in the services that list it. `policy` says what it has to be
+    /// ready for. The result has no obstacle if the server is ready.
     #[must_use]
     pub fn answer(&self, address: &str, policy: ReadinessPolicy) -> ServerReadiness {
         let mut names = Vec::new();
@@ -39,6 +43,7 @@ impl ReadinessFacts<'_> {
                 reports.push(report);
             }
         }
+        // `at` is the index of the first service in which the server is not ready.
         let Readiness::Unready(at, shortfall) = readiness(&reports, policy) else {
             return ServerReadiness { obstacle: None };
         };
@@ -51,6 +56,7 @@ impl ReadinessFacts<'_> {
         }
     }
 
+    /// Returns `None` if the service does not list the server.
     fn service_report(&self, service: &ServiceStatus, address: &str) -> Option<ServiceReport> {
         let server = service.addresses.iter().find(|server| server.address == address)?;
         let others = service.addresses.iter().filter(|server| server.address != address);

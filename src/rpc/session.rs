@@ -1,4 +1,8 @@
 //! The state of a router's session, which the router service and the list publisher share.
+//!
+//! A *session* is the stream that a router keeps open to a controller. One task of the controller serves it, and stores
+//! what the router says in `Facts`. Other tasks read those facts, and leave `Requests` for the session's task. A
+//! *diagnosis* is a router's account of the controllers that it knows, and of why it does not reach some of them.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -19,7 +23,7 @@ pub const REACHED_MAX: usize = pilothouse_domain::controller_list::CONTROLLERS_M
 pub const STAYS_AFTER_GOODBYE: Duration = Duration::from_secs(1);
 /// Number of heartbeat intervals without a message after which the session is closed.
 pub const MISSED_HEARTBEATS_MAX: u32 = 20;
-/// Most candidates in the diagnosis of a router.
+/// Most addresses of controllers in the diagnosis of a router.
 pub const DIAGNOSED_CANDIDATES_MAX: usize = 32;
 /// Most failing servers whose names a diagnosis explains. It must fit into a heartbeat.
 #[doc(hidden)]
@@ -70,6 +74,7 @@ pub struct LiveSession {
     requests: Mutex<Requests>,
     /// The only signal that wakes the session, because each one costs memory and time in every round of its loop.
     requested: Notify,
+    /// Passes the router's diagnosis to the callers of `diagnose`. The first such call creates the channel.
     diagnosis: OnceLock<watch::Sender<Diagnosis>>,
 }
 
@@ -89,11 +94,12 @@ pub struct Requests {
 /// The part of a session's state that changes.
 #[derive(Debug, Clone)]
 pub struct Facts {
-    /// The list that the router holds, as it last reported.
+    /// The list that the router holds, as it last reported; `None` if it holds none, or has not stated one.
     pub held: Option<HeldVersion>,
     /// Time of the router's last message.
     pub heard: Instant,
-    /// Where the router got its list from.
+    /// Which list the router uses: `newest`, or a fallback such as `previous` or `seeds`. Empty before its first
+    /// heartbeat.
     pub source: String,
     /// Controllers that the router can currently reach.
     pub reached: Vec<u64>,
@@ -103,10 +109,11 @@ pub struct Facts {
     pub signers: Vec<u64>,
     /// Reason of the last rejected list; empty if the router has accepted one since.
     pub last_refusal: String,
-    /// What its data plane uses; `None` if it does not report that.
+    /// Which list its outputs use, such as its forwarders and rendered files; `None` if it does not report that.
     pub outputs: Option<Outputs>,
-    /// Its gravest conditions.
+    /// Its gravest conditions, which are problems that last.
     pub conditions: Vec<ReportedEvent>,
+    /// The location that the router has stated, such as a data centre.
     pub zone: Option<Zone>,
     /// What its forwarders have observed; `None` if it does not report that.
     pub forwarding: Option<Arc<Forwarding>>,
@@ -117,13 +124,17 @@ pub struct Facts {
 pub enum Farewell {
     /// The router opened a newer session.
     Superseded,
+    /// The controller is stopping.
     Draining {
         /// Period over which the sessions are closed.
         spread: Duration,
     },
-    /// The controller keeps running, but an operator wants the session elsewhere.
+    /// The controller keeps serving, but the router should open a new session, for example because an operator moves
+    /// the session or has forgotten the router.
     Move {
+        /// The session ends at a random time within this period.
         spread: Duration,
+        /// The controller that the router should try first; `None` lets the router choose.
         to: Option<ControllerId>,
     },
     /// The controller was removed from the cluster.
@@ -180,13 +191,15 @@ impl LiveSession {
         read(&self.facts.lock())
     }
 
-    /// Lets the session send the verdicts, which have changed.
+    /// Wakes the session, so that it sends the changed verdicts of the health checks. No flag in `Requests` stands for
+    /// this.
     #[doc(hidden)]
     pub fn verdicts_changed(&self) {
         self.requested.notify_one();
     }
 
-    /// Updates the state after a message of the router.
+    /// Records that a message of the router has just arrived, which resets `silence`, and then applies `update`. So a
+    /// call with an empty `update` keeps the session alive.
     pub fn hear(&self, update: impl FnOnce(&mut Facts)) {
         let mut facts = self.facts.lock();
         facts.heard = Instant::now();
@@ -243,7 +256,8 @@ impl LiveSession {
         }
     }
 
-    /// Waits for requests. Each is returned once, except a farewell. Cancel safe.
+    /// Waits until the session is woken, and takes its requests. Each is returned once, except a farewell, which stays.
+    /// The result may have no request set, as after `verdicts_changed`. Cancel safe.
     pub async fn requests(&self) -> Requests {
         self.requested.notified().await;
         let mut requests = self.requests.lock();
@@ -252,6 +266,7 @@ impl LiveSession {
         taken
     }
 
+    /// Changes the requests with `add`, and wakes the session.
     fn request<T>(&self, add: impl FnOnce(&mut Requests) -> T) -> T {
         let added = add(&mut self.requests.lock());
         self.requested.notify_one();

@@ -19,6 +19,7 @@ pub const LEADER_TOO_OLD: &str = "leader_too_old";
 /// The reason with which a controller rejects a request that it could not forward.
 #[doc(hidden)]
 pub const LEADER_UNREACHABLE: &str = "leader_unreachable";
+// Commands recognize the following reasons of refusals, and act on them.
 #[doc(hidden)]
 pub const NO_WORKING_ADDRESS: &str = "no_working_address";
 #[doc(hidden)]
@@ -78,7 +79,7 @@ pub fn reason_of(status: &Status) -> Option<&str> {
     status.metadata().get(REASON).and_then(|value| value.to_str().ok())
 }
 
-/// The hint of a status; `None` if the status does not come from Pilothouse.
+/// The hint of a status; `None` if it has none, as when its message already says what to do.
 #[must_use]
 pub fn hint_of(status: &Status) -> Option<&str> {
     status.metadata().get(HINT).and_then(|value| value.to_str().ok())
@@ -292,6 +293,7 @@ impl From<InvalidRequest> for Status {
     }
 }
 
+/// Hint for a controller whose files were deleted or replaced. Its memory may hold the last copy of the data.
 pub(crate) const SAVE_FIRST: &str = "do not restart a controller that has lost its data: first run \
                                      `pilothouse snapshot save --stale FILE`, then follow `pilothouse help recovery`";
 const REPAIR_LINK: &str = "first open the peer port between their hosts, and wait until `pilothouse check` no longer \

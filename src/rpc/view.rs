@@ -1,4 +1,7 @@
 //! How current a response to an operator is, given the role of the controller that responded.
+//!
+//! A response states its *view*: which controller's knowledge it shows, that controller's role, and the time since its
+//! last contact with the leader.
 
 use pilothouse_domain::text::time_span;
 use pilothouse_proto::admin;
@@ -34,13 +37,15 @@ impl Respondent {
         name.parse().unwrap_or(Self::Unstated)
     }
 
-    /// Whether the response is as current as that of any other controller.
+    /// Whether the controller is the leader, or has contact with it. A follower's response may still lack the latest
+    /// changes.
     #[must_use]
     pub const fn is_current(self) -> bool {
         matches!(self, Self::Follower | Self::Leader)
     }
 
-    /// A warning that the response of this controller may be outdated; `None` if it is current.
+    /// A warning that the response of this controller may be outdated; `None` for the leader, and for an unstated role.
+    /// `leader_heard_ms` is the time since the controller's last contact with a leader, or `None` if it had none.
     #[doc(hidden)]
     #[must_use]
     pub fn warning(self, controller: Option<u64>, leader_heard_ms: Option<u64>) -> Option<String> {

@@ -1,4 +1,8 @@
-//! Errors of a data directory. Each message names the object, the reason and the remedy.
+//! Errors of a data directory. A message names the object and the reason, and most also name the remedy.
+//!
+//! The *format marker* is the file `FORMAT`, and the *incarnation* in it is a random id of the directory. The *engine*
+//! is what stores the log: the journal, and sled behind it. A *mark* is a small file beside the log that records what
+//! the log has acknowledged, so that a start notices a loss.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,7 +21,7 @@ use pilothouse_domain::ids::{ClusterId, ControllerId, Incarnation};
 const REMEDY: &str = "keep this directory; if the other controllers have a leader, remove this controller from the cluster \
     and add it again after `pilothouse controller reset`; if not, `pilothouse controller recover --accept-loss` salvages its data";
 
-/// Why a data directory cannot be used. Nothing in it was overwritten.
+/// Why a data directory cannot be used. A damaged or foreign directory is rejected, and is not formatted again.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("cannot {operation} {}: {source}; check the path and its permissions", path.display())]
@@ -224,9 +228,11 @@ pub enum LogError {
     },
     #[error("{}", self.damage_and_remedy())]
     Gap { expected: u64, found: u64 },
-    /// The log lost acknowledged entries: the engine drops a damaged part and everything after it.
+    /// The log lost acknowledged entries: sled drops a damaged part and everything after it. `marked` is the index that
+    /// the mark records, and `last` is the index at which the log ends now.
     #[error("{}", self.damage_and_remedy())]
     Shortened { marked: u64, last: u64 },
+    /// The log lost an acknowledged vote. `marked` is the vote that the mark records, and `held` is the log's vote.
     #[error("{}", self.damage_and_remedy())]
     VoteLost {
         marked: StoredVote,

@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 const FATAL_EXIT_CODE: i32 = 1;
 
-/// Handler of a failed write or fsync, called once. From then on the log returns only errors.
+/// Handler of a failure after which the disk cannot be trusted. The flusher calls it for the log's first failure, and
+/// syncs nothing from then on. Raft's state machine calls it for a snapshot that cannot be written or read.
 #[derive(Clone)]
 pub struct OnFatal(Arc<Hook>);
 

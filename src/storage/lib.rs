@@ -14,9 +14,13 @@
 //! DIR/snapshots/   one file per snapshot; the newest two are kept
 //! ```
 //!
-//! A write counts only after an fsync. All callers request their fsyncs from one [`Flusher`], which reports the result.
-//! A failed fsync ends the process, because the content of the disk is unknown after it. An entry is a string of bytes
-//! at an index, so this crate does not know openraft.
+//! The directory may also have `FORMER`, with the members from before a recovery, and `PRIMARIES`, with the primary of
+//! each service. The *incarnation* is a random id that the directory gets when it is formatted. The sled database is
+//! also called the *store*, and a *memtable* holds writes in memory until the store has them.
+//!
+//! A write to the log counts only after an fsync. Its writers request their fsyncs from one [`Flusher`], which reports
+//! the result. A failed fsync ends the process, because the content of the disk is unknown after it. An entry is a
+//! string of bytes at an index, so this crate does not know openraft.
 //!
 //! Each folder in this table uses only the folders above it.
 //!

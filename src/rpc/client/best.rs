@@ -27,6 +27,7 @@ impl AdminClient {
         if self.targets.len() < 2 {
             return self.ask_connected(question, call).await;
         }
+        // Each target gets a client of its own. The client of the connected target reuses the connection.
         let clients = self.targets.iter().map(|target| {
             let connected = self.connection().clone().filter(|(at, _)| at == target);
             Self {
@@ -64,6 +65,7 @@ impl AdminClient {
                 None => break,
             }
         }
+        // This cancels the requests that have no response yet.
         drop(asked);
         let (answer, connection) = best.ok_or_else(|| most_telling(failures))?;
         self.connection = connection;
@@ -72,8 +74,9 @@ impl AdminClient {
     }
 }
 
-/// Orders responses, the best last. Without a leader, the newest state counts, because a snapshot of it may be the last
-/// copy.
+/// Orders responses, the best last. The role of the controller counts first. Among equal roles the newest state wins,
+/// because without a leader a snapshot of it may be the last copy. A tie goes to the controller that tries to form a
+/// new cluster.
 fn rank(answer: &impl HasView) -> (Respondent, u64, bool) {
     (answer.respondent(), answer.applied_index(), answer.is_founding())
 }
@@ -81,6 +84,7 @@ fn rank(answer: &impl HasView) -> (Respondent, u64, bool) {
 /// Selects the most informative error: one that a controller returned, rather than a timeout or the error of a
 /// controller that is not a member.
 fn most_telling(failures: Vec<ClientError>) -> ClientError {
+    // The lowest number wins.
     let rank = |failure: &ClientError| match failure {
         ClientError::Refused { reason, .. } if reason != NOT_MEMBER => 0,
         ClientError::Broken { .. } => 1,

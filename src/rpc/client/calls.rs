@@ -14,8 +14,9 @@ type Answer<A> = BoxFuture<'static, Result<Response<A>, Status>>;
 /// Sends one kind of request.
 pub(super) type Call<Q, A> = fn(Wire<Channel>, Request<Q>) -> Answer<A>;
 
-/// A row with `=> ask` and a description is also a method of the client, which passes the messages unchanged. With
-/// `=> ask_all`, it looks for the controller that knows most. `proto/admin.proto` describes the messages.
+/// Defines one function for each row. A row that ends with `=> ask` or `=> ask_all` and a description also becomes a
+/// method of `AdminClient`, which passes the messages unchanged. `ask` sends the request to one controller, and
+/// `ask_all` sends it to all targets and uses the most current response. `proto/admin.proto` describes the messages.
 macro_rules! calls {
     ($($rpc:ident($question:ty) -> $answer:ty $(=> $ask:ident, $doc:literal)?;)+) => {
         $(pub(super) fn $rpc(mut wire: Wire<Channel>, request: Request<$question>) -> Answer<$answer> {

@@ -15,6 +15,8 @@ use tonic_health::pb::health_client::HealthClient;
 /// one is asked.
 const ALIVE_WITHIN: Duration = Duration::from_secs(2);
 
+/// Connects to `target`. Over TLS, `whom` is the controller whose certificate must answer, and `None` accepts any
+/// controller. The error is the cause in words.
 pub(super) async fn dial(security: &Security, whom: Option<ControllerId>, target: &Target) -> Result<Channel, String> {
     match target {
         Target::Endpoint(endpoint) => {

@@ -11,6 +11,7 @@ use pilothouse_domain::endpoint::Endpoint;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     Endpoint(Endpoint),
+    /// The Unix socket of a controller on this host.
     Socket(PathBuf),
 }
 

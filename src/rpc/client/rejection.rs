@@ -18,9 +18,11 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const TLS_ALERT: u8 = 21;
 
 impl AdminClient {
-    /// Replaces an error with a clearer one if TLS is its cause.
+    /// Replaces an error with a clearer one if TLS is its cause. To find that out, it opens a new connection to each
+    /// controller that failed.
     pub(super) async fn explained(&self, error: ClientError) -> ClientError {
         let targets = match &error {
+            // The clearer errors advise an operator, so a controller that forwards a request does not probe.
             _ if self.hops != 0 => return error,
             ClientError::Broken { at, .. } => vec![at],
             ClientError::Refused {
@@ -39,9 +41,12 @@ impl AdminClient {
         answers.into_iter().flatten().flatten().next().unwrap_or(error)
     }
 
+    /// Connects to the controller, and returns the error if it demands TLS or rejects the client's certificate. `None`
+    /// means that the attempt shows neither. The caller sets the time limit.
     async fn rejection(&self, at: &Target) -> Option<ClientError> {
         let Target::Endpoint(endpoint) = at else { return None };
         let mut stream = self.security.dial(endpoint).await.ok()?.stream;
+        // A client without a certificate sends plain text, to see whether the response is a TLS alert.
         if self.security.store().is_none() {
             stream.write_all(HTTP2_PREFACE).await.ok()?;
             return (stream.read_u8().await.ok()? == TLS_ALERT).then(|| ClientError::Refused {

@@ -1,4 +1,7 @@
 //! Carries out `InstallCertificates` on the files of one process: a controller, or the operator's own.
+//!
+//! The *anchors* are the CA certificates that a host trusts. They arrive as a signed and numbered *statement*. The
+//! *router issuer* is the CA certificate and key that sign the certificates of routers.
 
 use crate::errors::AdminError;
 use pilothouse_proto::admin::{InstallCertificatesRequest, InstalledCertificates};
@@ -6,7 +9,8 @@ use pilothouse_tls::CredentialStore;
 use pilothouse_tls::authority::{Issuer, PrivateKey};
 use pilothouse_tls::rotation::{Statement, Update};
 
-/// Replaces the files that the request has, and describes those in use afterwards. It blocks.
+/// Replaces the files for which the request has content, and describes the files in use afterwards. So an empty request
+/// only reads. If one replacement fails, the earlier ones stay in effect. It blocks.
 pub fn install(
     store: &CredentialStore,
     request: InstallCertificatesRequest,
@@ -34,6 +38,7 @@ pub fn install(
         anchors: credentials.anchors_number(),
         trusted: credentials.trusted().to_vec(),
         certificate: credentials.chain_pem(),
+        // These two are certificate signing requests. Each is empty if it cannot be made.
         request: store.request().unwrap_or_default(),
         router_issuer_request: credentials.router_issuer_request().unwrap_or_default(),
     })

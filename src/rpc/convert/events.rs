@@ -1,4 +1,8 @@
 //! Converts the events that routers report to controllers, and controllers to operators.
+//!
+//! A *condition* is a problem that lasts, and is sent as the event that started it. In this file, `source` names the
+//! process that raised an event, such as `router edge-7`. `instance` is the random id of that process's current start,
+//! within which its events are numbered.
 
 use std::time::Duration;
 
@@ -15,7 +19,7 @@ const EARLIEST: Duration = Duration::from_secs(1_577_836_800);
 /// Most events in one report, which stays below 256 KiB even with the longest texts.
 pub const EVENTS_PER_REPORT_MAX: usize = 16;
 
-/// Creates a report of the first events; `None` if there are none.
+/// Creates a report of the page's first events; `None` if the page has no events, and none were dropped.
 #[must_use]
 pub fn report(page: &Page, instance: u64, source: &str) -> Option<wire::EventReport> {
     let first = page.events.iter().take(EVENTS_PER_REPORT_MAX);
@@ -44,8 +48,8 @@ pub fn reported(report: wire::EventReport, source: &str, now: Duration) -> Vec<E
         .collect()
 }
 
-/// Creates the list of conditions that are active on a router, for its heartbeat. A router has fewer conditions than
-/// the limit.
+/// Creates the message with the active conditions of a process, as in a router's heartbeat. Conditions beyond
+/// `EVENTS_PER_REPORT_MAX` are left out, but a router has fewer.
 #[must_use]
 pub fn conditions(lasting: &[NumberedEvent], instance: u64, source: &str) -> wire::Conditions {
     let first = lasting.iter().take(EVENTS_PER_REPORT_MAX);
@@ -81,14 +85,15 @@ pub fn to_admin(record: EventRecord, reported_by: u64) -> admin::Event {
     }
 }
 
-/// Whether an event happened at this time or later, in milliseconds since 1970, and is from or about this router.
+/// Whether an event happened at `since_ms` or later, in milliseconds since 1970, and is from or about the router with
+/// the id `router`. If `router` is `None`, only the time counts.
 #[must_use]
 pub fn concerns(source: &str, event: &wire::ReportedEvent, router: Option<&str>, since_ms: u64) -> bool {
     let names = |text: &str| text.strip_prefix("router ") == router;
     event.at_ms >= since_ms && (router.is_none() || names(source) || names(&event.subject))
 }
 
-/// The event in a message for an operator; `None` if it has no content.
+/// The event in a message for an operator; `None` if the event is missing, or has no number or no code.
 #[must_use]
 pub fn kept(event: admin::Event) -> Option<EventRecord> {
     from_wire(event.told?, event.instance, &event.source)

@@ -1,4 +1,5 @@
-//! Conversion between wire and domain types. All received values are validated here.
+//! Conversion between wire types, which are the generated protobuf messages, and domain types. A conversion from the
+//! wire also validates the values. Controller lists are converted in `list_codec`.
 
 pub mod certificates;
 pub mod change;

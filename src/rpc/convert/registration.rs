@@ -1,4 +1,7 @@
 //! Converts the registrations of routers, and the responses to them.
+//!
+//! A router *registers* at each start, which stores its id, version and labels in the cluster. The *effect* of a
+//! registration says whether the stored record is new, updated or unchanged.
 
 use super::InvalidRequest;
 use crate::list_codec::{public_key_from_wire, public_key_to_wire};
@@ -76,7 +79,7 @@ pub const fn effect_from_wire(effect: Effect) -> Option<RegistrationEffect> {
     }
 }
 
-/// The effect of a forwarded registration; `None` if the response does not state it.
+/// The effect of a forwarded registration, and the id of the cluster; `None` if the response lacks either.
 #[must_use]
 pub fn answer_from_wire(answer: &wire::RegisterResponse) -> Option<(RegistrationEffect, ClusterId)> {
     Some((

@@ -1,4 +1,7 @@
 //! Converts services, and what routers report about their outputs and conditions.
+//!
+//! An *output* passes a router's list on, as a forwarder or a rendered file does. The *providers* of a service are the
+//! members under which the list names its servers. A *condition* is a problem that lasts.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +14,8 @@ use pilothouse_proto::router::{Conditions, Outputs, Providers, ReportedEvent, Se
 
 use crate::list_codec::list_version_to_wire;
 
-/// Most sets of providers in a report, and most ids in each. A larger set does not depend on one member.
+/// Most sets of providers in a report, and most ids in each. A router with more providers than that does not depend on
+/// a single one of them.
 const PROVIDER_SETS_MAX: usize = 8;
 const PROVIDERS_MAX: usize = 16;
 /// Most conditions that a session remembers, and the length of their codes.
@@ -41,12 +45,14 @@ pub fn outputs(applied: &ControllerList) -> Outputs {
     let listed = applied.services().providers();
     let mut sets = vec![sorted_ids(applied.controllers().iter().map(|listed| listed.id))];
     for (name, backends) in Catalog::of(applied).iter() {
-        // A catalog has an address only once, even if several members list it, so the list's own record comes first.
+        // The catalog also has the services that the router has kept from earlier lists. But it names only one member
+        // for each address, even if several list it. So the list's own providers are used where they exist.
         sets.push(match listed.get(name) {
             Some(members) => sorted_ids(members.iter().copied()),
             None => sorted_ids(backends.iter().map(|backend| backend.controller)),
         });
     }
+    // The smallest sets come first, so that `bounded` keeps them.
     sets.sort_by_key(|set| (set.len(), set.clone()));
     sets.dedup();
     bounded(Outputs {
@@ -72,7 +78,8 @@ pub fn bounded(outputs: Outputs) -> Outputs {
     }
 }
 
-/// The gravest conditions of a router, without their facts.
+/// The first errors and then the first warnings among a router's conditions, up to `CONDITIONS_MAX` in total. Each
+/// keeps only its severity and the beginning of its code, message and hint.
 #[must_use]
 pub fn gravest(conditions: &Conditions) -> Vec<ReportedEvent> {
     let graded = [Severity::Error, Severity::Warning].map(Severity::as_str).into_iter();

@@ -1,4 +1,8 @@
 //! Converts the messages of a router's session.
+//!
+//! A *session* is the stream that a router keeps open to a controller. This file is the controller's side of it. The
+//! router begins with `Hello`, and gets `Welcome` or `Refused`. Then both sides send heartbeats, and the controller may
+//! end the session with `Goodbye`. A `Kind` is one message from the controller.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +39,9 @@ pub struct Opening {
     /// Id of the current start of the router's process; `None` for routers of protocol 1, which do not state it.
     pub boot: Option<BootId>,
     pub software_version: String,
+    /// The protocol versions and capabilities that the router supports, and the capabilities that it requires.
     pub support: ProtocolSupport,
+    /// The list that the router holds; `None` if it states no valid one.
     pub held: Option<HeldVersion>,
 }
 
@@ -79,7 +85,8 @@ pub fn welcome(info: &ServingInfo, agreed: &NegotiatedTerms, leader: LeaderView,
     })
 }
 
-/// Rejects a session because the router and the cluster are incompatible.
+/// Rejects a session because the router and the cluster are incompatible. `served` is the cluster's range of protocol
+/// versions.
 #[must_use]
 pub fn incompatible(why: &Incompatible, served: ProtocolRange) -> Kind {
     let refused = refused(why.code(), why.to_string(), why.hint(), Some(served));
@@ -127,6 +134,7 @@ pub fn not_serving(why: NotServing) -> Kind {
     Kind::Refused(refused)
 }
 
+/// `ours` is the range of protocol versions that the refusal states; `None` stands for the range of this build.
 fn refused(reason: &str, message: String, hint: &str, ours: Option<ProtocolRange>) -> wire::Refused {
     let ours = ours.unwrap_or(ProtocolRange::SUPPORTED);
     wire::Refused {
@@ -189,6 +197,7 @@ impl SessionIntervals {
     /// The intervals for this number of sessions. The heartbeat interval is at least `least`.
     #[must_use]
     pub fn of(sessions: usize, least: Duration) -> Self {
+        // With few sessions `least` applies, even if it is shorter than `HEARTBEAT_MS_MIN`.
         let heartbeat = match session_pacing::heartbeat_ms(sessions) {
             session_pacing::HEARTBEAT_MS_MIN => least,
             slower => least.max(Duration::from_millis(slower.into())),
@@ -199,8 +208,8 @@ impl SessionIntervals {
         }
     }
 
-    /// The intervals to announce in the answer to a heartbeat at this time: see
-    /// [`session_pacing::aligned_heartbeat_ms`].
+    /// The intervals to announce in the answer to a heartbeat at `now`. The heartbeat interval may become a little
+    /// shorter, so that the heartbeats of many routers arrive together: see [`session_pacing::aligned_heartbeat_ms`].
     #[must_use]
     pub fn aligned(self, now: Duration) -> Self {
         let heartbeat_ms = session_pacing::aligned_heartbeat_ms(wire_ms(self.heartbeat), timing::millis(now));
@@ -211,7 +220,9 @@ impl SessionIntervals {
     }
 }
 
-/// Creates a controller's heartbeat.
+/// Creates a controller's heartbeat. `digest` is that of the published list in the session's encoding, and lets the
+/// router notice a lost update. `committed` is the version of the newest list that this controller has applied, even if
+/// it is not published yet. `diagnose` asks the router which controllers it knows and reaches.
 #[must_use]
 pub fn heartbeat(
     digest: Option<Digest>,
@@ -222,6 +233,7 @@ pub fn heartbeat(
 ) -> Kind {
     Kind::Heartbeat(wire::ControllerHeartbeat {
         diagnose,
+        // The caller adds the upkeep, which tells the router when to renew its certificates.
         upkeep: None,
         digest: digest.map(digest_to_wire),
         leader_contact_age_ms: leader.contact_age.map_or(u64::MAX, timing::millis),
@@ -232,7 +244,9 @@ pub fn heartbeat(
     })
 }
 
-/// Stores in the session what a router's heartbeat says.
+/// Stores what a router's heartbeat says about its list, its outputs and the controllers that it reaches, and notes
+/// that the router was heard. A diagnosis goes to the operator who waits for it. The caller handles the heartbeat's
+/// other fields.
 pub fn record_heartbeat(live: &LiveSession, heartbeat: wire::RouterHeartbeat) {
     if let Some(diagnosis) = heartbeat.diagnosis {
         live.diagnosed(bounded(diagnosis));

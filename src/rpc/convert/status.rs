@@ -1,4 +1,7 @@
 //! Creates the messages that show members and routers to operators.
+//!
+//! A router *holds* a list once it has accepted the list. It has *applied* the list once all its *outputs*, such as
+//! forwarders and rendered files, use it.
 
 use std::time::Duration;
 
@@ -64,14 +67,19 @@ pub struct MemberHealth {
     pub software_version: String,
     pub applied_index: u64,
     pub lag_entries: u64,
-    /// Time since the last contact with it.
+    /// Time since the last contact with it; `None` if there was none, or if this controller does not know.
     pub last_contact: Option<Duration>,
+    /// Number of its sessions with routers.
     pub sessions: u64,
+    /// Progress of the snapshot that it is receiving; `None` if it receives none.
     pub transfer: Option<Transfer>,
+    /// Whether an operator has taken it out of service for maintenance.
     pub drained: bool,
+    /// The lasting problems that it reports.
     pub conditions: Vec<ReportedEvent>,
 }
 
+/// A member in the status of the cluster. The caller fills in `services` and `awaits_promotion`.
 #[must_use]
 pub fn member(member: &Member, role: Role, health: MemberHealth) -> admin::MemberStatus {
     let texts = |endpoints: &[Endpoint]| endpoints.iter().map(ToString::to_string).collect();
@@ -109,7 +117,8 @@ pub fn voter_sets(membership: &Membership) -> Vec<admin::VoterSet> {
     membership.voter_sets().iter().map(ids).collect()
 }
 
-/// A session, for other controllers.
+/// Describes a session for another controller. `alike`, `forwarding` and `drained` depend on that controller's request,
+/// and are left empty here.
 #[must_use]
 pub fn live_session(live: &LiveSession) -> relay::LiveSession {
     let facts = live.facts();
@@ -132,7 +141,8 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
     }
 }
 
-/// Whether an output of the session's router may use the addresses of a list that is not `current`.
+/// Whether an output of the session's router may use the addresses of an outdated list. `current` says whether a list
+/// is new enough. The result is false for a router that reports no outputs.
 #[doc(hidden)]
 #[must_use]
 pub fn uses_older(session: &relay::LiveSession, current: impl Fn(&HeldVersion) -> bool) -> bool {
@@ -140,12 +150,14 @@ pub fn uses_older(session: &relay::LiveSession, current: impl Fn(&HeldVersion) -
     let Some(held) = session.held.as_ref().and_then(held_from_wire).filter(current) else {
         return true;
     };
+    // `followed` is like `applied`, but leaves out failing outputs that use no address.
     let mut reported = outputs.applied.iter().chain(&outputs.followed);
     !reported.any(|version| list_version_from_wire(version) == Some(held.version))
 }
 
-/// A router in the list of routers: its registration if there is one, its sessions by controller, and whether it is
-/// banned.
+/// A router in the list of routers. `record` is its registration if there is one, and `sessions` has its sessions, each
+/// with the id of its controller. `current` says whether a list is the current one. The caller fills in `certificate`,
+/// `silent_ms` and `silence_is_capped`.
 #[must_use]
 pub fn router(
     id: &str,

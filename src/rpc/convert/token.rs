@@ -1,4 +1,7 @@
 //! Converts join tokens that a controller forwards to the leader, and the leader's responses.
+//!
+//! A *redemption* is a router's request to exchange its join token for a certificate. The leader decides whether the
+//! token is valid for that router and its key.
 
 use super::InvalidRequest;
 use pilothouse_domain::ids::{RouterId, TokenId};
@@ -16,6 +19,7 @@ pub fn from_wire(request: wire::RelayRedeemToken) -> Result<Redemption, InvalidR
     })
 }
 
+/// Creates the message that forwards a redemption. `hops` is the number of times that it was forwarded.
 #[must_use]
 pub fn to_wire(redemption: &Redemption, header: Option<Header>, hops: u32) -> wire::RelayRedeemToken {
     wire::RelayRedeemToken {

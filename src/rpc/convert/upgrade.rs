@@ -1,4 +1,8 @@
 //! Converts state hashes, builds, and the blockers and effects of an upgrade.
+//!
+//! An *upgrade* raises the feature level, which is the version of the data formats that the cluster writes. A *blocker*
+//! is a reason why the level cannot be raised now. A *checkpoint* is the hash of the replicated state after one log
+//! entry. Controllers compare their checkpoints to find out whether their states are equal.
 
 use pilothouse_domain::feature::Announcement;
 use pilothouse_domain::membership::Member;
@@ -43,7 +47,8 @@ pub fn checkpoints_from_wire(answer: relay::CheckpointsResponse) -> Checkpoints 
     answer.checkpoints.into_iter().filter_map(hashed).collect()
 }
 
-/// The build that a member runs or, if it does not respond, the one that it last announced.
+/// The build that a member runs or, if it does not respond, the one that it last announced to the cluster. The result's
+/// `state` says whether the member's replicated state equals that of the observing controller.
 #[must_use]
 pub fn build(
     member: &Member,
@@ -81,6 +86,8 @@ pub fn blocker(blocker: &Blocker) -> admin::Blocker {
     }
 }
 
+/// A router that the upgrade affects. `from` and `to` are its protocol versions before and after. Both are 0 if the
+/// cluster would refuse the router.
 #[must_use]
 pub fn affected(id: &str, software_version: &str, effect: RouterEffect) -> admin::AffectedRouter {
     let (from, to) = match effect {

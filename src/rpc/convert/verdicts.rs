@@ -1,4 +1,8 @@
 //! Converts the verdicts of checks, and bounds what routers report about their forwarders.
+//!
+//! A *verdict* is the controllers' decision on a server's health. A *view* is all verdicts of one controller. A view
+//! stores when each verdict changed, on the clock of the process that has the view. A message states the age instead,
+//! so the clocks need not agree. A *forwarder* is a TCP proxy inside a router.
 
 use pilothouse_domain::services::forwarding::Health;
 use pilothouse_domain::services::verdicts::{Primary, RoutingVerdict, ServiceView, Verdict, View};
@@ -19,6 +23,7 @@ pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> View {
     for service in &verdicts.services {
         let Ok(name) = service.name.parse() else { continue };
         let service_view = view.entry(name).or_default();
+        // `primary` says whether the service has one primary at a time, and `named` says which server that is.
         service_view.primary = service.primary;
         service_view.named = service.primary_address.parse().ok().map(|address| Primary {
             term: service.primary_term,
@@ -121,6 +126,7 @@ pub fn bounded(report: Forwarding) -> Forwarding {
     addresses.shrink_to_fit();
     Forwarding {
         addresses,
+        // `copies` is the number of sessions that get this report. Sums over reports divide by it.
         copies: report.copies.max(1),
         partial: report.partial,
     }

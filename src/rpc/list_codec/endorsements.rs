@@ -43,7 +43,8 @@ pub fn endorsement_from_wire(endorsement: &proto::Endorsement) -> Option<Endorse
     })
 }
 
-/// Selects the endorsements that are sent with a list: as many as its rank requires, and one more.
+/// Selects the endorsements that are sent with a list: as many as a router needs to count the list as signed by a
+/// majority, and one more in case a certificate expires.
 pub(super) fn sent(list: &ControllerList, endorsements: &[Endorsement]) -> Vec<proto::Endorsement> {
     let by_signer: BTreeMap<_, _> = endorsements
         .iter()

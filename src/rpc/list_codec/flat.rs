@@ -1,5 +1,5 @@
-//! Protocol 1: the addresses of all controllers, and a single number as version. This encoding never changes, because
-//! old routers read it.
+//! Protocol 1: the addresses of all controllers, and the list's version as a single number, the *index*. This encoding
+//! never changes, because old routers read it.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +23,7 @@ pub(super) fn encode(list: &ControllerList) -> Bytes {
 /// Decodes the bytes. Only old routers use the index; newer ones ignore it, because the encoding contains no cluster
 /// id.
 pub(super) fn decode(bytes: &[u8]) -> Result<FlatList, String> {
+    // This bounds what decoding the bytes may allocate.
     elements::check::<FlatList>(bytes).map_err(|error| error.to_string())?;
     FlatList::decode(bytes).map_err(|error| error.to_string())
 }

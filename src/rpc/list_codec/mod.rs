@@ -3,6 +3,10 @@
 //! New encodings are added and existing ones never change; `tests/data/list-*.hex` contains their expected bytes.
 //! Encoding is deterministic, so equal lists have equal bytes and digests on every controller. Decoding never fails:
 //! all bytes become a [`Content`], and [`acceptance::decide`] rejects the invalid ones.
+//!
+//! An *offer* is a list as a router receives it. An *endorsement* is a controller's signature of a list, and the list's
+//! *rank* says how well it is signed: by too few, by the only voter, or by a majority. A *publication* is a checked
+//! list in all encodings, ready to be sent. Its *bridge* is the earlier publications that a router may need first.
 
 mod endorsements;
 mod flat;
@@ -51,7 +55,8 @@ pub fn digest(bytes: &[u8]) -> Digest {
     }
 }
 
-/// Decodes the bytes of an offer. Malformed bytes become [`Content::Undecodable`].
+/// Decodes the bytes of an offer. Malformed bytes become [`Content::Undecodable`]. `stated` is the digest that the
+/// sender claims for them, if any.
 #[must_use]
 pub fn decode(protocol: u32, bytes: &[u8], stated: Option<Digest>) -> Content {
     let decoded = match ProtocolVersion::new(protocol) {
@@ -98,6 +103,7 @@ pub fn offer(update: &ListUpdate, from: Offerer, signers: BTreeSet<ControllerId>
 /// # Errors
 /// Returns why a router would reject the list, or [`Refusal::Undecodable`] if an encoding differs from it.
 pub fn judge(list: &ControllerList, published: Option<&HeldList>) -> Result<(), Refusal> {
+    // The check assumes that the voters of both lists will sign.
     let signers = published
         .into_iter()
         .flat_map(|held| held.list.voters())
@@ -113,12 +119,12 @@ pub struct Encoded {
     /// Canonical bytes, which all sessions with this protocol version share.
     pub bytes: Bytes,
     pub digest: Digest,
-    /// Signatures of these bytes, as many as routers need.
+    /// Signatures of these bytes, as many as routers need. Only the newest encoding is signed.
     pub endorsements: Vec<proto::Endorsement>,
 }
 
 impl Encoded {
-    /// Creates the message that sends this list.
+    /// Creates the message that sends this list. The router repeats `nonce` in its acknowledgement or refusal.
     #[must_use]
     pub fn update(&self, nonce: u64) -> ListUpdate {
         ListUpdate {
@@ -127,6 +133,7 @@ impl Encoded {
             list: self.bytes.clone(),
             digest: Some(digest_to_wire(self.digest)),
             endorsements: self.endorsements.clone(),
+            // This field is not used: the lists of a bridge are sent as updates of their own.
             bridge: Vec::new(),
             reset_trust: false,
             ack_after_ms: 0,
@@ -139,6 +146,7 @@ impl Encoded {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Publication {
     held: HeldList,
+    /// One encoding for each supported protocol version, oldest first.
     encodings: Vec<Encoded>,
     bridge: Vec<Arc<Publication>>,
 }
@@ -156,13 +164,16 @@ impl Publication {
         &self.bridge
     }
 
-    /// Adds the lists that routers may need, given the previously published list.
+    /// Adds the bridge, if this list needs one. `last` is the previously published list, if there is one.
     #[must_use]
     pub fn after(self, last: Option<&Arc<Self>>) -> Self {
+        // Only the list of a sole voter owes the highest rank to an earlier list.
         let needs_bridge = !self.stands_alone() && self.held.rank == Rank::Majority;
         let Some(last) = last.filter(|_| needs_bridge) else {
             return self;
         };
+        // The bridge is inherited, and grows to two lists: first the last list that stands alone, and then the list
+        // after it, which shrank the cluster.
         let mut bridge = last.bridge.clone();
         let is_same_version = last.held.list.version() == self.held.list.version();
         if !is_same_version && (last.stands_alone() || bridge.len() == 1) {
@@ -171,7 +182,8 @@ impl Publication {
         Self { bridge, ..self }
     }
 
-    /// Whether its own voters signed it, so that a router accepts it without any other list.
+    /// Whether the signatures of its own voters give it the highest rank, so that a router accepts it without any other
+    /// list. That takes at least two voters.
     fn stands_alone(&self) -> bool {
         rank(&self.held.list, None, &self.held.signers) == Rank::Majority
     }
@@ -285,7 +297,8 @@ impl Codec {
 }
 
 /// Checks that a router would accept the bytes, and that they decode to the same list. Otherwise an encoder could lose
-/// a controller and still produce a list that routers accept.
+/// a controller and still produce a list that routers accept. `held` is the state of that router, and `signers` are
+/// taken as verified.
 fn check_encoding(
     list: &ControllerList,
     encoded: &Encoded,

@@ -55,7 +55,9 @@ pub(super) fn encode(list: &ControllerList) -> Bytes {
     .into()
 }
 
+/// Decodes a list without its services, which `decode_services` reads. The caller still has to validate the result.
 pub(super) fn decode(bytes: &[u8]) -> Result<OfferedList, String> {
+    // This bounds what decoding the bytes may allocate.
     elements::check::<proto::ControllerList>(bytes).map_err(|error| error.to_string())?;
     let list = proto::ControllerList::decode(bytes).map_err(|error| error.to_string())?;
     if list.domain_tag != DOMAIN_TAG {
@@ -73,7 +75,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<OfferedList, String> {
     })
 }
 
-/// The services in the bytes of a list. Malformed ones are left out.
+/// The services in the bytes of a list, with the drained controllers and the names of retired (removed) services.
+/// Malformed services are left out. Returns `None` if the bytes cannot be decoded.
 pub(super) fn decode_services(bytes: &[u8]) -> Option<Services> {
     elements::check::<proto::ControllerList>(bytes).ok()?;
     let list = proto::ControllerList::decode(bytes).ok()?;

@@ -1,4 +1,4 @@
-//! Converts versions, digests and keys. Missing and malformed values become `None`.
+//! Converts the versions and digests of lists, and public keys.
 
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::controller_list::{Digest, DigestScheme, ListVersion};
@@ -55,7 +55,8 @@ pub fn list_version_from_wire(version: &proto::ListVersion) -> Option<ListVersio
     ListVersion::from_wire(version.epoch, version.index)
 }
 
-/// Returns `None` if the digest is missing or uses another scheme, which this build could not compare.
+/// Returns `None` if the scheme is 0, which means "absent", or if a digest of an unknown scheme does not have 32 bytes.
+/// With 32 bytes, a digest keeps its unknown scheme.
 ///
 /// # Errors
 /// Returns the reason if the length is wrong for SHA-256.

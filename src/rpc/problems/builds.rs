@@ -1,4 +1,5 @@
-//! Whether the controllers have the same data, and run the same version.
+//! Whether the controllers have the same data, and whether an upgrade is unfinished. It is unfinished while the
+//! controllers run different versions, or while the feature level is below the response's target.
 
 use super::controllers::is_out;
 use super::{Findings, HASHES};
@@ -10,10 +11,13 @@ pub(super) fn add(upgrade: &UpgradeResponse, status: &StatusResponse, findings: 
     add_versions(upgrade, findings);
 }
 
+/// Reports the members whose data differs or was not compared. `build.state` is the result of comparing the hash of a
+/// member's replicated state with that of the responding controller.
 fn add_hashes(upgrade: &UpgradeResponse, status: &StatusResponse, findings: &mut Findings) {
     let mut different = Vec::new();
     let mut unknown = Vec::new();
     for build in &upgrade.builds {
+        // A member that is out has a finding of its own, so its missing comparison is not reported.
         let is_excused = status
             .members
             .iter()

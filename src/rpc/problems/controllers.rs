@@ -1,4 +1,8 @@
 //! The problems of the controllers: their majority, each member, and the conditions that they report.
+//!
+//! A member is *silent* if it does not respond to the controller that made the status. It has *withdrawn* if it has
+//! stopped voting because its files were deleted or replaced. In either case it is *out*. A *condition* is a lasting
+//! problem that a member reports.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +26,7 @@ pub(super) fn add(status: &StatusResponse, findings: &mut Findings) {
     }
 }
 
+/// Whether the status names a leader, and has no warning that it may be outdated.
 pub(super) fn has_confirmed_leader(status: &StatusResponse) -> bool {
     status.leader != 0 && warning_of(status).is_none()
 }
@@ -34,13 +39,14 @@ pub fn label(member: &MemberStatus) -> String {
     with_current_address(&member.name, &peers)
 }
 
-/// Whether a member is silent, or has withdrawn. Such a member is reported as one problem, whatever else follows from
-/// it.
+/// Whether a member is silent, or has withdrawn. Other checks use this to leave out the problems that only follow from
+/// that.
 pub(super) fn is_out(member: &MemberStatus) -> bool {
     MemberState::of(member).is_silent() || has_withdrawn(member)
 }
 
 fn add_majority(status: &StatusResponse, findings: &mut Findings) {
+    // The controller that responded still waits for its new cluster to form.
     if let Some(obstacle) = &status.founding_obstacle {
         findings.fail("quorum", &obstacle.message, &obstacle.hint);
         return;
@@ -72,6 +78,7 @@ fn add_members(status: &StatusResponse, findings: &mut Findings) {
              recovery`"
         }
     };
+    // A member that has withdrawn reports that itself, so `add_conditions` shows it.
     for member in status
         .members
         .iter()
@@ -120,7 +127,8 @@ fn add_lag(status: &StatusResponse, findings: &mut Findings) {
         if member.lag_entries <= CAUGHT_UP_LAG_ENTRIES_MAX {
             continue;
         }
-        // All members lack what a stuck leader cannot commit.
+        // If the leader cannot commit, all members seem to lag. That condition is reported instead, and this check
+        // neither fails nor passes.
         if is_reported(status, Kind::WritesStalled) {
             return;
         }
@@ -130,6 +138,7 @@ fn add_lag(status: &StatusResponse, findings: &mut Findings) {
     findings.otherwise_pass("lag", "the members that are up have caught up");
 }
 
+/// Adds the members' conditions, except those of the severity `Info` and those that another check covers.
 pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
     // Former leaders still report what they have found about the cluster, but the leader's report is the newest.
     let mut members = Vec::from_iter(&status.members);
@@ -141,6 +150,8 @@ pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
             if severity == Severity::Info || has_own_check(condition, status) {
                 continue;
             }
+            // Several members may report the same condition of the cluster. `shown` records the first report, and the
+            // others are skipped.
             if Kind::is_of_the_cluster(&condition.code) && !shown.insert((&condition.code, &condition.subject)) {
                 continue;
             }
@@ -160,7 +171,8 @@ pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
     }
 }
 
-/// The member that responds again, while `member_down` waits to see whether it stays.
+/// If the condition is `member_down` and its member is up again, returns that member. The condition lasts a little
+/// longer, to see whether the member stays up.
 fn returned_member<'a>(condition: &ReportedEvent, status: &'a StatusResponse) -> Option<&'a MemberStatus> {
     let member = status.members.iter().find(|member| is_about(condition, member))?;
     (condition.code == Kind::MemberDown.as_str() && MemberState::of(member) == MemberState::Up).then_some(member)

@@ -38,6 +38,7 @@ pub fn hint(status: &StatusResponse) -> &'static str {
     }
 }
 
+/// Whether a file of the member's log was deleted or replaced while it runs, and is not back.
 #[must_use]
 pub fn has_lost_its_data(member: &MemberStatus) -> bool {
     member
@@ -54,7 +55,8 @@ pub fn has_withdrawn(member: &MemberStatus) -> bool {
     has_lost_its_data(member) || conditions.any(|condition| condition.code == Kind::StorageReturned.as_str())
 }
 
-/// Describes a voter set in which no majority can vote; `None` if there is none.
+/// Describes a voter set in which no majority can vote; `None` if there is none. There are two sets while the voters
+/// change, and each needs a majority.
 fn shortage(status: &StatusResponse) -> Option<String> {
     for set in &status.voter_sets {
         let voters = status.members.iter().filter(|member| set.ids.contains(&member.id));

@@ -2,6 +2,9 @@
 //!
 //! `check` and the dashboard both show the result of [`list`]. The command calls it itself, so the reports may come from
 //! older controllers. A message says what is wrong and whom that affects, and its hint says what to do.
+//!
+//! A *check* is one question with a stable code, such as `quorum`, and a *finding* is a result of it. A *condition* is
+//! a lasting problem that a controller or a router reports about itself or the cluster. Conditions become findings too.
 
 mod builds;
 mod controllers;
@@ -31,7 +34,8 @@ pub struct Finding {
     pub hint: String,
 }
 
-/// Judges a cluster with its services and its routers. `fleet` is `None` if the routers could not be counted.
+/// Judges a cluster with its services and its routers. `upgrade` has the members' versions and the comparison of their
+/// data; without it, those checks are left out. `fleet` is `None` if the routers could not be counted.
 #[must_use]
 pub fn list(status: &StatusResponse, upgrade: Option<&UpgradeResponse>, fleet: Option<&Fleet>) -> Vec<Finding> {
     let mut findings = Findings::default();
@@ -66,7 +70,8 @@ impl Findings {
         self.add(Severity::Warning, code, message, hint);
     }
 
-    /// Records that a check has passed, unless it has found a problem.
+    /// Records that a check has passed, unless a finding with its code exists. So call it after the check's problems
+    /// were added.
     fn otherwise_pass(&mut self, code: &str, message: impl Into<String>) {
         if self.0.iter().all(|finding| finding.code != code) {
             self.add(Severity::Info, code, message, "");
@@ -74,6 +79,7 @@ impl Findings {
     }
 }
 
+/// The conditions that the members report.
 fn conditions(status: &StatusResponse) -> impl Iterator<Item = &ReportedEvent> {
     status.members.iter().flat_map(|member| &member.conditions)
 }

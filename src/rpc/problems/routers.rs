@@ -1,4 +1,8 @@
 //! The problems of routers. Routers with the same problem share one finding, so the list does not grow with the fleet.
+//!
+//! The controllers count the routers in *groups*, each with a name and a few example ids. A *condition* is a lasting
+//! problem that a router reports. The caller first gets the summary, then sends the requests from `questions`, and puts
+//! both results into a `Fleet`.
 
 use super::controllers::{has_confirmed_leader, is_out};
 use super::{Finding, Findings, is_reported};
@@ -23,7 +27,7 @@ pub struct Fleet {
     pub examples: Vec<RouterStatus>,
 }
 
-/// Asks for one router with each of the most common conditions.
+/// Returns the requests that ask for one example router with each of the most common conditions.
 #[must_use]
 pub fn questions(summary: &RouterSummary) -> Vec<ListRoutersRequest> {
     let groups = summary.by_condition.iter().take(CAUSES_MAX);
@@ -82,6 +86,7 @@ pub(super) fn add_as_warnings(fleet: Option<&Fleet>, status: &StatusResponse, fi
         return;
     };
     for finding in list(fleet) {
+        // A finding is left out if a finding about the controllers already explains it.
         let is_explained = match finding.code.as_str() {
             REPORTS => !has_confirmed_leader(status) || status.members.iter().any(is_out),
             SESSIONS => is_reported(status, Kind::RoutersLost),
@@ -193,6 +198,8 @@ fn add_certificates(summary: &RouterSummary, findings: &mut Findings) {
     }
 }
 
+/// Reports the routers that use a fallback instead of their newest list, such as an earlier list or the addresses in
+/// their configuration. It also reports the routers that speak an old protocol.
 fn add_sources(summary: &RouterSummary, findings: &mut Findings) {
     for group in summary
         .by_source
@@ -223,6 +230,7 @@ fn in_state(summary: &RouterSummary, state: RouterState) -> Option<&RouterGroup>
     summary.by_state.iter().find(|group| group.name == state.as_str())
 }
 
+/// The beginning of a sentence about the routers of a group, ending with the verb in the right number.
 fn subject(group: &RouterGroup, singular: &str, plural: &str) -> String {
     routers_that(group.count, &group.examples.join(", "), singular, plural)
 }

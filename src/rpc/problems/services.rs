@@ -1,4 +1,7 @@
 //! The problems of services, as the controllers have judged and worded them.
+//!
+//! A *condition* is a lasting problem that a controller reports. A *verdict* is the controllers' decision on a server's
+//! health. A *drained* server is out of service for maintenance.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -45,9 +48,11 @@ pub(super) fn add(status: &StatusResponse, findings: &mut Findings) {
     for problem in problems {
         findings.add(severity_of(problem), &problem.code, &problem.message, &problem.hint);
     }
+    // Services that are neither degraded nor down share one finding for each wording.
     let mut groups = BTreeMap::<_, Vec<_>>::new();
     for service in &status.services {
-        // Its clients are served, but their writes may be split.
+        // A service with several primaries serves its clients, but their writes may be split. So it is not listed as
+        // working.
         if has_condition(service, Kind::SeveralPrimaries, status) {
             continue;
         }

@@ -2,8 +2,9 @@
 //! against it.
 //!
 //! It is a text file, so that operators can read it, and it is replaced atomically. A directory of a newer format is
-//! rejected before sled touches it. The header in sled's `meta` tree repeats the incarnation, which reveals a log that
-//! was copied under another marker.
+//! rejected before sled touches it. The *incarnation* is a random id that the directory gets when it is formatted. The
+//! header in sled's `meta` tree repeats it, which reveals a log that was copied under another marker. The *store* is
+//! the sled database, and the *journal* is the write-ahead log in front of it.
 //!
 //! ```text
 //! pilothouse data directory
@@ -99,6 +100,7 @@ impl Marker {
         }
         let incarnation = next_field(&mut lines, "incarnation").ok_or_else(|| damaged("it has no incarnation"))?;
         let mut assignment = None;
+        // The clone only looks at the next line, because an unassigned directory has no line `cluster`.
         if let Some(cluster) = next_field(&mut lines.clone(), "cluster") {
             lines.next();
             let epoch = next_field(&mut lines, "epoch")

@@ -1,5 +1,10 @@
 //! Opens a data directory. It locks the directory, identifies it, and rejects it if it belongs to another controller,
-//! has a newer format, or is damaged. Only then does it write to the directory.
+//! has a newer format, or is damaged. The owner and the format are checked before the log is opened, because opening
+//! the log writes.
+//!
+//! The *marker* is the file `FORMAT`. It has the directory's *incarnation*, a random id from its formatting, and its
+//! *assignment*, which names the cluster and the controller that own it. The log consists of a write-ahead *journal*
+//! and the *store* behind it, which is sled.
 
 pub mod format;
 pub(crate) mod names;
@@ -34,10 +39,12 @@ use pilothouse_ops::files;
 
 #[derive(Debug, Clone)]
 pub struct DirectoryOptions {
+    /// Handles a failure after which the disk cannot be trusted.
     pub on_fatal: OnFatal,
     pub io_mode: IoMode,
     /// Incarnation of the directory if this start formats it.
     pub new_incarnation: Incarnation,
+    /// Random id of this start of the process, which the file `STARTS` records.
     pub boot: BootId,
     /// The controller that must own the directory, unless it is unassigned. Checked before the log is opened, because
     /// opening writes.
@@ -77,6 +84,7 @@ struct Inner {
     journaled_log: Arc<JournaledLog>,
     snapshots: SnapshotFiles,
     settings: DirectoryOptions,
+    /// Notices if the log's files, the marker or the folder of snapshots disappear while the controller runs.
     log_files: Arc<WatchedFiles>,
     _lock: File,
 }
@@ -95,6 +103,7 @@ impl Directory {
         // The directory is private because it contains the name of every router and the hashes of join tokens.
         files::make_private(path).map_err(failed(path, "create", path))?;
         let lock = lock(path)?;
+        // A recovery that was interrupted may have left its new data half moved into place.
         recovery_moves::finish(path).map_err(failed(path, "finish the recovery of", path))?;
         let marker = match read_marker(path)? {
             Some(marker) => marker,
@@ -103,6 +112,7 @@ impl Directory {
         check_owner(path, &marker, settings.expected_id, None)?;
         check_free_space(path)?;
         let log_path = path.join(LOG_DIRECTORY);
+        // `db` is sled's main file. Without it, sled would create an empty log.
         if marker.assignment.is_some() && !log_path.join("db").exists() {
             return Err(OpenError::LogLost {
                 path: path.to_path_buf(),
@@ -110,6 +120,7 @@ impl Directory {
         }
         let store = SledLog::open(&log_path).map_err(log_failed(path))?;
         check_header(path, &store, &marker)?;
+        // After an orderly shutdown, the store must be complete without the journal.
         let orderly = !marker.needs_replay;
         let journal = JournalSettings {
             io_mode: settings.io_mode,
@@ -134,6 +145,7 @@ impl Directory {
         let on_fatal = settings.on_fatal.clone();
         let flusher = Flusher::start_with(log.clone(), log_files.clone(), settings.io_mode, on_fatal, SYNC_TIMEOUT);
         let flusher = flusher.map_err(failed(path, "start the flusher of", path))?;
+        // This names the process in the lock file, for the error of a second process that finds the directory locked.
         files::write_lock_holder(&lock);
         // This comes last, so that only a successful start is counted.
         let lineage = starts::begin(path, settings.boot)?;
@@ -201,6 +213,7 @@ impl Directory {
         *self.inner.marker.lock()
     }
 
+    /// This start of the controller, and the earlier starts on this directory.
     pub fn lineage(&self) -> &Lineage {
         &self.inner.lineage
     }
@@ -225,8 +238,8 @@ impl Directory {
         self.inner.settings.io_mode
     }
 
-    /// Checks that the directory belongs to the configured controller and cluster. An unassigned directory always
-    /// passes.
+    /// Checks that the directory belongs to the configured controller and cluster. An argument that is `None` is not
+    /// checked, and an unassigned directory always passes.
     pub fn check_owner(&self, id: Option<ControllerId>, cluster: Option<ClusterId>) -> Result<(), OpenError> {
         check_owner(&self.inner.path, &self.marker(), id, cluster)
     }
@@ -361,7 +374,8 @@ fn check_free_space(directory: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Checks that the log belongs to the marker. A log without a header is new, which an assigned directory must not have.
+/// Checks that the log belongs to the marker: the log's header must be the marker's incarnation. An empty log without a
+/// header is new, and gets its header here. An assigned directory must not have such a log.
 fn check_header(directory: &Path, log: &SledLog, marker: &Marker) -> Result<(), OpenError> {
     let path = directory.to_path_buf();
     let Some(header) = log.load(MetaKey::Header).map_err(log_failed(directory))? else {

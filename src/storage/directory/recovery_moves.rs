@@ -1,4 +1,8 @@
 //! Moves the complete data of a recovery into place, also after a crash in the middle. See `recovery::install`.
+//!
+//! A *recovery* writes new data for a stopped controller into a folder inside its data directory, and renames that
+//! folder to `COMPLETE` once it is synced. `finish` then moves the old files out and the new files in. Opening a data
+//! directory also calls `finish`, so each step may be repeated.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -15,8 +19,8 @@ pub(crate) const COMPLETE: &str = ".pilothouse-recovered";
 pub(crate) const OLD: &str = "old";
 /// The prefix of the folder that keeps the old files afterwards.
 const KEPT: &str = "before-recovery";
-/// The entries that a controller keeps in its directory. The marker moves out first and moves in last, so that no build
-/// opens a mixture of old and new files.
+/// The entries of a data directory that a recovery replaces. Others, such as `LOCK` and `PRIMARIES`, stay. The marker
+/// (`FORMAT`) moves out first and moves in last, so that no build opens a mixture of old and new files.
 pub(crate) const OWN: [&str; 9] = [
     MARKER_FILE,
     LOG_DIRECTORY,
@@ -49,6 +53,7 @@ pub(crate) fn finish(directory: &Path) -> io::Result<Option<PathBuf>> {
     }
     let old = complete.join(OLD);
     let mut kept = None;
+    // First the old files move out. `old` then disappears, which records that this step is done.
     if old.exists() {
         for name in OWN {
             move_entry(name, directory, &old)?;
@@ -63,6 +68,7 @@ pub(crate) fn finish(directory: &Path) -> io::Result<Option<PathBuf>> {
         sync_parent(&complete)?;
         sync_parent(&old)?;
     }
+    // Then the new files move in.
     for name in OWN.iter().rev() {
         move_entry(name, &complete, directory)?;
     }

@@ -1,6 +1,6 @@
-//! The file `STARTS` counts the starts of a controller on a data directory, with the boot id of each start. Other
-//! controllers compare it with the last start that they saw, and so detect a directory that was restored from an older
-//! copy.
+//! The file `STARTS` counts the starts of a controller on a data directory, with the *boot id* of each start. That is a
+//! random id of the process, not of the operating system. Other controllers compare this history, the *lineage*, with
+//! the last start that they saw, and so detect a directory that was restored from an older copy.
 //!
 //! The controller writes the file at each start, before it sends anything to another controller. Builds that do not
 //! know this file ignore it.

@@ -71,6 +71,7 @@ impl AppendFile {
     /// It fails if the file is full. After a start or a failure, it fails until [`AppendFile::clear`] is called, because a
     /// piece behind an incomplete one could not be read.
     pub fn append(&mut self, piece: &[u8]) -> io::Result<()> {
+        // The file is taken out and put back only on success, so that any failure blocks further appends.
         let (mut file, size) = self.open.take().ok_or(ErrorKind::NotConnected)?;
         let framed = [&header(piece), piece].concat();
         let size = size + framed.len() as u64;

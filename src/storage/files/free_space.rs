@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::disk;
 
-/// Free disk space that every write leaves: several segments of sled, so that it never runs out of space, and some for the
-/// format marker and log files.
+/// Free disk space that ordinary writes leave: several segments of sled, so that it never runs out of space, and some
+/// for the format marker and log files. Votes and truncations of the log may use a part of it.
 pub const DISK_RESERVE_BYTES: u64 = 16 * 1024 * 1024;
 /// Free disk space that every snapshot leaves, whether created here or received from a peer. It is twice the reserve of
 /// the log, because a log that reaches its reserve acknowledges nothing.

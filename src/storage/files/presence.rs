@@ -8,9 +8,11 @@ use std::sync::OnceLock;
 
 #[derive(Debug, Default)]
 pub(crate) struct WatchedFiles {
+    /// Open files, each with the inode that its path must still lead to.
     files: Vec<(PathBuf, Inode)>,
     /// Files that may be replaced, but that must exist at the next start.
     required: Vec<PathBuf>,
+    /// The first path that was found lost.
     lost: OnceLock<PathBuf>,
 }
 
@@ -34,7 +36,8 @@ impl WatchedFiles {
         Ok(watched)
     }
 
-    /// Returns the first path that no longer leads to its file. A loss is final, even if the file returns.
+    /// Returns the first path that no longer leads to its file. Each call checks the paths on the disk, until one finds
+    /// a loss. That loss is remembered and is final, even if the file returns.
     pub(crate) fn lost(&self) -> Option<&Path> {
         if let Some(path) = self.lost.get() {
             return Some(path);

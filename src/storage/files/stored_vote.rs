@@ -1,4 +1,5 @@
-//! [`StoredVote`]: a vote in the log, and its form as text.
+//! [`StoredVote`]: a Raft vote in the log, and its form as text. That text is the content of the file `voted`, with
+//! which a start detects that sled has lost an acknowledged vote.
 
 use std::fmt;
 

@@ -1,6 +1,7 @@
 //! Which indexes a log contains: the arithmetic of appends, truncations and purges, without the entries.
 //!
-//! Each engine keeps an [`Extent`] in memory and updates it together with the stored entries.
+//! A *truncation* removes the newest entries, and a *purge* removes the oldest ones. Each engine, which is an
+//! implementation of `Log`, keeps an [`Extent`] in memory and updates it together with the stored entries.
 
 use super::PURGE_STEP_ENTRIES;
 use super::Record;
@@ -10,6 +11,7 @@ use pilothouse_domain::state::LogPosition;
 /// A log contains the entries after `purged` up to `last`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Extent {
+    /// Position of the last purged entry; `None` if the log was never purged.
     pub(crate) purged: Option<LogPosition>,
     /// Index of the last entry; `None` if the log has no entries.
     pub(crate) last: Option<u64>,
@@ -58,7 +60,7 @@ impl Extent {
         Ok(next)
     }
 
-    /// The extent after all entries behind `index` are removed.
+    /// The extent after all entries behind `index` are removed. `None` removes all entries.
     pub(crate) fn after_truncation(self, index: Option<u64>) -> Self {
         let kept = index.filter(|index| *index >= self.first());
         Self {

@@ -7,6 +7,11 @@
 //! kernel may have dropped the dirty pages: all waiting callers get the error, and the process exits ([`OnFatal`]). A
 //! sync that takes longer than a minute counts as failed. Once the log's files are deleted or replaced, no request is
 //! answered any more.
+//!
+//! After syncs, the flusher also does two chores, at most once a second. A *checkpoint* moves writes from the journal
+//! to sled. A *mark* is a small file that records how far the log is synced, so that the next start detects a lost end.
+//! `IoMode::Threads` has three threads: one syncs, one does these chores, and one requests the chores and watches for
+//! a hung sync. `IoMode::Inline` does no chores.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -101,6 +106,7 @@ struct Syncer {
     log: Arc<dyn Log>,
     counts: FlushCounts,
     health: Arc<Health>,
+    /// Notices that the log's files were deleted or replaced.
     files: Arc<WatchedFiles>,
     withheld: Withheld,
 }
@@ -120,9 +126,11 @@ impl std::fmt::Debug for Withheld {
 #[derive(Debug)]
 struct Health {
     on_fatal: OnFatal,
+    /// Whether syncing has ended, after a failure or a call of `Flusher::stop`.
     stopped: AtomicBool,
     /// Whether the log was synced since its last [`Log::mark`], or waits for a [`Log::checkpoint`].
     unmarked: AtomicBool,
+    /// Measures how long the syncs take.
     watch: SyncWatch,
 }
 
@@ -292,7 +300,8 @@ impl Syncer {
         }
     }
 
-    /// Waits until the next attempt on a full disk. Responds to pings meanwhile.
+    /// Sleeps until the next attempt on a full disk. Meanwhile it responds to pings, and adds new sync requests to
+    /// `waiting`.
     fn wait_for_retry(&self, requests: &mut mpsc::Receiver<Request>, waiting: &mut Vec<SyncCallback>) {
         let retry_at = Instant::now() + DISK_FULL_RETRY_INTERVAL;
         let mut group = Vec::new();
@@ -317,12 +326,14 @@ impl Syncer {
         result
     }
 
+    /// Runs a checkpoint and writes the mark, if `unmarked` asks for that.
     fn mark(&self) {
         // Marks are written by their paths, which may now belong to another log.
         if self.files.lost().is_some() {
             return;
         }
         if !self.health.has_stopped() && self.health.unmarked.swap(false, Ordering::AcqRel) {
+            // `checkpoint` returns whether writes still wait for it. The watching thread then requests another round.
             if self.log.checkpoint() {
                 self.health.unmarked.store(true, Ordering::Release);
             }
@@ -330,6 +341,8 @@ impl Syncer {
         }
     }
 
+    /// Passes the result of a sync to the callbacks, and reports a failure to `OnFatal`. If the log's files are lost,
+    /// it keeps the callbacks unanswered instead.
     fn answer(&self, waiting: Vec<SyncCallback>, result: &Result<(), LogError>) {
         if self.files.lost().is_some() {
             self.withheld.0.lock().extend(waiting);
@@ -352,7 +365,8 @@ fn is_disk_full(result: &Result<(), LogError>) -> bool {
     matches!(result, Err(LogError::DiskFull { .. }))
 }
 
-/// Moves sync requests to `waiting` and responds to pings.
+/// Moves sync requests to `waiting` and responds to pings. It drops requests for a mark, which the watching thread
+/// repeats until the mark is written.
 fn sort_requests(group: &mut Vec<Request>, waiting: &mut Vec<SyncCallback>) {
     for request in group.drain(..) {
         match request {
@@ -396,6 +410,7 @@ impl Health {
             }
             let elapsed = checked_at.elapsed();
             checked_at = Instant::now();
+            // A sync that has run for at least `elapsed` was already running at the previous check.
             let is_same_sync = self.watch.times().in_progress.is_some_and(|running| running >= elapsed);
             if is_same_sync {
                 // Time during which the process was paused or the machine slept does not count.
@@ -414,6 +429,7 @@ impl Health {
 impl Drop for Shared {
     /// Processes all queued requests before the thread ends and releases the log.
     fn drop(&mut self) {
+        // Dropping the sender closes the queue, which ends the thread's loop.
         self.queue = None;
         let thread = self.thread.lock().take();
         // A callback may drop the last handle on the syncing thread, which cannot wait for itself.

@@ -1,4 +1,7 @@
 //! Moves the writes of a quiet log to the store, long before they would fill a journal file.
+//!
+//! The *store* is sled, behind the write-ahead journal. It gets the journal's writes when the journal switches to its
+//! other file. A *checkpoint* makes that switch early.
 
 use super::JournaledLog;
 use crate::error::LogError;
@@ -11,7 +14,8 @@ impl JournaledLog {
     /// Counts one second of waiting, and moves the journal's writes to the store once they have waited long enough. The
     /// flusher calls this once a second. Returns whether writes still wait for the store.
     pub(super) fn checkpoint_if_due(&self) -> Result<bool, LogError> {
-        // On a full disk, the space that the journal already has must stay in use.
+        // On a nearly full disk there is no checkpoint, so that the log keeps using the space that the active journal
+        // file already has.
         let free_bytes = self.shared.free_space.free_bytes(&self.shared.directory);
         let has_room = free_bytes.is_ok_and(|free| free >= SNAPSHOT_LEAVES_BYTES);
         let mut journal = self.journal.lock();
@@ -27,6 +31,7 @@ impl JournaledLog {
         if !journal.has_switched() {
             journal.switch_file()?;
         }
+        // The first group after a switch also sends the memtable to the store, even if no write is pending.
         self.write_group(&mut journal)?;
         Ok(false)
     }

@@ -1,5 +1,6 @@
-//! The write-ahead journal. It has two files, which are used in turn. Each group of writes takes one write and one
-//! `fdatasync`.
+//! The write-ahead journal. It has two files, which are used in turn. A *group* is the writes of one sync, and takes
+//! one write and one `fdatasync`. The *store* is sled, which gets the writes of a file when the journal switches to the
+//! other file.
 //!
 //! A file grows by zeros, which are synced before they are used. An ordinary sync then changes no metadata, which would
 //! be most of its cost. Groups are numbered without gaps. A reused file still has old groups behind the new ones, and
@@ -42,6 +43,7 @@ pub(crate) struct Journal {
     directory: PathBuf,
     free_space: FreeSpace,
     file_bytes_max: u64,
+    /// The random number in the header of each group of this directory. Groups with another key are ignored.
     key: u64,
     files: [JournalFile; 2],
     /// Index of the file that is written.
@@ -50,7 +52,7 @@ pub(crate) struct Journal {
     last: u64,
     /// Whether the journal switched files and has not written a group since.
     switched: bool,
-    /// Number in the mark file.
+    /// Number in the mark file, or in the update that is on its way there; `None` if there is no mark yet.
     marked: Option<u64>,
     /// For how many seconds the oldest group has waited to be sent to the store. It is `None` if no group waits.
     pub(super) unstored_s: Option<u32>,
@@ -101,7 +103,9 @@ impl Journal {
         writes
     }
 
-    /// Opens the journal in `directory`. `last_stored` is the last group that is completely in the store.
+    /// Opens the journal in `directory`. `last_stored` is the last group that is completely in the store. The caller
+    /// must put the returned writes into the store before it writes to the journal, because the journal starts again at
+    /// the beginning of its first file.
     pub(crate) fn open(
         directory: &Path,
         key: u64,
@@ -110,6 +114,7 @@ impl Journal {
         file_bytes_max: u64,
     ) -> Result<(Self, UnstoredWrites), LogError> {
         let mut groups = BTreeMap::new();
+        // This becomes the highest group number whose header is on the disk, even if the group is incomplete.
         let mut begun = 0;
         for name in FILES {
             let content = match fs::read(directory.join(name)) {
@@ -172,7 +177,7 @@ impl Journal {
         self.last
     }
 
-    /// Whether `bytes` more fit into the active file.
+    /// Whether `bytes` more fit into the active file. An empty file takes a group of any size.
     pub(crate) const fn fits(&self, bytes: u64) -> bool {
         let used = self.files[self.active].used;
         used == 0 || used + bytes <= self.file_bytes_max
@@ -220,7 +225,8 @@ impl Journal {
         }
     }
 
-    /// Writes a group and syncs it. After an error the content of the disk is unknown.
+    /// Writes a group and syncs it. After an error the content of the disk is unknown. A call without writes leaves the
+    /// files alone, but still counts as the first group after a switch.
     pub(crate) fn write(&mut self, writes: &[Write]) -> Result<(), LogError> {
         if self.switched {
             // The first group of a file goes to the store together with the groups before it, so no group waits.
@@ -247,7 +253,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Returns the update that the mark file needs, if it is behind. The caller writes it without holding any lock.
+    /// Returns the update that the mark file needs, if it is behind, and from then on treats the mark as current. The
+    /// caller writes the update without holding any lock.
     pub(crate) fn take_mark_update(&mut self) -> Option<MarkUpdate> {
         if self.marked == Some(self.last) {
             return None;

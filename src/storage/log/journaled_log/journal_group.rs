@@ -32,6 +32,7 @@ const REMOVAL: u8 = 2;
 const VALUE: u8 = 3;
 const PURGE: u8 = 4;
 
+/// One change of the log. The variants are the entry, the removal, the value and the purge of the format above.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Write {
     Entry(Record),
@@ -135,14 +136,14 @@ pub(crate) fn encode(key: u64, number: u64, writes: &[Write], offset: u64) -> Ve
     group
 }
 
-/// Appends zeros up to the next multiple of `unit` in the file.
+/// Appends zeros up to the next multiple of `unit` in the file. `offset` is where the group begins in the file.
 fn pad(group: &mut Vec<u8>, offset: u64, unit: usize) {
     let beyond = usize::try_from(offset % unit as u64).expect("below the unit");
     group.resize((beyond + group.len()).next_multiple_of(unit) - beyond, 0);
 }
 
 /// Returns number and encoded writes of each group with this key, in file order. Groups of an earlier use of the file
-/// are included; their numbers are lower.
+/// are included; their numbers are lower. A group with a vote appears once for each intact copy.
 pub(crate) fn find(key: u64, file: &[u8]) -> Vec<(u64, &[u8])> {
     let mut groups = Vec::new();
     let mut offset = 0;

@@ -1,7 +1,8 @@
-//! A memtable holds the writes that the store does not have yet. It keeps only their net effect on the store.
+//! A memtable holds the log's writes in memory until the *store*, which is sled, has them. It keeps only their net
+//! effect on the store.
 //!
-//! Writing a memtable to the store is idempotent: after an interruption it starts again from the beginning. A memtable
-//! does not check indexes; [`super::extent`] does.
+//! Writing a memtable to the store is idempotent: after an interruption it starts again from the beginning. Only
+//! `replay` checks that entries are consecutive. For new writes, the caller checks that with its `Extent`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,10 +21,12 @@ const STORED_AT_ONCE_ENTRIES: usize = 256;
 pub(crate) struct Memtable {
     /// The entries of the store from this index on are outdated; `None` if all are current.
     removed_from: Option<u64>,
+    /// The position up to which the store must purge its entries; `None` if this memtable has no purge.
     purged: Option<LogPosition>,
     /// Index of the first of `entries`.
     first: u64,
     entries: VecDeque<Bytes>,
+    /// The newest value of each key that was saved, such as the vote.
     values: BTreeMap<MetaKey, Vec<u8>>,
 }
 

@@ -1,4 +1,5 @@
 //! The log that a controller uses. It is a write-ahead journal and memtables in front of a store, which is sled.
+//! A *group* is the writes of one sync. The *active* memtable takes new writes, and is *frozen* to go to the store.
 //!
 //! ```text
 //! append, save, truncate, purge ──> memtable ──(sync)──> journal: one write, one fdatasync, then acknowledged
@@ -113,8 +114,8 @@ enum StoreState {
 }
 
 impl JournaledLog {
-    /// Opens the journal in `directory` and replays the writes that the store lacks. After an orderly shutdown
-    /// (`orderly`) there must be none.
+    /// Opens the journal in `directory`, replays the writes that the store lacks, and frees the space of purged
+    /// entries. `orderly` says that the last shutdown was orderly, in which case the store must lack no write.
     pub fn open(
         directory: &Path,
         store: Arc<dyn Log>,
@@ -225,7 +226,7 @@ impl Shared {
         self.memory.lock()
     }
 
-    /// Closes the log after a failure. All later writes return the same error.
+    /// Closes the log, so that later writes return `error` or an earlier one, and wakes the threads that wait.
     fn fail(&self, error: LogError) -> LogError {
         self.lock().closed.get_or_insert_with(|| error.clone());
         self.changed.notify_all();
@@ -473,7 +474,7 @@ impl Memory {
 }
 
 impl Drop for JournaledLog {
-    /// Waits only a limited time for the store, because the journal has all acknowledged writes.
+    /// Closes the log, and waits only a limited time for the store, because the journal has all acknowledged writes.
     fn drop(&mut self) {
         self.shared.fail(LogError::Stopped);
         if let Some(thread) = self.store_thread.get_mut().take() {
