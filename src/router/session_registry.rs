@@ -1,5 +1,10 @@
 //! Tracks which controllers the sessions of a router use, so that two sessions never use the same one. Nothing here
 //! does I/O.
+//!
+//! A session *reserves* an address before it connects. When the welcome arrives, the controller is *identified*, and
+//! once the router has examined its first messages, it has *answered*. A controller serves one session of a router, so
+//! a newer session *displaces* an older one that turns out to have the same controller. A *member* is a controller that
+//! the held list names.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,8 +26,8 @@ const ALIAS_VALID: Duration = Duration::from_secs(600);
 /// Most endpoints whose failures and controllers are remembered. Beyond it all are forgotten, which only costs extra
 /// attempts.
 const REMEMBERED_MAX: usize = 512;
-/// A member without leader contact for longer than this may have been removed without knowing it. Lists from other
-/// controllers are then no longer rejected because of it. Longer than an election or a restart of all controllers.
+/// A member without leader contact for longer than this may have been removed without knowing it, so `member_answers`
+/// no longer counts it. It is longer than an election or a restart of all controllers.
 const LEADER_UNHEARD_MAX: Duration = Duration::from_secs(60);
 
 /// The sessions of one router.
@@ -36,9 +41,11 @@ pub struct SessionRegistry {
 struct Inner {
     /// The sessions and attempts, by the number of their reservation.
     entries: BTreeMap<u64, Entry>,
+    /// The next number, both for a reservation and for the `order` of a responder.
     next: u64,
     /// Which controller has responded at an endpoint where another one or none was expected, and when.
     aliases: BTreeMap<Endpoint, (ControllerId, Instant)>,
+    /// The failures at each endpoint since a controller last answered there.
     failures: BTreeMap<Endpoint, u32>,
     /// Endpoints whose last connection attempt failed, or found no usable list.
     unreachable: BTreeSet<Endpoint>,
@@ -50,6 +57,7 @@ struct Inner {
 #[derive(Debug)]
 struct Entry {
     candidate: Candidate,
+    /// `None` while this is only an attempt.
     answered: Option<Responder>,
     /// Cancelled when a newer session of this router reaches the same controller.
     displaced: CancellationToken,
@@ -78,9 +86,9 @@ impl Responder {
 /// without its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ControllerIdentity {
-    /// Id within the cluster; `None` in protocol 1.
+    /// Id within the cluster. It can be `None` only in protocol 1 over plain text.
     pub id: Option<ControllerId>,
-    /// The controller's cluster; `None` in protocol 1.
+    /// The controller's cluster; `None` if its welcome names none.
     pub cluster: Option<ClusterId>,
     /// Whether the cluster differs from the router's.
     pub foreign: bool,
@@ -133,9 +141,11 @@ impl SessionRegistry {
         reached.into_iter()
     }
 
-    /// Whether a member of the held list responds, or may be about to. A member that is being connected to counts until
-    /// an attempt has failed, and then not before it responds again. A member does not count without leader contact,
-    /// or without a usable list.
+    /// Whether a member of the held list responds, or may be about to. The keeper, which judges offered lists, asks
+    /// this for each offer: a member that responds can be a reason to reject another controller's list.
+    ///
+    /// An attempt to connect to a member counts, unless the previous attempt at that address has failed. A member does
+    /// not count without leader contact, or without a usable list.
     pub fn member_answers(&self, is_member: impl Fn(Option<ClusterId>, ControllerId) -> bool) -> bool {
         let inner = self.inner.lock();
         inner.entries.values().any(|entry| match entry.answered {
@@ -146,7 +156,8 @@ impl SessionRegistry {
         })
     }
 
-    /// Input for the next choice of a candidate.
+    /// Returns the controllers and endpoints in use and the past failures, for the next choice of a candidate. It also
+    /// forgets expired aliases.
     #[must_use]
     pub fn circumstances(&self) -> Circumstances {
         let mut inner = self.inner.lock();
@@ -228,7 +239,8 @@ impl SessionRegistry {
         inner.unreachable.insert(endpoint.clone());
     }
 
-    /// Whether the last connection attempt to this endpoint failed.
+    /// Whether the last connection attempt to this endpoint failed, or its controller offers no list that the router
+    /// accepts.
     #[must_use]
     pub fn is_unreachable(&self, endpoint: &Endpoint) -> bool {
         self.inner.lock().unreachable.contains(endpoint)
@@ -247,6 +259,8 @@ impl SessionRegistry {
         self.inner.lock().listed.contains(endpoint)
     }
 
+    /// Displaces the other sessions and attempts that have this controller, and records an alias if the controller was
+    /// not expected at this endpoint.
     fn identified(&self, number: u64, by: ControllerIdentity) {
         let Some(id) = by.id.filter(|_| !by.foreign) else {
             return;
@@ -363,7 +377,8 @@ impl Reservation {
         }
     }
 
-    /// Records that a controller has responded. An older session of this router with the same controller ends.
+    /// Records that a controller has responded, so that the attempt counts as an open session, and the failures of its
+    /// address are forgotten. An older session of this router with the same controller ends.
     pub fn answered(&self, by: ControllerIdentity) {
         self.identified(by);
         self.registry.answered(self.number, by);

@@ -1,5 +1,7 @@
-//! Supervises the tasks beside keeper and sessions: certificate, alerts, liveness, renewal. A task that panics is
-//! restarted. Otherwise the router would look healthy until its certificate expires.
+//! Supervises the router's *side tasks*, such as outputs, alerts and the renewal of the certificate. A task that panics
+//! is restarted. Otherwise the router could look healthy while, for example, its certificate expires.
+//!
+//! The sessions and the keeper, which owns the held list, are no side tasks: `agent` restarts them together.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,6 +27,7 @@ const START_AGAIN: Backoff = Backoff {
 pub(crate) struct SideTasks {
     pub(crate) events: Events,
     pub(crate) metrics: Metrics,
+    /// Returns random numbers for jitter, uniform over all of `u32`.
     pub(crate) random: Arc<dyn Fn() -> u32 + Send + Sync>,
     pub(crate) stop: CancellationToken,
 }

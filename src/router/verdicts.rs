@@ -1,5 +1,8 @@
 //! Passes the verdicts of health checks from the sessions to the outputs, and the outputs' report back to the sessions.
-//! Each session has a view of the verdicts, which ends with it. The outputs use the merged views.
+//!
+//! A *verdict* is the controllers' decision on a server's health. A *view* is all verdicts that one controller has
+//! sent. Each session has a view, which ends with the session, and the outputs use the merged views. An *earlier agent*
+//! is the one that this agent has replaced at a reload or an upgrade.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -26,18 +29,21 @@ const INHERITED_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Verdicts {
+    /// The origin of the times in the views.
     began: Instant,
     views: Mutex<Slab<Received>>,
     /// The view of an earlier agent, which is used until a session has one.
     inherited: Mutex<Option<View>>,
-    /// The sessions end for a successor, so their views stay in use.
+    /// Whether `merged` keeps its value. The sessions end before a reload or an upgrade, but the forwarders still need
+    /// their verdicts.
     is_frozen: AtomicBool,
     /// The merged views of all sessions; `None` without any view.
     pub(crate) merged: watch::Sender<Option<View>>,
     /// Changes with `merged`, whose type is not public.
     pub(crate) changes: watch::Sender<()>,
-    /// The services that have a primary.
+    /// The services that have a primary, each with that primary if it is known. The router saves them.
     pub(crate) modes: watch::Sender<Modes>,
+    /// Lets the clients of a forwarder wait for the first verdict after a start.
     pub(crate) dials: ClientDials,
     /// The forwarders' report; `None` without outputs. Receivers are notified only if the number of sessions that
     /// deliver verdicts changes, because each controller counts only its share of the report. Any other change can wait
@@ -49,7 +55,7 @@ pub(crate) struct Verdicts {
 #[derive(Debug, Default)]
 struct Received {
     view: Option<View>,
-    /// The list that it publishes.
+    /// The list that the controller publishes according to its last heartbeat; `None` if that is unknown.
     list: Option<Digest>,
 }
 
@@ -58,6 +64,7 @@ struct Received {
 pub(crate) struct SessionView {
     all: Arc<Verdicts>,
     key: usize,
+    /// The last report that this session has sent.
     sent: Option<Forwarding>,
 }
 
@@ -76,6 +83,7 @@ impl Verdicts {
         })
     }
 
+    /// Adds a session, whose view is missing until its controller sends verdicts.
     pub(crate) fn open(self: &Arc<Self>) -> SessionView {
         let key = self.change(|views| views.insert(Received::default()));
         SessionView {
@@ -127,10 +135,12 @@ impl Verdicts {
         });
     }
 
-    /// The verdicts on a service, and its mode after them. The forwarders of one service agree on its primary.
+    /// Returns the verdicts on a service, and its mode after them. It also stores that mode in `modes`, so that the
+    /// forwarders of one service agree on its primary. `listed` are the service's servers in the router's list.
     ///
-    /// Only a controller that publishes the list `listed_in` can end a primary. A restored controller may not know the
-    /// service.
+    /// `listed_in` is the digest of that list, or `None` if the router only keeps a service that the list lacks. A
+    /// service stops having a primary only if a controller publishes that list, because a restored controller may not
+    /// know the service.
     pub(crate) fn of(
         &self,
         service: &ServiceName,
@@ -143,6 +153,8 @@ impl Verdicts {
             .borrow()
             .as_ref()
             .map(|merged| merged.get(service).cloned().unwrap_or_default());
+        // Without `may_end_primary`, a view that denies the service's primary is dropped below, so that the service
+        // goes on having a primary.
         let mut mode = Mode::Balanced;
         self.modes.send_if_modified(|modes| {
             let before = modes.remove(service).unwrap_or_default();
@@ -171,11 +183,13 @@ impl Verdicts {
             .any(|(_, received)| received.view.is_some() && received.list == Some(list))
     }
 
-    /// Changes when the sessions should send the report at once.
+    /// Notifies its receiver when the number of sessions that send the report changes. They should then send the report
+    /// at once, because it states that number as `copies`.
     pub(crate) fn copies(&self) -> watch::Receiver<Option<Forwarding>> {
         self.report.subscribe()
     }
 
+    /// Stores the forwarders' report without waking the sessions, which send it with their next heartbeat.
     pub(crate) fn set_report(&self, report: Forwarding) {
         self.report.send_if_modified(|known| {
             *known = Some(report);
@@ -195,7 +209,7 @@ impl SessionView {
         self.all.views.lock()[self.key].list = list;
     }
 
-    /// The report, if this session has not sent it yet.
+    /// Returns the report if this session has not sent it yet, and records it as sent.
     pub(crate) fn next_report(&mut self) -> Option<Forwarding> {
         let copies = u32::try_from(self.all.views.lock().len()).unwrap_or(u32::MAX);
         let report = Forwarding {

@@ -1,5 +1,9 @@
-//! Outputs for the data plane on the router's host. Each follows the list in a task of its own, so that one that hangs
-//! delays neither the others nor the list. A failed output is retried, and a changed file is written again.
+//! The outputs, through which a router passes its list on to the *data plane*: the programs on its host that use the
+//! list, such as nginx, and the router's own forwarders.
+//!
+//! Outputs follow the list in tasks of their own, so that one that hangs delays neither the list nor unrelated outputs.
+//! Templates that share a command share a task, and `on_change` gets a list only once the JSON file has it. A failed
+//! output is retried, and a file that another program has changed is written again.
 //!
 //! | module | content |
 //! |---|---|
@@ -54,15 +58,17 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
 /// Tells a command the version of the list.
 const VERSION_VARIABLE: &str = "CONTROLLER_LIST_VERSION";
 
+/// The list that the router holds; `None` before its first list.
 type Lists = watch::Receiver<Option<HeldList>>;
 
-/// A lock that the outputs hold while they apply a list. Clones share it.
+/// A lock that the outputs, except forwarders, hold for reading while they apply a list. A reload or an upgrade takes
+/// it for writing, so that it does not interrupt a command. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Applying(Arc<RwLock<()>>);
 
 impl Applying {
-    /// Waits until the outputs' commands have ended, for as long as one command may take. No new one begins until the
-    /// result is dropped.
+    /// Waits until the outputs' commands have ended. No new command begins until the guard is dropped. Returns `None`
+    /// if the wait takes longer than one command may take.
     #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
     pub(crate) async fn finished(&self) -> Option<OwnedRwLockWriteGuard<()>> {
         tokio::time::timeout(COMMAND_MAX, self.0.clone().write_owned())
@@ -76,12 +82,14 @@ impl Applying {
 enum Output {
     JsonFile {
         path: PathBuf,
+        /// The file as this output has last written it; `None` before the first write.
         written: Option<Written>,
-        /// Passes each list on once it is in the file, because the command may read that.
+        /// Passes each list on to `OnChange` once it is in the file, because the command may read that file.
         for_command: watch::Sender<Option<HeldList>>,
         reporter: Reporter,
     },
     OnChange {
+        /// The command line of `output.on_change`.
         line: String,
         json_file: Option<PathBuf>,
         reporter: Reporter,
@@ -115,6 +123,7 @@ pub(super) fn start(
             )
         });
     };
+    // With a JSON file, the command gets its lists from that output instead of directly.
     let mut command_lists = lists.clone();
     if let Some(path) = &outputs.json_file {
         let for_command = watch::Sender::default();
@@ -146,6 +155,7 @@ pub(super) fn start(
         for program in template::Program::all(templates, &tasks.events) {
             spawn(Output::Templates(program), lists.clone());
         }
+        // This only warns if a built-in template ignores the primary of a service.
         template::primaries::start(config, lists, &telemetry.verdicts, tasks);
     }
     let metrics = ForwardMetrics::new(registry);
@@ -222,7 +232,8 @@ impl Output {
         outcome.is_ok()
     }
 
-    /// Returns when the same list has to be applied again.
+    /// Returns when the same list has to be applied again, because another program has changed a file, or a host name
+    /// in a template has other addresses. It never returns for `OnChange`.
     async fn outdated(&self) {
         loop {
             sleep(COMPARISON_INTERVAL).await;
@@ -242,6 +253,7 @@ async fn write_json(path: PathBuf, before: Option<Written>, view: &ListView) -> 
     let mut bytes = serde_json::to_vec_pretty(view)?;
     bytes.push(b'\n');
     let write = move || {
+        // A deleted file is put back first, so that the new file inherits its permissions.
         if let Some(before) = &before {
             before.undelete()?;
         }

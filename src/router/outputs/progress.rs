@@ -1,5 +1,8 @@
-//! Tracks which list each output has applied. It publishes that as the status, as one condition, and as the report for
-//! the cluster.
+//! Tracks which list each output has applied. It publishes that in the status, in the condition `output_stale`, and in
+//! the reports that heartbeats carry to the cluster.
+//!
+//! An output has *applied* a list once it uses that list. A failed output is *idle* if it uses no server at all, as a
+//! forwarder does whose service is not in the list. An idle output need not block a drain.
 
 use std::sync::Arc;
 
@@ -25,8 +28,9 @@ pub(super) struct Progress {
 
 struct Tracked {
     status: OutputStatus,
+    /// The list that the output uses; `None` if it has applied none since the start.
     applied: Option<Arc<ControllerList>>,
-    /// The list for which the output has failed, if it now uses no address at all.
+    /// The list for which the output has failed, if the output is now idle.
     idle_at: Option<Arc<ControllerList>>,
     /// The service, if the output is a forwarder.
     service: Option<ServiceName>,
@@ -48,13 +52,16 @@ impl Progress {
         }
     }
 
+    /// Reports the open connections of forwarders that have left the configuration. It replaces the previous such
+    /// report.
     pub(super) fn report_removed(&self, addresses: Vec<ForwardedAddress>) {
         let outputs = self.outputs.lock();
         *self.removed.lock() = addresses;
         self.report_connections(&outputs);
     }
 
-    /// Adds an output that has applied nothing yet. `output` is its configuration key.
+    /// Adds an output that has applied nothing yet. `output` is its configuration key, and `target` is its file, or
+    /// empty if it has none.
     pub(super) fn add(&self, output: &'static str, target: String) -> Reporter {
         self.track(output, target, None)
     }
@@ -92,12 +99,13 @@ impl Progress {
         self.telemetry.is_starting() && idle_at.is_some_and(is_first_list)
     }
 
+    /// Raises or resolves the condition, tells the sessions which lists the outputs use, and updates the status.
     fn publish(&self, outputs: &[Tracked]) {
         let events = &self.telemetry.events;
         let mut failed = outputs
             .iter()
             .filter(|output| output.status.error.is_some() && !self.awaits_services(output.idle_at.as_deref()));
-        // First, so that the heartbeat with the report carries the condition.
+        // The condition comes first, so that the heartbeat with the report carries it too.
         match failed.next() {
             Some(Tracked { status, .. }) => events.raise(Event::OutputStale {
                 output: status.output,
@@ -108,6 +116,7 @@ impl Progress {
             }),
             None => events.resolve(Kind::OutputStale, &Subject::Itself),
         }
+        // An output without a list sorts first, and makes the result `None`.
         let oldest = |list_of: fn(&Tracked) -> Option<&ControllerList>| {
             let lists = outputs.iter().map(list_of);
             lists
@@ -115,6 +124,7 @@ impl Progress {
                 .map(services::outputs)
         };
         let applied = oldest(|output| output.applied.as_deref()).and_then(|report| report.applied);
+        // `followed` is like `applied`, but an idle output counts as having the list for which it has failed.
         let followed = oldest(|output| output.idle_at.as_deref().or(output.applied.as_deref())).unwrap_or_default();
         self.telemetry.applied(Outputs {
             applied,
@@ -125,11 +135,13 @@ impl Progress {
             .update(|status| status.outputs = outputs.iter().map(|output| output.status.clone()).collect());
     }
 
+    /// Tells the sessions which connections the forwarders have, and what they have observed of their servers.
     fn report_connections(&self, outputs: &[Tracked]) {
         let mut report = Forwarding::default();
         report.addresses.clone_from(&self.removed.lock());
         for Tracked { status, service, .. } in outputs {
             let Some(service) = service else {
+                // This output is no forwarder, so the router cannot count its connections.
                 report.partial = true;
                 continue;
             };
@@ -152,7 +164,8 @@ fn is_first_list(list: &ControllerList) -> bool {
 }
 
 impl Reporter {
-    /// Raises the condition that was held back while the router was starting. It returns when the start is over.
+    /// Waits until the router no longer counts as starting, and then raises the condition if `awaits_services` has held
+    /// it back.
     pub(super) async fn publish_after_start(&self) {
         self.progress.telemetry.until_started().await;
         self.progress.publish(&self.progress.outputs.lock());
@@ -167,7 +180,8 @@ impl Reporter {
         self.record(outcome, None);
     }
 
-    /// Reports a failure for this list after which the output uses no address, so that it need not block a drain.
+    /// Reports a failure. With a `list`, the output has failed for that list and is idle. With `None`, this is an
+    /// ordinary failure, as with `report`.
     pub(super) fn report_idle(&self, error: String, list: Option<Arc<ControllerList>>) {
         self.record(Err(error), list);
     }

@@ -1,4 +1,5 @@
-//! The list as the data plane reads it.
+//! The list as the *data plane* reads it. The data plane is the programs on the router's host that use the list, such
+//! as nginx.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -26,7 +27,8 @@ pub struct ListView {
     pub controllers: Vec<ControllerView>,
     /// The addresses of each service, ordered by controller. No service is empty.
     pub services: BTreeMap<ServiceName, Vec<AddressView>>,
-    /// Those of them that the list lacks without retiring them. They have their last known addresses.
+    /// The names in `services` that the list lacks, although the cluster has not retired them. The router keeps such a
+    /// service with its last known addresses.
     pub kept_services: Vec<ServiceName>,
 }
 
@@ -51,21 +53,23 @@ pub struct ControllerView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct AddressView {
-    /// The address and its member.
+    /// The address, and the controller under which the list has it.
     #[serde(flatten)]
     pub backend: Backend,
     /// The host of the address; an IPv6 address is in brackets.
     pub host: String,
-    /// The host without brackets, unless it is a name.
+    /// The IP address without brackets; `None` if the host is a name.
     pub ip: Option<IpAddr>,
     /// The port of the address.
     pub port: u16,
     /// Whether this router has better addresses: in its own zone, or not drained. At least one address is no backup.
     pub backup: bool,
-    /// What the controllers' checks say. Files lack it, because they would be reloaded at every change.
+    /// What the controllers' health checks say. It is `None` in the JSON file and in templates, because their programs
+    /// would be reloaded at every change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
-    /// Whether the controllers have named it as the primary, also while it fails. Files lack it too.
+    /// Whether the controllers have named it as the primary, also while it fails. It is false in the JSON file and in
+    /// templates.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub primary: bool,
 }

@@ -1,4 +1,9 @@
-//! What passes between the sessions and the task that looks after the certificate.
+//! What passes between the sessions and the task that looks after the certificate, `CertificateRenewer`. The sessions
+//! write what controllers have said, and that task takes the hints about once a second.
+//!
+//! *Anchors* are the CA certificates that a host trusts, and the cluster announces them in numbered *statements*. The
+//! *issuer* is the CA certificate that signs the routers' certificates. `Upkeep` is the part of a controller's
+//! heartbeat that names both, and states the time.
 
 use std::time::Duration;
 
@@ -11,28 +16,31 @@ use pilothouse_tls::store::unix_now;
 pub(crate) struct Mailbox {
     /// What the sessions have heard since the task last looked.
     pub(crate) hints: Hints,
-    /// What the sessions report to controllers: the number of the anchors in use, if the router follows them.
+    /// What the sessions report to controllers: the number of the statement whose anchors the router uses, or 0 if they
+    /// come from no statement. It is `None` if the router does not renew its certificate.
     pub(crate) anchors: Option<u64>,
     /// When a controller last said that this router is banned.
     pub(crate) banned_at: Option<Instant>,
 }
 
-/// Reasons to ask the controllers. Any single controller can give them.
+/// Reasons to ask the controllers for the time, for new anchors or for a new certificate. They prove nothing, because
+/// any single controller can give them.
 #[derive(Debug, Default)]
 pub(crate) struct Hints {
-    /// The highest serial number of a statement of trust anchors that a heartbeat has named.
+    /// The highest number of a statement that a heartbeat has named; 0 for none.
     pub(crate) anchors: u64,
-    /// The latest start of an issuer that a heartbeat has stated.
+    /// When the newest issuer that a heartbeat has named became valid, in seconds since 1970; 0 for none.
     pub(crate) issuer_s: u64,
-    /// How far the last heartbeat was ahead of this host's clock.
+    /// How far the time in the last heartbeat was ahead of this host's clock; `None` if no time was stated.
     pub(crate) ahead_s: Option<i64>,
     /// The time over which that controller wants its routers to reconnect.
     pub(crate) spread: Duration,
-    /// A controller has refused a session because the certificate has lapsed.
+    /// A controller has refused a session because the router's certificate has expired, or its CA was replaced.
     pub(crate) has_lapsed: bool,
 }
 
 impl Hints {
+    /// Records the `Upkeep` of one heartbeat.
     pub(crate) fn hear(&mut self, upkeep: &Upkeep, spread: Duration) {
         self.anchors = self.anchors.max(upkeep.anchors);
         self.issuer_s = self.issuer_s.max(upkeep.issuer_s);

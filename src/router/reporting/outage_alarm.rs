@@ -78,6 +78,7 @@ pub(crate) async fn report_outages(
         };
         match outage.update(reached, Instant::now(), after) {
             Some(Change::Raise) => {
+                // The event only counts the known addresses, so their order needs no random numbers.
                 let known = known.borrow().candidates(&Circumstances::default(), || 0).len();
                 events.raise(Event::NoControllerReachable { after, known, held });
             }

@@ -1,4 +1,7 @@
 //! A snapshot of a router's state, for its HTTP API, for programs that embed it and for its heartbeats.
+//!
+//! The *held* list is the list that the router has accepted and uses. An *offer* is a list that a controller has sent.
+//! An *output* passes the held list on, as a forwarder, a file or a command.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +66,7 @@ pub struct AgentStatus {
     pub offers: OfferCounts,
     /// Former controllers to fall back to; the newest last.
     pub reserve: Vec<ReserveController>,
-    /// Number of addresses known from protocol 1 offers only.
+    /// Number of hints. These are the plain addresses that controllers of protocol 1 send instead of a signed list.
     pub hints: usize,
     /// Whether the cluster has acknowledged the router's registration since the start.
     pub registered: bool,
@@ -71,7 +74,7 @@ pub struct AgentStatus {
     pub outputs: Vec<OutputStatus>,
 }
 
-/// One output for the data plane.
+/// One output: a forwarder, a template, the JSON file, or the command `on_change`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct OutputStatus {
@@ -83,7 +86,7 @@ pub struct OutputStatus {
     pub applied: Option<String>,
     /// Why its last attempt failed.
     pub error: Option<String>,
-    /// The addresses of a forwarder, as of its last check.
+    /// The servers of a forwarder, which it updates about once a second; empty for other outputs.
     pub addresses: Vec<AddressStatus>,
 }
 
@@ -105,7 +108,7 @@ impl OutputStatus {
 pub struct AddressStatus {
     /// Where the application listens.
     pub address: Address,
-    /// The member that it belongs to.
+    /// The member of the cluster under which the list has this address.
     pub controller: ControllerId,
     /// Zone of that member.
     pub zone: Option<Zone>,
@@ -178,7 +181,8 @@ pub struct OfferCounts {
 pub struct SessionStatus {
     /// Address of the controller.
     pub endpoint: Endpoint,
-    /// Id of the controller; `None` until it has identified itself, and always in protocol 1.
+    /// Id of the controller; while connecting, the id that the router expects there. It is `None` if the id is unknown,
+    /// as at a seed that has not responded yet. A controller of protocol 1 may name none.
     pub controller: Option<ControllerId>,
     /// Whether the controller belongs to another cluster. Such a session is useless and ends soon.
     pub foreign: bool,
@@ -196,7 +200,7 @@ pub enum SessionState {
     Active,
     /// Open as well, ready to take over when the active session ends.
     Warm,
-    /// Connecting, or waiting for the controller's welcome.
+    /// Connecting, waiting for the controller's welcome, or examining the first messages after it.
     Connecting,
 }
 
@@ -204,7 +208,7 @@ pub enum SessionState {
 const FAILURES_MAX: usize = 16;
 
 impl AgentStatus {
-    /// Records why there is no session with this address.
+    /// Records why an attempt at this address has failed, or what is wrong with the session there.
     pub(crate) fn failed(&mut self, at: &Endpoint, why: String) {
         let at = at.to_string();
         if self.failures.len() >= FAILURES_MAX && !self.failures.contains_key(&at) {

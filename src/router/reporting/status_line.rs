@@ -17,7 +17,7 @@ pub(crate) fn line(status: &AgentStatus) -> String {
         .sessions
         .iter()
         .filter(|session| session.state != SessionState::Connecting && !session.foreign);
-    // The active session comes first. A protocol 1 controller has no id, so its endpoint is shown.
+    // The active session comes first. A protocol 1 controller may have no id, and its endpoint is shown then.
     let controllers: Vec<_> = open
         .map(|session| {
             session

@@ -25,13 +25,13 @@ pub struct Telemetry {
     /// Prometheus metrics.
     pub metrics: Metrics,
     status: Arc<watch::Sender<AgentStatus>>,
-    /// What the sessions report about the outputs; `None` if there are none.
+    /// Which lists the outputs use, for the sessions' heartbeats; `None` if the router has no outputs.
     pub(crate) outputs: watch::Sender<Option<Outputs>>,
-    /// What the sessions have heard about certificates, and what they report.
+    /// What the sessions and the task that renews the certificate pass to each other.
     pub(crate) upkeep: Arc<parking_lot::Mutex<Mailbox>>,
     /// Wakes the sessions that wait because controllers have refused the former certificate.
     pub(crate) certificate_replaced: watch::Sender<()>,
-    /// What the sessions have heard about the applications, and what they report.
+    /// The results of health checks, which the sessions receive, and the forwarders' report, which they send.
     pub(crate) verdicts: Arc<Verdicts>,
     started: Instant,
 }
@@ -77,11 +77,13 @@ impl Telemetry {
         });
     }
 
+    /// Counts an offered list that has replaced the held list.
     pub(crate) fn adopted(&self) {
         self.metrics.adopted();
         self.update(|status| status.offers.adopted += 1);
     }
 
+    /// Counts an offer of protocol 1 that has added addresses.
     pub(crate) fn merged(&self) {
         self.metrics.merged();
         self.update(|status| status.offers.merged += 1);
@@ -97,7 +99,7 @@ impl Telemetry {
         self.update(|status| *status.offers.refused.entry(reason).or_default() += 1);
     }
 
-    /// Sets what the sessions report about the outputs.
+    /// Sets what the sessions report about the outputs. A change makes each session send a heartbeat at once.
     pub(crate) fn applied(&self, report: Outputs) {
         self.outputs
             .send_if_modified(|known| known.replace(report.clone()) != Some(report));

@@ -3,6 +3,9 @@
 //! controller.
 //!
 //! The lists come from [`super::keeper::model`], which tries them in every order, but without sessions and time.
+//!
+//! An *era* is one state in the scripted history of the cluster, with its list and its signers. The *liar* is the
+//! controller `LIAR`, which offers made-up and outdated lists.
 
 mod network;
 mod useless;
@@ -31,7 +34,8 @@ use pilothouse_proto::router::{Endorsement, ListUpdate};
 use pilothouse_rpc::list_codec;
 use pilothouse_tls::TlsFile;
 
-/// Sequences in the gate. `PILOTHOUSE_SEQUENCES` overrides their number, `PILOTHOUSE_SEED` the first seed.
+/// The number of sequences with `EXHAUSTIVE=1`. Otherwise a tenth of them run. `PILOTHOUSE_SEQUENCES` overrides their
+/// number, and `PILOTHOUSE_SEED` the first seed.
 const SEQUENCES: u64 = 40;
 /// Random steps per sequence.
 const STEPS: usize = 12;
@@ -121,7 +125,8 @@ struct World<'a> {
     now: usize,
     folder: tempfile::TempDir,
     agent: Option<Agent>,
-    /// Whether the router held a list signed by a majority and has not lost its files since.
+    /// Whether the router has ever held a list signed by a majority. It must not hold a list of a lower rank
+    /// afterwards.
     signed: bool,
     nonce: u64,
     /// Log of the steps, for a failure message.
@@ -173,6 +178,7 @@ impl World<'_> {
             .iter()
             .map(|list| update(list, self.nonce + 1))
             .collect();
+        // This uses up the nonce that the lists above have got.
         self.nonce();
         let honest = self.network.ids().into_iter().filter(|id| *id != LIAR);
         for gone in honest.filter(|id| !members.contains(id)) {
@@ -201,6 +207,7 @@ impl World<'_> {
                 self.changes_to(now + 1);
                 format!("era {}", now + 1)
             }
+            // This arm gets 4 and 5 only in the last era.
             4..7 => {
                 let members = self.members();
                 let up = self.chance.random();
@@ -254,6 +261,8 @@ impl World<'_> {
     /// Ends every fault, except that the lying controller still serves its last lists. Then waits for the router to
     /// recover.
     async fn recovers(&mut self) {
+        // A router does not adopt the list of every era, so the cluster goes on to the first era whose list it must
+        // adopt.
         let winning = (self.now..).find(|era| self.lists.history[*era].wins).unwrap();
         self.changes_to(winning);
         let newest: Digest = self.lists.published[winning].last().unwrap().digest();

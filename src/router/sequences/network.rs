@@ -59,6 +59,7 @@ impl Network {
         }
     }
 
+    /// Brings a controller up, or takes it down, which ends its sessions. A new id adds a controller.
     pub(super) fn set_up(&self, id: u64, up: bool) {
         let mut controllers = self.lock();
         let controller = controllers.entry(id).or_default();
@@ -135,6 +136,7 @@ pub(super) fn failed(reason: &str) -> ConnectError {
 pub(super) fn service() -> (Service, mpsc::Receiver<Event>) {
     Service::new(|| {
         Ok(RegisterResponse {
+            // 1 is `EFFECT_NEW`.
             effect: 1,
             cluster_id: cluster_bytes(),
         })

@@ -27,8 +27,10 @@ const OTHER_CLUSTER: u128 = 8;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::VariantArray)]
 pub(super) enum Fault {
+    /// It refuses connections, and ends its open session at the next heartbeat.
     Dead,
     DropsPackets,
+    /// Its certificate is from a CA that the router does not trust.
     OtherCa,
     SilentBeforeWelcome,
     SilentAfterWelcome,
@@ -36,15 +38,18 @@ pub(super) enum Fault {
     /// It sends many messages, but no list.
     Babbles,
     OtherCluster,
-    /// Like a real controller, it offers nothing to a router that is ahead.
+    /// It has missed a recovery, so its list is of an older epoch. Like a real controller, it offers nothing to a
+    /// router that is ahead.
     OlderEpoch,
     OlderEpochWithoutLeader,
+    /// It has no data, or knows that it was removed, so it refuses the hello with `not_member`.
     BlankOrRemoved,
     /// It has missed its removal, so it has the held list and no leader.
     RemovedUnawares,
     Drained,
     DrainedAfterWelcome,
     NoCommonProtocol,
+    /// It offers a list of an older epoch.
     StaleList,
     UndecodableList,
     ListOfOtherCluster,
@@ -52,6 +57,7 @@ pub(super) enum Fault {
 
 #[derive(Clone)]
 pub(super) struct Host {
+    /// The id of its controller, which can differ from the number of the host.
     pub(super) id: u64,
     pub(super) fault: Option<Fault>,
     /// What it publishes, unless its fault is in the list.
@@ -135,7 +141,9 @@ fn goodbye(reason: &str) -> Kind {
 #[derive(Default)]
 pub(super) struct Site {
     pub(super) hosts: BTreeMap<u64, Host>,
+    /// How often the router has tried to connect to each host.
     pub(super) dials: BTreeMap<u64, usize>,
+    /// The reasons of the NACKs that the router has sent.
     pub(super) refusals: Vec<String>,
     /// What the router's latest heartbeat has said.
     pub(super) reaches_no_other: bool,

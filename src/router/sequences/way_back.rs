@@ -1,4 +1,7 @@
 //! Puts each kind of useless controller at all addresses of a router but one. The router must find that address.
+//!
+//! That address is the router's *way back* to its cluster. It is *thin* if the router has a session, but would find no
+//! controller if that session ended.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,11 +30,13 @@ use pilothouse_proto::router::ListUpdate;
 use pilothouse_rpc::list_codec;
 use pilothouse_tls::TlsFile;
 
-/// The promise of the manual. In a round, a session tries each address at most once.
+/// The manual's promise P5: a router reaches a good controller within this many rounds. In a round, a session tries
+/// each address at most once.
 const ROUNDS_MAX: usize = 3;
 /// Simulated time for those rounds, if all hosts let every deadline pass.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(300);
-/// The hosts 1 to 3 are in the held list.
+/// Each way in which the router can know an address, with a host that it knows in that way. The hosts 1 to 3 are in the
+/// held list.
 const PLACES: [(Tier, u64); 5] = [
     (Tier::Held, 3),
     (Tier::Reserve, 4),
@@ -48,6 +53,8 @@ fn held_list() -> ControllerList {
     draft(&[1, 2, 3]).version(2, 5).list()
 }
 
+/// Prepares a data directory. The held list has the hosts 1 to 3, the previous list has host 5, and the reserve has
+/// host 4 as an address of controller 1.
 fn save_lists(dir: &Path) {
     let (store, _) = ListStore::open(dir, Arc::new(DiskWithoutSync)).unwrap();
     let reserve = [ReserveController {
@@ -75,7 +82,7 @@ pub(super) struct Scene {
 }
 
 impl Scene {
-    /// Starts a router while all hosts are dead.
+    /// Starts a router while all hosts are dead. Its seeds are host 1 and `seed`.
     pub(super) async fn start(sessions: usize, seed: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         save_lists(folder.path());
@@ -172,10 +179,13 @@ pub(super) fn open(status: &AgentStatus) -> Vec<String> {
     sessions.map(|session| session.endpoint.to_string()).collect()
 }
 
+/// Whether the router holds the list that `Scene::recover` publishes, and has a session with this host.
 fn is_back_at(status: &AgentStatus, host: u64) -> bool {
     status.held.as_ref().is_some_and(|held| held.version_text == "3.9") && open(status).contains(&address(host))
 }
 
+/// One test case. The good controller has the id `controller` and runs on `host`, which the router knows from `tier`.
+/// All other hosts have the `fault`.
 #[derive(Debug, Clone, Copy)]
 struct Row {
     fault: Fault,

@@ -1,4 +1,5 @@
-//! Converts the keeper's responses to protocol messages. Nothing here does I/O.
+//! Converts the responses of the keeper, the task that accepts or refuses offered lists, to protocol messages. Nothing
+//! here does I/O.
 
 use crate::keeper::Answer;
 use pilothouse_domain::acceptance::Refusal;
@@ -6,7 +7,7 @@ use pilothouse_proto::router::router_message::Kind;
 use pilothouse_proto::router::{Ack, Nack};
 use pilothouse_rpc::list_codec::{digest_to_wire, list_version_to_wire};
 
-/// The message to the controller that made the offer.
+/// The message to the controller that made the offer. `nonce` is the number of that offer.
 pub(super) fn message(nonce: u64, answer: &Answer) -> Kind {
     match answer {
         Answer::Ack { version, digest, rank } => Kind::Ack(Ack {

@@ -1,4 +1,7 @@
 //! Opens a session with a candidate: connect, send a hello, wait for the welcome. Every step has a timeout.
+//!
+//! A *candidate* is an address at which the router expects a controller. The session is not in use yet when this module
+//! returns it: `vetting` first examines what the controller offers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,16 +40,18 @@ const OUTGOING_MESSAGES_MAX: usize = 8;
 
 /// A session whose controller has sent its welcome.
 pub(super) struct OpenSession {
+    /// Keeps the router's other sessions away from this address and this controller, until it is dropped.
     pub(super) reservation: Reservation,
     pub(super) peer: SessionPeer,
     /// Whether the controller had a leader when it responded, or has had recent contact with one since.
     pub(super) sees_leader: bool,
+    /// The interval of the heartbeats of both sides. The controller chooses it.
     pub(super) heartbeat: Duration,
     /// When the session ends, wait a random time up to this before reconnecting. The controller chooses it.
     pub(super) reconnect_spread: Duration,
     /// Whether the controller accepts events. An older one does not know the message.
     pub(super) takes_events: bool,
-    /// Whether it sends verdicts, and accepts reports of the forwarders.
+    /// Whether the controller sends the results of health checks, and accepts reports of the forwarders.
     pub(super) has_verdicts: bool,
     pub(super) client: RouterControlClient<Channel>,
     pub(super) outgoing: mpsc::Sender<RouterMessage>,
@@ -62,7 +67,8 @@ impl OpenSession {
         identity_of(&self.peer, known)
     }
 
-    /// Tells the other sessions and the router's status what is wrong with the controller, or that nothing is.
+    /// Records in the session registry whether the controller's lists are usable. It also sets or clears this address's
+    /// entry in the status, which names a flaw or the lack of a leader.
     pub(super) fn report_standing(&self, context: &Context) {
         self.reservation.set_flawed(self.flaw.is_some());
         let endpoint = self.reservation.endpoint();
@@ -97,7 +103,8 @@ pub(super) enum DialError {
     Silent(Duration),
     #[error("the controller ended the session before the welcome: {0}")]
     Ended(String),
-    /// Like [`Self::Ended`], but the controller will refuse this certificate again.
+    /// Like [`Self::Ended`], but the controller will refuse this certificate again: the router is or was banned, or the
+    /// certificate has lapsed.
     #[error("the controller ended the session before the welcome: {0}")]
     Barred(String),
     #[error("the controller refused the hello ({}): {}; {}", .0.reason, .0.message, .0.hint)]
@@ -110,6 +117,7 @@ pub(super) enum DialError {
     Invalid(&'static str),
     #[error("it belongs to another cluster, {0}: see \"A second cluster was founded\" in `pilothouse help recovery`")]
     Foreign(ClusterId),
+    /// The controller sent its welcome, but then no list or heartbeat in time.
     #[error("the controller fell silent after its welcome")]
     Mute,
     #[error("the session ended right after the welcome: {0}")]
@@ -199,6 +207,7 @@ async fn handshake(
     }
     let has_capability =
         |wanted| !identity.foreign && welcome.capabilities.iter().any(|capability| capability == wanted);
+    // This also ends any other session of this router with the same controller.
     reservation.identified(identity);
     Ok(OpenSession {
         reservation,
@@ -297,9 +306,11 @@ fn ended(status: Status) -> DialError {
     }
 }
 
-/// Has the keeper report a stream error to the operator, if it means that a message was undecodable.
+/// If a stream error means that a message was undecodable, has the keeper report that to the operator as a refused
+/// list. The keeper is the task that judges offered lists.
 pub(super) async fn report_if_unreadable(context: &Context, from: &SessionPeer, status: &Status) {
-    // An error of the network has a cause, and an error of a controller has a reason.
+    // A network error has a source, and a controller's error has a reason code. An error with neither comes from the
+    // decoder.
     let is_of_the_decoder = std::error::Error::source(status).is_none() && reason_of(status).is_none();
     if is_of_the_decoder && matches!(status.code(), Code::OutOfRange | Code::Internal | Code::DataLoss) {
         context

@@ -72,7 +72,9 @@ impl Connector for TcpConnector {
     }
 }
 
-/// Connects a channel's stream. When tonic reconnects a lost channel, the same controller has to respond again.
+/// Connects a channel's stream. When tonic reconnects a lost channel, the same controller has to respond again. So the
+/// first call stores the identity of the controller's certificate in `answered`, which is `None` over plain text, and
+/// later calls compare with it.
 async fn dial(
     security: Security,
     to: Endpoint,

@@ -42,7 +42,7 @@ fn candidates(context: &Context, status: &AgentStatus) -> Vec<Candidate> {
     candidates
 }
 
-/// The address of each server whose name has a remark, with that remark.
+/// Each faulty server that has a host name, with a text that says where the name leads.
 fn resolutions(status: &AgentStatus) -> impl Iterator<Item = (String, String)> {
     let servers = status.outputs.iter().flat_map(|output| &output.addresses);
     servers.filter_map(|server| Some((server.address.to_string(), server.resolution.clone()?)))

@@ -1,5 +1,6 @@
-//! Sends this router's events to the cluster. Each event is kept in the ring until a controller has acknowledged it.
-//! Active conditions are sent to every controller with a session.
+//! Sends this router's events to the cluster. `Events` keeps the latest events in a ring buffer, and this module tracks
+//! up to which number controllers have acknowledged them. An event that leaves the buffer before that is only counted
+//! as dropped. Active conditions, which are problems that last, are sent to every controller with a session.
 //!
 //! Only one report is in flight at a time, over any of the sessions. If the acknowledgement is lost with its session,
 //! the report is sent again after a timeout. This module does not know how reports are transported.
@@ -84,13 +85,14 @@ impl EventReporter {
         let Some(report) = report(&page, self.events.instance(), &self.source) else {
             return;
         };
+        // A report without events only says how many were dropped, and ends at the last of those.
         let last = report.events.last().map_or(after + page.dropped, |last| last.number);
         if send(report) {
             delivery.sent = Some((last, now));
         }
     }
 
-    /// The active conditions, if they differ from those in `reported`.
+    /// Returns the active conditions if they differ from those in `reported`, and then records them there as sent.
     pub(super) fn conditions(&self, reported: &mut ReportedConditions) -> Option<Conditions> {
         let active = self.events.active_conditions();
         let now = Some(active.iter().map(|recorded| recorded.number).collect());
@@ -101,7 +103,9 @@ impl EventReporter {
         Some(conditions(&active, self.events.instance(), &self.source))
     }
 
-    /// Handles a controller's acknowledgement of all events up to `number`. Returns whether there may be more to send.
+    /// Handles a controller's acknowledgement of all events up to `number`. `instance` identifies the start of the
+    /// router to which the number belongs. Returns whether the whole report in flight was acknowledged, so that the
+    /// next one can follow.
     pub fn acknowledged(&self, instance: u64, number: u64) -> bool {
         let mut delivery = self.delivery.lock();
         instance == self.events.instance() && delivery.acknowledged(number)

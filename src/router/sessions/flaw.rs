@@ -1,4 +1,7 @@
 //! Why a controller of the router's own cluster is of no use, although it responds. Nothing here does I/O.
+//!
+//! Such a reason is a *flaw*. A session with a flawed controller stays open, and searches for a better controller
+//! meanwhile.
 
 use crate::keeper::Answer;
 use pilothouse_domain::acceptance::Refusal;
@@ -17,7 +20,8 @@ pub(super) enum Flaw {
 }
 
 impl Flaw {
-    /// The flaw that the keeper's response to an offer reveals.
+    /// The flaw that the response to an offered list reveals. A `late` refusal reveals none, because a newer list has
+    /// only just overtaken that offer.
     pub(super) fn of(answer: &Answer) -> Option<Self> {
         match answer {
             Answer::Ack { .. } | Answer::Nack { late: true, .. } => None,
@@ -30,7 +34,9 @@ impl Flaw {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum PublishedList {
     Held,
+    /// It differs from the held list, or the router holds no list.
     Other,
+    /// The heartbeat has no digest that can be compared, as in protocol 1.
     Unknown,
 }
 

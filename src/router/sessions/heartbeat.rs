@@ -7,7 +7,8 @@ use super::reach::reaches_no_other;
 use pilothouse_proto::router::RouterHeartbeat;
 use pilothouse_rpc::list_codec::held_to_wire;
 
-/// The heartbeat for a session. It has the router's conditions unless they are the `reported` ones.
+/// Builds the heartbeat for a session. `reported` holds the conditions that this session has sent before. If the
+/// router's conditions differ from those, the heartbeat carries them, and `reported` is updated.
 pub(super) fn heartbeat(context: &Context, live: &OpenSession, reported: &mut ReportedConditions) -> RouterHeartbeat {
     let mut heartbeat = RouterHeartbeat {
         reached_controllers: context.registry.reached().map(|id| id.get()).collect(),

@@ -1,4 +1,7 @@
 //! Decides which controllers are good enough to connect to, or to leave the current one for. Nothing here does I/O.
+//!
+//! A *member* is a controller that the router's held list names, and an *outsider* is any other controller. A session
+//! that wants a better controller searches with a `Requirement`, and stays open meanwhile.
 
 use super::connect::OpenSession;
 use crate::candidates::KnownControllers;
@@ -6,9 +9,10 @@ use crate::candidates::KnownControllers;
 /// What a session has to offer to be accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Requirement {
-    /// Any session is accepted.
+    /// Any session is accepted. The router needs a session, or the current controller has asked it to leave.
     Any,
-    /// A controller whose lists the router could adopt.
+    /// A controller whose lists the router could adopt. `second_opinions` uses this to ask a further controller for its
+    /// list.
     List,
     /// A member of the held list with leader contact. The current controller has leader contact but is not a member.
     Member,
@@ -21,7 +25,8 @@ pub(super) enum Requirement {
     },
     /// A controller whose list the router accepts. The current one offers no such list.
     UsableList {
-        /// Whether the current controller has leader contact. The router then keeps that advantage.
+        /// Whether the current controller has leader contact. If it has, the next one needs leader contact too. If it
+        /// has none, leader contact alone is reason enough to move.
         has_leader: bool,
     },
 }
@@ -55,8 +60,8 @@ impl PeerStatus {
 }
 
 impl Requirement {
-    /// Whether a controller meets the requirement. No requirement accepts a controller that is no better than the
-    /// current one.
+    /// Whether a controller meets the requirement. Except for `Any` and `List`, a requirement accepts only a controller
+    /// that is better than the current one in some respect.
     pub(super) const fn accepts(self, found: PeerStatus) -> bool {
         let is_good_member = found.member && !found.flawed;
         let has_usable_list = found.has_lists && !found.foreign && !found.flawed;
@@ -64,6 +69,7 @@ impl Requirement {
         match self {
             Self::Any => true,
             Self::List => has_usable_list,
+            // The zone is not tested here, because a search for `Near` tries only controllers in the router's zone.
             Self::Member | Self::Near => is_good_member && has_own_leader,
             Self::Leader { or_member } => has_own_leader || (or_member && is_good_member),
             Self::UsableList { has_leader: true } => has_usable_list && has_own_leader,

@@ -1,9 +1,12 @@
-//! Sessions with controllers: a router keeps one active and one warm, with different controllers, and never stops
-//! trying.
+//! Sessions with controllers: by default a router keeps two, with different controllers, and never stops trying. The
+//! status calls the oldest session *active* and the others *warm*, but all of them do the same work.
 //!
-//! Each session is a task that repeats these steps: choose a candidate, connect, run the session until it ends, wait
-//! with jitter. The keeper judges the lists that arrive. The session registry prevents two sessions with the same
-//! controller.
+//! Each session is a task that repeats these steps: choose a candidate address, connect, run the session until it ends,
+//! wait with jitter. The *keeper* is the task that owns the held list, and it judges the lists that arrive. The session
+//! registry prevents two sessions with the same controller.
+//!
+//! A *member* is a controller that the held list names, and an *outsider* is any other controller. A *twin* is another
+//! router that uses this router's id.
 
 mod acks;
 mod connect;
@@ -120,7 +123,7 @@ impl Context {
     }
 }
 
-/// Keeps one session, until the router stops.
+/// Keeps one session, until the router stops. The agent runs this once for each configured session.
 pub async fn slot(context: Arc<Context>) {
     let stop = context.stop.clone();
     tokio::select! {
@@ -133,6 +136,7 @@ pub async fn slot(context: Arc<Context>) {
 /// controller could withhold newer lists. A router whose sessions are all with outsiders needs it sooner: they search
 /// only among the members of the held list, which may be outdated or missing.
 pub async fn second_opinions(context: Arc<Context>, single_session: bool) {
+    // The task wakes this many times in each `Timing::second_opinion`, and looks whether it has to ask.
     const LOOKS_PER_INTERVAL: u32 = 20;
     let stop = context.stop.clone();
     let forever = async {
@@ -156,7 +160,8 @@ pub async fn second_opinions(context: Arc<Context>, single_session: bool) {
             if (is_due || must_retry)
                 && let Ok(live) = find(&context, Requirement::List).await
             {
-                // A controller sends its newest list right after the welcome.
+                // A controller sends its newest list right after the welcome, so a short session is enough to pass that
+                // list to the keeper. This session has no earlier moves to count.
                 let _ = tokio::time::timeout(context.timing.welcome, run_session(&context, live, &mut 0)).await;
             }
         }
@@ -164,7 +169,8 @@ pub async fn second_opinions(context: Arc<Context>, single_session: bool) {
     let _ = stop.run_until_cancelled(forever).await;
 }
 
-/// Resolves the condition that two routers use this id, once a session has lasted long enough to be stable.
+/// Resolves the condition that two routers use this id, once a session has lasted long enough to be stable. It never
+/// returns, so that it can run beside the session without ending it.
 async fn end_twins_when_stable(context: &Context) -> std::convert::Infallible {
     tokio::time::sleep(context.timing.stable).await;
     let subject = Subject::Router(context.router.to_string());
@@ -184,10 +190,13 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
     // The session that the previous one has opened before it ended.
     let mut moved = None;
     let mut replaced = context.telemetry.certificate_replaced.subscribe();
+    // After a start, the clients of a forwarder may wait for a controller to name the primary. They can cut the pause
+    // after a failed search short.
     let client_dials = &context.telemetry.verdicts.dials;
     loop {
         replaced.mark_unchanged();
         let searched_at = Instant::now();
+        // Waiting clients learn of a failure when the last of these guards, across all sessions, is dropped.
         let session_attempt = client_dials.begin_attempt();
         let live = match moved.take() {
             Some(live) => Ok(live),
@@ -195,7 +204,7 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
         };
         let mut shortest_pause = context.timing.retry.base / 4;
         let has_failed = live.is_err();
-        // Not even a waiting client shortens a pause that a controller has asked for.
+        // The error of `find` is the least pause before the next search. Not even a waiting client shortens that pause.
         let earliest = Instant::now() + live.as_ref().err().copied().unwrap_or_default();
         let pause = match live {
             Err(requested) => {
@@ -242,8 +251,9 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
             // New candidates end the pause early, but not before a minimum, so that frequent changes cannot cause a
             // busy loop.
             () = candidates_changed(&mut known, shortest_pause) => {}
+            // The controllers may accept the router's new certificate.
             Ok(()) = replaced.changed(), if has_failed => {}
-            // An extra dial does not lengthen the next pause.
+            // A client needs another search. Such an extra search does not lengthen the next pause.
             () = client_dials.until_due(searched_at, earliest), if has_failed => attempt -= 1,
         }
     }
@@ -257,6 +267,8 @@ async fn candidates_changed(known: &mut watch::Receiver<Arc<KnownControllers>>, 
     }
 }
 
+/// Logs a new session. It also raises an event if the router has had to fall back to an address outside its held list,
+/// and has no session with a member.
 fn log_opened(context: &Context, live: &OpenSession) {
     let endpoint = live.reservation.endpoint();
     let tier = live.reservation.tier();
@@ -276,6 +288,7 @@ fn log_opened(context: &Context, live: &OpenSession) {
     }
 }
 
+/// Records a failed attempt in the status, and logs it. A refused hello is counted in the metrics too.
 fn log_failure(context: &Context, endpoint: &pilothouse_domain::endpoint::Endpoint, error: &DialError) {
     context
         .telemetry

@@ -1,4 +1,8 @@
 //! Notices that a router with a working session would find no controller if that session ended.
+//!
+//! There are two signs of that. The router's attempts at all other controllers fail, which its heartbeats report. Or
+//! its sessions use addresses that have left the list while no listed address works, which raises the condition
+//! `address_outdated`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +27,8 @@ pub(super) fn reaches_no_other(context: &Context) -> bool {
     let [only] = &open_sessions(context)[..] else {
         return false;
     };
-    // A router that refuses the lists of all controllers has another problem.
+    // The address of an open session counts as unreachable if its controller offers no usable list. A router that gets
+    // no usable list from any controller has another problem.
     if may_be_balanced(only, context) || context.registry.is_unreachable(&only.endpoint) {
         return false;
     }

@@ -1,4 +1,7 @@
-//! Registers the router with the cluster. Only one attempt runs at a time.
+//! Registers the router with the cluster, which stores the router's id, version and labels. A new session registers
+//! through its controller, but only one attempt runs at a time.
+//!
+//! The *boot id* is a random number that tells one start of the router from another.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +29,9 @@ pub struct Registrar {
     /// All fields but boot id and sequence number.
     description: RegisterRequest,
     current: Mutex<RegistrationId>,
+    /// A session holds this lock during its attempt.
     turn: tokio::sync::Mutex<()>,
+    /// The source of random numbers for boot ids.
     draw: Arc<dyn Fn() -> u32 + Send + Sync>,
 }
 
@@ -143,6 +148,7 @@ async fn handle_failure(context: &Context, status: &Status) -> Duration {
             "the cluster considers this registration outdated; retrying with a new boot id"
         );
     }
+    // The keeper, which owns the data directory, saves the new boot id and sequence number.
     context.keeper.registered(context.registrar.start_over()).await;
     Duration::ZERO
 }

@@ -1,6 +1,10 @@
-//! Searches for a session, in rounds over all candidates. A round connects to a few at a time, so that unreachable
-//! controllers do not delay it for long, and to a configured seed early on. A member of the held list is preferred to
-//! any other controller. A welcome alone ends no round: `vetting` first looks at what the controller offers.
+//! Searches for a session, in rounds over all candidates. A *candidate* is an address at which the router expects a
+//! controller, and its *tier* says how the router knows it, such as from the held list or as a configured seed.
+//!
+//! A round connects to a few candidates at a time, so that unreachable controllers do not delay it for long, and to a
+//! seed early on. A member of the held list is preferred to an *outsider*, which is any other controller. A welcome
+//! alone ends no round: `vetting` first looks at what the controller offers. A controller is *flawed* if it offers no
+//! list that the router accepts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,6 +55,8 @@ pub(super) async fn find_better(
     earlier_searches: u32,
     closed: CancellationToken,
 ) -> Option<OpenSession> {
+    // Here, `Any` means that the current controller has asked the router to leave, so the first round begins almost at
+    // once.
     if *wanted.borrow() == Requirement::Any {
         tokio::time::sleep(DRAIN_SPREAD.mul_f64(f64::from((context.random)()) / f64::from(u32::MAX))).await;
         if let Ok(live) = find_from(&context, Requirement::Any, current).await {
@@ -75,8 +81,8 @@ pub(super) async fn find_better(
     None
 }
 
-/// Tries all candidates once and returns the best acceptable session. Otherwise returns the shortest delay that a
-/// controller asked for.
+/// Runs one round, and returns the best acceptable session. Otherwise the error is the least pause before the next
+/// round, which is zero unless controllers have asked for a pause or have barred the router.
 pub(super) async fn find(context: &Arc<Context>, wanted: Requirement) -> Result<OpenSession, Duration> {
     find_from(context, wanted, CurrentSession::default()).await
 }
@@ -88,8 +94,9 @@ fn candidates_for(context: &Context, wanted: Requirement, current: CurrentSessio
         suggested: current.suggested,
         ..context.registry.circumstances()
     };
-    // A recovered controller keeps its id. So another address of that id may lead to a better process, unless the
-    // router has just found the id there.
+    // The current controller is `doubted` if it lacks a usable list or a leader. A recovered controller keeps its id,
+    // so another address of that id may lead to a better process. The round therefore tries those addresses too, except
+    // the ones at which the router has recently found that id.
     let doubted = current
         .controller
         .filter(|_| matches!(wanted, Requirement::UsableList { .. } | Requirement::Leader { .. }));
@@ -102,6 +109,7 @@ fn candidates_for(context: &Context, wanted: Requirement, current: CurrentSessio
     let mut candidates = known.candidates(&now, || (context.random)());
     // Such an address comes last, because it ends the round if it leads to the same process.
     candidates.sort_by_key(|candidate| doubted.is_some() && candidate.controller == doubted);
+    // The registry would refuse to reserve an address under the id that the current session occupies.
     for candidate in &mut candidates {
         candidate.controller.take_if(|id| Some(*id) == doubted);
     }
@@ -123,7 +131,8 @@ async fn find_from(
     current: CurrentSession,
 ) -> Result<OpenSession, Duration> {
     let mut round = Round::new(context, candidates_for(context, wanted, current));
-    // Until then the first candidates may still respond; after it, a controller that is not a member is accepted.
+    // Until this time, the first candidates may still respond. After it, the round settles for the best session so far,
+    // even one with an outsider.
     let patience = Instant::now() + context.timing.dial + context.timing.welcome;
     let mut best: Option<OpenSession> = None;
     let mut errors = Vec::new();
@@ -135,7 +144,8 @@ async fn find_from(
         };
         match outcome {
             None => break,
-            // A controller serves one session of a router, so this session has already ended the current one.
+            // The attempt has reached the current controller, which serves one session of a router, and so has ended
+            // the current session. The round therefore ends, and takes this session if it has found no other.
             Some(Ok(live)) if current.controller.is_some() && live.peer.id == current.controller => {
                 best.get_or_insert(live);
                 break;
@@ -163,6 +173,7 @@ async fn find_from(
             break;
         }
     }
+    // This cancels the attempts that still run, and releases their reservations.
     drop(round);
     let Some(live) = best else {
         return Err(pause_after(&errors, context.timing.retry_after_max, (context.random)()));

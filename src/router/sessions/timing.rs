@@ -30,11 +30,13 @@ pub struct Timing {
     pub leader_contact_age_max: Duration,
     /// Delay between two searches for a better controller while the current one still serves.
     pub improve: Backoff,
-    /// Interval at which a router with a single session asks another controller as well. The actual delay is random.
-    /// A router that has sessions only with outsiders first asks after a twentieth of it.
+    /// Interval at which a router with a single session asks another controller for its list as well. The actual delay
+    /// is random. A router that has sessions, but none with a controller of its held list, first asks after a twentieth
+    /// of it.
     pub second_opinion: Duration,
-    /// A session through a seed ends after this time without a member that has leader contact. The seed may be a name
-    /// or a load balancer that leads to a better controller by now, and searches skip addresses that are in use.
+    /// A session through a seed, which is an address in the router's configuration, ends after this time without a
+    /// listed controller that has leader contact. The seed may be a name or a load balancer that leads to a better
+    /// controller by now, and searches skip addresses that are in use.
     pub redial_seed: Duration,
     /// Timeout for a registration.
     pub register: Duration,

@@ -1,7 +1,9 @@
-//! Finds out whether a controller that has welcomed the router is of any use, before a search settles for it.
+//! Finds out whether a controller that has welcomed the router is of any use, before a search settles for it. The
+//! result is the session's *flaw*: the reason why the controller's lists are of no use, or `None`.
 //!
 //! A controller sends its list and a heartbeat right after the welcome, so this usually takes no time. A bad list is
-//! refused here, like any other. A good list is left for the session, which must first apply the verdicts before it.
+//! refused here, like any other. A good list is not adopted here, but queued in `OpenSession::unhandled`, because the
+//! session must first apply the verdicts of health checks that arrived before it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +29,7 @@ const FIRST_HEARTBEAT_AFTER: Duration = Duration::from_millis(50);
 /// Opens a session with a controller of the router's own cluster. The session's `flaw` says whether its lists are usable.
 pub(super) async fn open_vetted(context: &Arc<Context>, reservation: Reservation) -> Result<OpenSession, DialError> {
     let mut live = open_session(context, reservation).await?;
+    // A controller of another cluster is vetted too, so that its list gets a refusal.
     let outcome = Vetting::new(context, &mut live).run().await;
     let identity = live.identity(&context.known());
     if let Some(cluster) = identity.cluster.filter(|_| identity.foreign) {
@@ -38,6 +41,7 @@ pub(super) async fn open_vetted(context: &Arc<Context>, reservation: Reservation
         return Err(DialError::Displaced);
     }
     outcome?;
+    // From here on, the attempt counts as an open session.
     live.reservation.answered(identity);
     live.report_standing(context);
     Ok(live)
@@ -53,6 +57,7 @@ enum Progress {
 struct Vetting<'a> {
     context: &'a Context,
     live: &'a mut OpenSession,
+    /// When the wait for the controller's messages ends with `DialError::Mute`.
     deadline: Instant,
     next_heartbeat: Instant,
 }
@@ -73,6 +78,7 @@ impl<'a> Vetting<'a> {
                 Ok(Some(message)) => self.examine(message).await?,
                 // This build can ignore a message type of a newer controller.
                 Ok(None) => Progress::Undecided,
+                // No better list has followed in time, so the session opens with its flaw.
                 Err(DialError::Mute) if self.live.flaw.is_some() => Progress::Decided,
                 Err(error) => return Err(error),
             };
@@ -94,6 +100,7 @@ impl<'a> Vetting<'a> {
                 () = sleep_until(self.next_heartbeat) => {}
             }
             self.next_heartbeat = Instant::now() + self.live.heartbeat;
+            // With `None`, the heartbeat counts no condition as reported before.
             let heartbeat = heartbeat(self.context, self.live, &mut None);
             self.send(FromRouter::Heartbeat(heartbeat)).await?;
         };
@@ -139,7 +146,8 @@ impl<'a> Vetting<'a> {
         if published != PublishedList::Other || self.live.flaw.is_some() {
             return Progress::Decided;
         }
-        // The controller may still offer its list in response to the router's heartbeat.
+        // The controller may still offer its list in response to the router's heartbeat. A good offer before the new
+        // deadline clears this flaw.
         self.live.flaw = Some(Flaw::NoOffer);
         self.deadline = Instant::now() + self.context.timing.dial;
         Progress::Undecided

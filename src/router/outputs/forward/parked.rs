@@ -1,4 +1,7 @@
 //! What an agent hands to its successor, as protocol buffers. Later releases read it, so fields are only appended.
+//!
+//! The *successor* is the agent that takes over at a reload or an upgrade. To *park* a forwarder is to stop it while
+//! its sockets stay open, so that the successor can go on with its connections.
 
 use std::os::fd::OwnedFd;
 
@@ -9,21 +12,25 @@ use pilothouse_proto::router::Verdicts;
 /// The sockets of stopped forwarders. Dropping it resets the connections, unless another process has them too.
 #[derive(Debug, Default)]
 pub(crate) struct Parked {
+    /// Each record with its descriptors. A connection has two: first the client's, then the server's.
     pub(crate) sockets: Vec<(Socket, Vec<OwnedFd>)>,
-    /// The verdicts last until a session brings new ones.
+    /// The results of the controllers' health checks, which the successor uses until a session brings new ones.
     pub(crate) verdicts: Option<Verdicts>,
 }
 
-/// A listener, a client without a server yet, or a client and its server.
+/// A listener, or a connection between a client and its server. A record with neither `listener` nor `connection` is a
+/// client that has no server yet.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Socket {
+    /// Where the forwarder that had this socket listens.
     #[prost(string, tag = "1")]
     pub(crate) listen: String,
     #[prost(string, tag = "2")]
     pub(crate) service: String,
-    /// The remaining grace of its connections, if the successor has no such forwarder.
+    /// How long that forwarder's connections may stay open if the successor has no such forwarder.
     #[prost(uint64, tag = "3")]
     pub(crate) grace_ms: u64,
+    /// The number of descriptors that belong to this record.
     #[prost(uint32, tag = "4")]
     pub(crate) descriptors: u32,
     #[prost(message, optional, tag = "5")]
@@ -41,7 +48,8 @@ pub(crate) struct Listener {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Connection {
-    /// The address of the list, with the id and the name of its member.
+    /// The server as the list names it. The next two fields are the id and the name of the controller under which the
+    /// list has this server.
     #[prost(string, tag = "1")]
     pub(crate) address: String,
     #[prost(uint64, tag = "2")]
@@ -56,7 +64,7 @@ pub(crate) struct Connection {
     pub(crate) up: Direction,
     #[prost(message, required, tag = "6")]
     pub(crate) down: Direction,
-    /// The client has sent the last bytes.
+    /// Whether the most recent bytes came from the client.
     #[prost(bool, tag = "7")]
     pub(crate) awaits_server: bool,
 }
@@ -71,7 +79,7 @@ pub(crate) struct Direction {
     /// The FIN is passed on, or the receiver is gone.
     #[prost(bool, tag = "3")]
     pub(crate) is_done: bool,
-    /// Present if a write has failed: whether the reader had ended in order before.
+    /// `None` unless a write has failed. It is true if the receiver had closed its side in order before that failure.
     #[prost(bool, optional, tag = "4")]
     pub(crate) broke_after_end: Option<bool>,
 }

@@ -1,4 +1,5 @@
-//! The port of a forwarder. It gives way to the service's application on the same host, which could not start otherwise.
+//! The port on which a forwarder listens. If a server of the forwarder's service is on the same host and has the same
+//! port number, the forwarder leaves the port to that application, which could not start otherwise.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -33,7 +34,7 @@ impl Port {
         self.listener.as_ref()
     }
 
-    /// Returns true once for each listener.
+    /// Returns whether the listener is new, and clears that flag. So it returns true once for each listener.
     pub(super) fn has_begun_to_listen(&mut self) -> bool {
         std::mem::take(&mut self.is_new)
     }
@@ -51,8 +52,10 @@ impl Port {
         self.is_new = true;
     }
 
-    /// Listens, unless one of the service's addresses needs the port. Fails with a message for the operator.
+    /// Opens the listener, or closes it if one of the servers in `service` needs the port. Fails with a message for the
+    /// operator. The forwarder calls it again about once a second.
     pub(super) fn update(&mut self, service: &[SocketAddr]) -> Result<(), String> {
+        // `own` holds the servers on this host that have the forwarder's port number.
         let is_own = |at: &&SocketAddr| at.port() == self.at.port() && sockets::is_own(at.ip());
         let own: Vec<_> = service.iter().filter(is_own).copied().collect();
         let is_running = || own.iter().any(|at| sockets::is_in_use(*at));

@@ -7,11 +7,12 @@ use super::sockets;
 use crate::config::Forward;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 
-/// Returns a warning for each `working` forwarder that `next` removes.
+/// Returns a warning for each `working` forwarder that `next` removes. `running` are the forwarders of the current
+/// configuration, and `working` are those among them that report no error.
 ///
 /// # Errors
-/// If it also adds one that cannot work, which is how a typo looks. A forwarder that replaces none may wait for its
-/// service or its port.
+/// If `next` removes a working forwarder and also adds one that cannot work, which is how a typo looks. If it removes
+/// none, an added forwarder may wait for its service or its port.
 pub(super) fn check(
     running: &[Forward],
     working: &[Forward],
@@ -56,6 +57,7 @@ fn obstacle(added: &Forward, removed: &[&Forward], list: &ControllerList) -> Opt
         .map(|backend| backend.address.endpoint())
         .filter(|server| server.port() == port)
     {
+        // A server on this host gets the port if it has the forwarder's address, or if it has not started yet.
         let own = server
             .address()
             .filter(|ip| sockets::is_own(*ip))
@@ -64,8 +66,11 @@ fn obstacle(added: &Forward, removed: &[&Forward], list: &ControllerList) -> Opt
             return Some(format!("its port is left to the server on this host, at {at}"));
         }
     }
+    // The socket is bound only as a test, and is closed at once.
     let error = sockets::bind(added.listen).err()?;
     if error.kind() == ErrorKind::AddrInUse {
+        // A busy port is no obstacle if the added forwarder inherits the listener, or if the removed forwarders account
+        // for all listeners at that port.
         let is_inherited = removed.iter().any(|old| old.listen == added.listen);
         let freed = removed.iter().filter(|old| old.listen.port() == port).count();
         let is_freed = freed > 0 && sockets::listeners_at(port) <= freed;

@@ -1,4 +1,7 @@
 //! Counts and reports the clients that a forwarder cannot serve.
+//!
+//! A *shortage* is a refusal for lack of a resource on this host: room under the connection limit, descriptors, or
+//! source ports. It raises the condition `clients_refused`.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -56,6 +59,8 @@ impl Refusals {
 
     /// Counts a refusal. A shortage on this host also raises a condition, and any other refusal is only logged.
     pub(super) fn add(&self, refusal: Refusal) {
+        // `label` is for the metric. `reason` tells the condition what has run out, where "places" stands for room
+        // under the connection limit.
         let (label, reason, hint) = match refusal {
             Refusal::Unreachable => return self.log("unreachable", "`pilothouse status` shows the addresses"),
             Refusal::Handover => return self.log("handover", "it was reset, and its client has to reconnect"),
@@ -80,7 +85,7 @@ impl Refusals {
         }
     }
 
-    /// Resolves the condition once the shortage is over.
+    /// Resolves the condition once the shortage is over. The forwarder calls it about once a second.
     pub(super) fn check(&self) {
         let mut last = self.last_shortage.lock();
         if last.take_if(|at| at.elapsed() >= SHORTAGE_INTERVAL).is_some() {

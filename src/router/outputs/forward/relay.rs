@@ -1,6 +1,7 @@
-//! Passes the bytes of one connection in both directions, including half-closes and resets.
+//! Passes the bytes of one connection in both directions, including half-closes and resets. The direction `up` leads
+//! from the client to the server, and `down` leads back.
 //!
-//! Bytes pass through a buffer of the thread. A connection has memory of its own only while its reader is slow.
+//! Bytes pass through a buffer of the thread. A connection has memory of its own only while a receiver is slow.
 
 use std::cell::RefCell;
 use std::io::{self, ErrorKind};
@@ -31,10 +32,12 @@ thread_local! {
 /// One direction of a connection.
 #[derive(Default)]
 struct Pipe {
+    /// Bytes that were read, but that the receiver did not take at once.
     unsent: Vec<u8>,
     /// How much of `unsent` has been written.
     offset: usize,
     read_bytes: u64,
+    /// Whether the sender's end has been read, or a write to the receiver has failed.
     is_done: bool,
     /// Why the receiver has stopped accepting bytes.
     broken: Option<ErrorKind>,
@@ -46,12 +49,13 @@ struct Pipe {
 pub(super) struct Relay {
     pub(super) client: TcpStream,
     pub(super) server: TcpStream,
+    /// Counts this connection and its bytes for the server.
     pub(super) link: Link,
     up: Pipe,
     down: Pipe,
-    /// Whether the client has sent the last bytes.
+    /// Whether the most recent bytes came from the client.
     awaits_server: bool,
-    /// When the last bytes passed.
+    /// When bytes were last read from either side, or else when the relay was created.
     pub(super) moved_at: Instant,
 }
 
@@ -71,6 +75,7 @@ impl Relay {
         }
     }
 
+    /// Continues a connection that an earlier agent has handed over with `park`.
     pub(super) fn resume(client: TcpStream, server: TcpStream, link: Link, parked: Connection) -> Self {
         Self {
             up: parked.up.into(),
@@ -80,6 +85,8 @@ impl Relay {
         }
     }
 
+    /// Takes the relay apart for the agent that takes over at a reload or an upgrade. The connection stays open.
+    /// Returns its state, and the descriptors of the client and of the server.
     pub(super) fn park(mut self, backend: &Backend) -> io::Result<(Connection, [OwnedFd; 2])> {
         self.up.turn_nagle_off(&self.server);
         let parked = Connection {
@@ -100,6 +107,7 @@ impl Relay {
         let was_unused = before == [0, 0] && !self.up.is_done && !self.down.is_done;
         let up = self.up.poll(cx, &mut self.client, &mut self.server, &self.down);
         let down = self.down.poll(cx, &mut self.server, &mut self.client, &self.up);
+        // The first event on a connection helps to detect a mute server, which accepts connections but sends nothing.
         if was_unused && let Some(opening) = self.opening(up.is_ready(), down.is_ready()) {
             self.link.opened(opening);
         }
@@ -108,13 +116,15 @@ impl Relay {
         let has_up_ended = up?.is_ready();
         let has_down_ended = down?.is_ready();
         let has_ended = has_up_ended && has_down_ended;
-        // A side that only writes would never learn that the other is gone.
+        // After a failed write, the relay fails as soon as the reverse direction has ended or is blocked. Otherwise a
+        // side that only writes would never learn that the other side is gone.
         let is_stuck = |broken: &Pipe, other: &Pipe| broken.broken.is_some() && (has_ended || other.is_blocked());
         if is_stuck(&self.up, &self.down) || is_stuck(&self.down, &self.up) {
             return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
         } else if !has_ended {
             return Poll::Pending;
         }
+        // Without these calls, dropping the sockets would reset them.
         sockets::end_in_order(&self.client);
         sockets::end_in_order(&self.server);
         Poll::Ready(Ok(()))
@@ -156,7 +166,8 @@ impl Relay {
         }
     }
 
-    /// Whether the server has sent the last bytes, and all are passed on.
+    /// Whether the most recent bytes came from the server, and all its bytes are passed on. It is true for an unused
+    /// connection too.
     pub(super) fn is_answered(&self) -> bool {
         !self.awaits_server && !self.down.is_blocked()
     }
@@ -200,6 +211,7 @@ impl From<Direction> for Pipe {
 }
 
 impl Pipe {
+    /// Whether bytes are waiting for the receiver to take them.
     fn is_blocked(&self) -> bool {
         !self.is_done && self.offset < self.unsent.len()
     }
@@ -243,7 +255,8 @@ impl Pipe {
         Poll::Pending
     }
 
-    /// Reads once, and writes as much of that as `to` takes at once. Returns the bytes read.
+    /// Reads once, writes as much of that as `to` takes at once, and keeps the rest in `unsent`. Returns the number of
+    /// bytes read, which is 0 at the end of the stream.
     fn pass(
         &mut self,
         cx: &mut Context<'_>,

@@ -2,6 +2,8 @@
 //!
 //! Each socket has zero linger from its start, so that it is reset however it ends, even when the process dies. Only
 //! [`end_in_order`] takes that back.
+//!
+//! A *probe* is an attempt to connect that serves no client, and only tests whether an address answers.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -23,6 +25,7 @@ use pilothouse_domain::services::silence::{Keepalive, Retransmissions};
 /// Timeout of one attempt to connect: a round trip of 3 s, and a lost SYN.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKLOG: u32 = 4_096;
+/// The value of `TcpInfo::state` while neither side has ended the connection.
 const ESTABLISHED: u8 = 1;
 /// The state of a listener in `/proc/net/tcp`.
 const LISTENING: &str = "0A";
@@ -59,7 +62,8 @@ sockopt_impl!(
 /// bytes, because nix panics at a short result.
 fn info(stream: &TcpStream) -> Option<TcpInfo> {
     static IS_CUT: OnceLock<bool> = OnceLock::new();
-    // The kernel refuses this option either way, but it checks the length first.
+    // This call only detects the cut. The kernel refuses the option either way, but it checks the length first, so
+    // `EINVAL` shows that the length was cut.
     if *IS_CUT.get_or_init(|| getsockopt(stream, RepairWindow) == Err(nix::Error::EINVAL)) {
         return None;
     }
@@ -97,7 +101,8 @@ pub(super) fn listen(at: SocketAddr, keepalive: Keepalive) -> io::Result<TcpList
     socket.listen(BACKLOG)
 }
 
-/// Whether a program listens at an address of this host. The program does not notice the question.
+/// Whether a program listens at an address of this host. The test binds the address instead of connecting to it, so the
+/// program does not notice it.
 pub(super) fn is_in_use(at: SocketAddr) -> bool {
     bind(at).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
@@ -166,17 +171,19 @@ pub(super) fn keep_alive(socket: &impl AsFd, keepalive: Keepalive) -> io::Result
     Ok(sockopt::set_socket_keepalive(socket, true)?)
 }
 
-/// Lets the kernel deliver the remaining bytes after the socket is closed.
+/// Turns zero linger off, so that closing the socket delivers the remaining bytes and a FIN. It does not close the
+/// socket.
 pub(super) fn end_in_order(stream: &TcpStream) {
     // It cannot fail on an open socket.
     let _ = sockopt::set_socket_linger(stream, None);
 }
 
-/// The time since the peer's last packet, if bytes are waiting and it has ignored the kernel's attempts to send them. A
-/// peer that merely does not read answers the probes of its window.
+/// The time since the peer's last packet, if bytes are waiting and the peer has ignored the kernel's attempts to send
+/// them. It is `None` for a peer that merely does not read, because that peer answers TCP's window probes.
 pub(super) fn stalled_for(stream: &TcpStream) -> Option<Duration> {
     let info = info(stream)?;
-    // One probe may be on its way. Keepalives count as probes too, but have no backoff.
+    // `info.probes` counts the kernel's unanswered window probes, and one of them may be on its way. It counts
+    // keepalives too, but those have no backoff.
     let is_ignored = info.retransmits > 0 || (info.probes > 1 && info.backoff > 0);
     let silence_ms = info.last_ack_recv_ms.min(info.last_data_recv_ms);
     is_ignored.then(|| Duration::from_millis(silence_ms.into()))
@@ -197,7 +204,8 @@ pub(super) fn has_ended(stream: &TcpStream) -> bool {
     info(stream).is_some_and(|info| info.state != ESTABLISHED)
 }
 
-/// The source address of packets to `to`. It sends none.
+/// The source address of packets to `to`, from a socket that is bound to `from`. Connecting a UDP socket only chooses a
+/// route and sends nothing, so the port does not matter.
 fn source(from: IpAddr, to: IpAddr) -> io::Result<IpAddr> {
     let socket = UdpSocket::bind((from, 0))?;
     socket.connect((to, 9))?;

@@ -1,5 +1,7 @@
 //! Ends the connections that an outdated answer for the primary's name has led to another server. Containers exchange
 //! their addresses when they restart, and a pool that reconnects in that moment would stay with a replica for good.
+//!
+//! Such connections are *strays*. The forwarder looks for them about once a second.
 
 use parking_lot::Mutex;
 
@@ -16,6 +18,7 @@ pub(super) fn reset(targets: &Mutex<Targets>, connections: &Connections) {
         return;
     };
     let Some(name) = &primary.name else { return };
+    // `keep_fresh` keeps the background look-ups of a name running, and `known` returns their latest result.
     name.keep_fresh();
     let primary_addresses = primary.known();
     let mut strays = connections.peers(&primary);

@@ -1,4 +1,7 @@
-//! One address of a service: how to connect to it, and what the forwarder has observed of it.
+//! One server of a service, called a *target*: how to connect to it, and what the forwarder has observed of it.
+//!
+//! A target is *down* if connecting to it fails, and *mute* if it accepts connections but sends nothing. A *probe* is
+//! an attempt to connect that serves no client, and tests whether the target accepts connections.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind};
@@ -27,8 +30,10 @@ pub(super) const ATTEMPTS: Schedule = Schedule {
     interval: Duration::from_millis(250),
     concurrent_max: 4,
 };
-/// `Target::signs` packs a [`Traffic`] into one bit and a count above it, so that an answer costs one store.
+/// `Target::signs` packs a [`Traffic`] into one number, so that an answer costs one store. This bit says that the
+/// server has sent bytes.
 const RECEIVED: u32 = 1;
+/// The bits above `RECEIVED` count the new connections that await an answer. This is one step of that count.
 const ONE_AWAITING: u32 = 2;
 
 /// An address, shared with its connections.
@@ -39,11 +44,12 @@ pub(super) struct Target {
     /// Where the forwarder listens.
     listen: SocketAddr,
     pub(super) observations: Mutex<Observations>,
-    /// What connections have noticed since the last check.
+    /// What connections have noticed since the last call of `check`, in units of `RECEIVED` and `ONE_AWAITING`.
     signs: AtomicU32,
     created: Instant,
     /// When the server last sent bytes to any connection, since `created`.
     received_ms: AtomicU64,
+    /// The number of open connections, each of which has a `Link`.
     open: AtomicU64,
     pub(super) metrics: AddressMetrics,
 }
@@ -85,7 +91,8 @@ impl Target {
             .saturating_sub(Duration::from_millis(self.received_ms.load(Relaxed)))
     }
 
-    /// Forgets what the forwarder saw during a fault, because the health check passes again.
+    /// Forgets the unanswered connections, and probes the target if it is down. The forwarder calls it when the health
+    /// check begins to pass.
     pub(super) fn recovered(self: &Arc<Self>) {
         self.signs.fetch_and(RECEIVED, Relaxed);
         self.observations.lock().stop_waiting();
@@ -94,7 +101,8 @@ impl Target {
         }
     }
 
-    /// Where the address was last known to lead.
+    /// The socket addresses of the target, without a look-up. It is empty for a host name whose addresses are not known
+    /// yet.
     pub(super) fn known(&self) -> Vec<SocketAddr> {
         let at = self.address.endpoint();
         let ips = self.name.as_ref().map(ServerName::known).unwrap_or_default();
@@ -111,6 +119,7 @@ impl Target {
     /// Where the address leads now. The forwarder's own address is left out, because a connection to it would loop.
     pub(super) async fn resolve(&self) -> io::Result<Vec<SocketAddr>> {
         if let Some(name) = &self.name {
+            // This waits for a look-up if one is needed. `known` then reads the result.
             Box::pin(name.addresses()).await.map_err(io::Error::other)?;
         }
         let mut addresses = self.known();
@@ -121,7 +130,7 @@ impl Target {
         Ok(addresses)
     }
 
-    /// Connects for a client.
+    /// Connects for a client. A failure marks the target as down, unless this host lacks descriptors or ports.
     pub(super) async fn connect(self: Arc<Self>) -> Result<(TcpStream, Link), Refusal> {
         let error = match self.first(sockets::connect).await {
             Ok((server, peer)) => {
@@ -142,12 +151,14 @@ impl Target {
         Err(Refusal::Unreachable)
     }
 
-    /// Returns whether the address accepts connections, which brings it back.
+    /// Returns whether the target accepts connections. After a success, it no longer counts as down. A failure is not
+    /// recorded.
     pub(super) async fn probe(self: Arc<Self>) -> bool {
         self.first(sockets::probe).await.is_ok()
     }
 
-    /// Tries the IP addresses of the target until one succeeds.
+    /// Tries the IP addresses of the target until one succeeds, and records that success. Later attempts begin with the
+    /// IP address that has succeeded.
     async fn first<T, F>(&self, attempt: impl Fn(SocketAddr) -> F) -> io::Result<(T, SocketAddr)>
     where
         F: Future<Output = io::Result<T>>,
@@ -173,7 +184,8 @@ impl Target {
         Ok((result, at))
     }
 
-    /// Records a failed attempt, and logs it unless the address was already down.
+    /// Marks the target as down, and has its name looked up again soon. It logs the failure unless the target was
+    /// already down.
     pub(super) fn failed(&self, reason: &dyn Display) {
         self.doubt_name();
         if self.record(Attempt::Failed) != Health::Down {
@@ -182,6 +194,7 @@ impl Target {
         }
     }
 
+    /// Says in words where the host name leads; `None` for an IP address, and for a name that has never resolved.
     pub(super) fn resolution(&self) -> Option<String> {
         self.name.as_ref()?.resolution()
     }
@@ -199,7 +212,8 @@ impl Target {
         before
     }
 
-    /// Takes in what the connections have noticed. Returns whether a probe is due.
+    /// Moves what the connections have noticed into `observations`, and returns whether a probe is due. The forwarder
+    /// calls it about once a second, and `Observations` measures time in these calls.
     pub(super) fn check(&self) -> bool {
         let signs = self.signs.swap(0, Relaxed);
         let mut observations = self.observations.lock();
@@ -207,6 +221,7 @@ impl Target {
             has_received: signs & RECEIVED != 0,
             awaiting: signs / ONE_AWAITING,
         });
+        // `needs_probe` ignores its argument.
         observations.needs_probe(false)
     }
 
@@ -229,6 +244,8 @@ impl Link {
     pub(super) fn received(&self, bytes: u64, at: Instant) {
         self.target.received_ms.store(millis(at - self.target.created), Relaxed);
         self.target.metrics.bytes.inc_by(bytes);
+        // This also clears the count of waiting connections, because bytes on any connection show that the server is
+        // not mute.
         self.target.signs.store(RECEIVED, Relaxed);
     }
 
@@ -237,6 +254,8 @@ impl Link {
         self.target.metrics.bytes.inc_by(bytes);
     }
 
+    /// Notes the first event on the connection. A request, or an early close by the server, counts against the server
+    /// until it sends bytes to any client.
     pub(super) fn opened(&self, opening: Opening) {
         if opening.awaits_answer() {
             self.target.signs.fetch_add(ONE_AWAITING, Relaxed);

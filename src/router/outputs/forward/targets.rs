@@ -1,4 +1,9 @@
-//! The addresses of a forwarder, as the list and the verdicts order and withdraw them.
+//! The servers of a forwarder, called *targets*: in which order new connections try them, and when their open
+//! connections have to end.
+//!
+//! The list says which servers there are. A *verdict* is the controllers' decision on a server's health check, and
+//! `Health` is what this router's own connections show. The *mode* says whether all servers get connections, or only a
+//! primary.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -28,33 +33,43 @@ const FORMER_COUNTERS_MAX: usize = 16;
 
 /// The listed addresses, and former ones that still have connections.
 pub(super) struct Targets {
+    /// After each `update`, the listed addresses come first.
     entries: Vec<Entry>,
     listen: SocketAddr,
+    /// How long open connections may go on after their server is drained, withdrawn or failing.
     grace: Duration,
+    /// The router's own zone, whose servers it prefers.
     zone: Option<Zone>,
     metrics: ForwardMetrics,
     /// The position in the round robin. It starts at random, because each router of a fleet may open only one connection.
     turn: usize,
-    /// The id by which a sticky forwarder chooses its server.
+    /// The router's id, by which a sticky forwarder chooses one server for all its clients; `None` with round robin.
     sticky_as: Option<RouterId>,
     pub(super) mode: Mode,
-    /// Until the first verdict, the mode is the saved one, which may be outdated.
+    /// Whether the controllers have said where the clients belong. Until then, the mode is the saved one, which may be
+    /// outdated.
     pub(super) has_had_verdict: bool,
     /// The digest of the list that has the service; `None` while the list lacks it, and the router only keeps its last
     /// addresses.
     listed_in: Option<Digest>,
+    /// The origin of the times that each entry's `failure` gets.
     began: Instant,
+    /// Addresses that have no entry any more, but still have their counters of resets. The oldest is first.
     former: VecDeque<Address>,
 }
 
 struct Entry {
     target: Arc<Target>,
+    /// The server as the list has last described it.
     backend: Backend,
+    /// Whether the list still has the server, and whether it is drained.
     standing: Standing,
+    /// The verdict, with the kind of failure; `None` if the router has no verdict on this server.
     status: Option<RoutingVerdict>,
     failure: Failure,
+    /// The server's place in the order of a sticky forwarder, where the least comes first; 0 with round robin.
     affinity: u64,
-    /// When the address was last in service.
+    /// When the address left service, which starts its grace. It has no meaning while the address is in service.
     since: Instant,
 }
 
@@ -123,6 +138,7 @@ impl Targets {
         added
     }
 
+    /// Returns the entry of this server's address, and adds one if there is none.
     fn entry_for(&mut self, backend: &Backend) -> &mut Entry {
         let known = self
             .entries
@@ -172,7 +188,8 @@ impl Targets {
         candidates.collect()
     }
 
-    /// Follows the verdicts. Returns whether new clients should wait for a primary.
+    /// Updates the mode and each entry from the current verdicts. Returns whether new clients should wait for a
+    /// primary.
     pub(super) fn judge(&mut self, service: &ServiceName, verdicts: &Verdicts) -> bool {
         let listed: Vec<_> = self
             .candidates()
@@ -183,7 +200,8 @@ impl Targets {
         if listed.is_empty() {
             return false;
         }
-        // This comes first, so that the mode is never older than the verdict that releases the clients.
+        // Verdicts can arrive between these two calls. In this order, the mode is never older than the verdict that
+        // ends the clients' wait.
         let is_conclusive = verdicts.are_conclusive(service, &listed);
         let (view, mode) = verdicts.of(service, &listed, self.listed_in);
         self.has_had_verdict |= is_conclusive;
@@ -210,7 +228,9 @@ impl Targets {
         self.mode.awaits_successor(&self.candidates())
     }
 
-    /// The addresses in the order in which the next connection tries them, each with its round.
+    /// Returns the addresses in the order in which the next connection tries them, and advances the round robin. Each
+    /// address has the number of its round: the attempts of one round overlap, and the next round begins once they have
+    /// failed.
     pub(super) fn order(&mut self, service: &ServiceName) -> Vec<(Arc<Target>, usize)> {
         self.turn = self.turn.wrapping_add(1);
         let candidates = self.candidates();
@@ -224,6 +244,7 @@ impl Targets {
             ),
             None => tracing::debug!(%service, reason = "the list has no such service", "cannot choose a server"),
         }
+        // An index into `candidates` is an index into `entries` too, because the listed entries come first.
         order
             .into_iter()
             .map(|(index, round)| (self.entries[index].target.clone(), round))
@@ -245,8 +266,9 @@ impl Targets {
             .collect()
     }
 
-    /// What alternative the router must reach before it leaves the host of a target early; `None` if it must not leave
-    /// it.
+    /// Which other servers count as an alternative to a target whose host seems to be dead; `None` if the router must
+    /// keep the target's connections, as it does for a primary. `is_patient` says that the operator has raised
+    /// `lost_after_s` above its default.
     pub(super) fn alternative_to(&self, target: &Arc<Target>, is_patient: bool) -> Option<Alternative> {
         let entry = self
             .entries
@@ -311,8 +333,8 @@ impl Targets {
         listed.map(|entry| entry.target.clone()).collect()
     }
 
-    /// Forgets former addresses that have no connections left. Once any server has answered a client, all are expected
-    /// to.
+    /// Forgets former addresses that have no connections left. And once any server has sent bytes to a client, it
+    /// expects answers from all servers, so that a silent one can count as mute.
     pub(super) fn settle(&mut self) {
         self.entries.retain(|entry| {
             // Attempts in progress and connections hold the other references.

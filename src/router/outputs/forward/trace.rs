@@ -1,8 +1,8 @@
-//! Finds out why a server ignores a connection's bytes: only its host may be lost, or the router's own link.
+//! Finds out why a server ignores a connection's bytes: either the server's host is lost, or the router's own link is.
 //!
-//! When bytes stay unacknowledged, the router probes all servers of the service, except those on its own host. If only
-//! other servers answer, this server's host is gone. If the connection's own server answers, the break was temporary,
-//! and TCP gets half of `lost_after_s` to deliver the bytes.
+//! This test is called a *trace*. The router probes the server with new connections, and also the other servers of the
+//! service that are not on the router's host. The caller decides from the result whether to reset the stalled
+//! connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,10 +18,13 @@ use pilothouse_domain::services::silence::{Path, TRACE_TIMEOUT};
 
 /// Time between two probes of the server. The other servers are probed only after the first interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Another server must answer within this time. If the link has only just returned, some probes of the server then
-/// still follow.
+/// Another server must accept a connection within this time. It is shorter than `TRACE_TIMEOUT`, so that the silent
+/// server is probed again after a link that has only just returned.
 const ALTERNATIVE_TIMEOUT: Duration = Duration::from_millis(4_500);
 
+/// Returns `Path::Open` as soon as the host of `server` answers, if only with a refusal. Otherwise it returns after
+/// `TRACE_TIMEOUT`: `Path::HostLost` if another of the `listed` servers has accepted a connection, and `Path::Closed`
+/// if none has.
 pub(super) async fn trace(server: SocketAddr, listed: Vec<Arc<Target>>) -> Path {
     let answers = async |nth| {
         sleep(PROBE_INTERVAL * nth).await;

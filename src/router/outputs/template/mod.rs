@@ -1,4 +1,8 @@
 //! Renders the templates of one program, replaces their destinations, and has the program check and reload them.
+//!
+//! A template's *destination* is the file that it renders. The *program* reads that file, as nginx does, and `check`
+//! and `reload` are the operator's commands for it. A `Trial` is a destination whose new content the program has not
+//! accepted yet, and it can bring the previous content back.
 
 mod names;
 pub(super) mod primaries;
@@ -25,7 +29,7 @@ use pilothouse_ops::blocking;
 use pilothouse_ops::command::run_captured;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 
-/// Time that the data plane gets to load a file before the next one. Most reload commands only send a signal, and
+/// Time that the program gets to load its files after each reload command. Most reload commands only send a signal, and
 /// HAProxy drops a signal that arrives while it loads.
 const RELOAD_PAUSE: Duration = Duration::from_secs(2);
 /// Characters at the end of a command's output that an event has room for.
@@ -38,7 +42,7 @@ pub(super) struct Program {
     templates: Vec<(Template, Reporter)>,
     events: Events,
     names: Names,
-    /// What the destinations were last rendered with.
+    /// The IP addresses of the host names, as of the last rendering.
     resolved: Resolved,
     /// The destinations as the program has last accepted them.
     accepted: BTreeMap<PathBuf, Written>,
@@ -49,6 +53,7 @@ pub(super) struct Program {
 /// The templates whose destinations change for one list.
 struct Change<'a> {
     trials: Vec<(&'a Template, Trial)>,
+    /// The version of the list, which the commands get in their environment.
     version: &'a str,
 }
 
@@ -96,6 +101,8 @@ impl Program {
             trials: Vec::new(),
             version: &view.version,
         };
+        // These are the templates that were rendered and written, each with whether it has a trial. They report their
+        // outcome once the commands have run.
         let mut waiting = Vec::new();
         for (template, reporter) in &self.templates {
             let owned = template.clone();
@@ -108,6 +115,8 @@ impl Program {
                     change.trials.extend(trial.map(|trial| (template, trial)));
                 }
                 Err(error) => {
+                    // Without its file, the program uses no server from this template, so the failure need not block a
+                    // drain.
                     let destination = template.destination.clone();
                     let is_missing = blocking(move || matches!(destination.try_exists(), Ok(false))).await;
                     reporter.report_idle(error, is_missing.then(|| held.list.clone()));
@@ -126,6 +135,8 @@ impl Program {
         has_succeeded
     }
 
+    /// Looks the servers' host names up if a template needs their addresses, and raises or resolves the condition for
+    /// names that do not resolve.
     async fn resolve(&mut self, view: &ListView) {
         let sources: Vec<_> = self
             .templates
@@ -158,7 +169,8 @@ impl Program {
     }
 }
 
-/// Renders a template, and replaces its destination if the text differs from the file on the disk.
+/// Renders a template, and replaces its destination if the text differs from the file on the disk. The trial is `None`
+/// if the program has already accepted that text.
 fn begin(
     template: &Template,
     view: &ListView,
@@ -171,7 +183,8 @@ fn begin(
     Ok((Written::new(&template.destination, text.as_bytes()), trial))
 }
 
-/// Takes unchecked files back if the agent stops, because the host may be about to reboot.
+/// Takes unchecked files back if the agent stops during the check, because the host may be about to reboot. With
+/// `None`, dropping it does nothing.
 struct Unchecked<'a>(Option<&'a Change<'a>>);
 
 impl Drop for Unchecked<'_> {
@@ -209,13 +222,15 @@ impl Change<'_> {
         if trials().any(Trial::has_previous) {
             self.for_each_file(Trial::put_previous).await?;
             let checksum = trials().fold(0, |sum, trial| crc32c::crc32c_append(sum, &trial.new));
-            // Each reload of a running proxy leaves processes behind, so the retries do not repeat it.
+            // This reloads the previous files. Each reload of a running proxy leaves processes behind, so a retry with
+            // the same new files skips it.
             if *rejected == Some(checksum) || self.reload().await.is_ok() {
                 *rejected = Some(checksum);
                 return self.for_each_file(Trial::end).await;
             }
             self.for_each_file(Trial::put_new).await?;
         }
+        // The new files stay, and stay on trial. If they have passed a check, a later failure goes back to them.
         if self.trials.iter().any(|(template, _)| template.check.is_some()) {
             self.for_each_file(Trial::forget_previous).await?;
         }
@@ -229,7 +244,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Runs each command once, or for each file if it names the file.
+    /// Runs each distinct reload command once. A command that mentions `TEMPLATE_DESTINATION` runs once for each file.
     async fn reload(&self) -> Result<(), String> {
         let mut done = Vec::new();
         for (template, _) in &self.trials {
@@ -244,6 +259,7 @@ impl Change<'_> {
         Ok(())
     }
 
+    /// Runs a template's command, if it has one. `key` names the command in the error.
     async fn run(&self, key: &str, line: Option<&str>, template: &Template) -> Result<(), String> {
         let Some(line) = line else { return Ok(()) };
         let variables = [

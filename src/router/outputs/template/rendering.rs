@@ -22,9 +22,10 @@ const FUEL_MAX: u64 = 2_000_000;
 const LINE_CHARS_MAX: usize = 60;
 /// How minijinja prints a null.
 const NULL: &str = "None";
-/// What follows an attribute, without spaces, in a template that expects it to be missing.
+/// A *guard* is a test by which a template shows that it expects an attribute to be missing. These guards follow the
+/// attribute, as in `.zone is defined`. They are written without spaces.
 const GUARDS: [&str; 5] = ["isdefined", "isnotdefined", "isundefined", "|default", "|d("];
-/// What follows its quoted name in such a template.
+/// These guards follow the attribute's quoted name, as in `"zone" in server`.
 const GUARDS_OF_NAMES: [&str; 3] = ["in", "notin", ",default="];
 
 /// Why a template cannot be rendered. The text names its file, and its line if there is one.
@@ -41,12 +42,16 @@ pub fn render(source: &TemplateSource, list: &ListView) -> Result<String, Templa
     render_with(source, list, &Resolved::new())
 }
 
+/// Whether the template mentions the attribute `resolved`, so that host names have to be looked up for it. It reads the
+/// template's file.
 pub(super) fn needs_names(source: &TemplateSource) -> bool {
     read(source).is_ok_and(|text| text.contains(RESOLVED))
 }
 
 pub(super) fn render_with(source: &TemplateSource, list: &ListView, names: &Resolved) -> Result<String, TemplateError> {
     let text = read(source)?;
+    // While the template is rendered, the variables record in `notes` which services and attributes were missing. That
+    // can be a mistake even if the rendering succeeds.
     let notes = Arc::default();
     let variables = variables::of(list, names, &notes);
     let rendered = environment(&text, notes.clone()).and_then(|jinja| jinja.render_str(&text, variables));
@@ -75,6 +80,7 @@ struct Mistake {
     reason: String,
 }
 
+/// `name` is empty if the template has listed the services, and there is none.
 fn missing_service(name: &str, list: &ListView, text: &str, failed_at: Option<usize>) -> Mistake {
     if name.is_empty() && list.services.is_empty() {
         return Mistake {
@@ -162,10 +168,12 @@ fn environment(text: &str, notes: Arc<Mutex<Notes>>) -> Result<Environment<'stat
     jinja.add_function("fail", |reason: String| -> Result<Value, Error> {
         Err(Error::new(ErrorKind::InvalidOperation, reason))
     });
+    // The formatter rejects a printed null, unless the last null attribute that the template has read is `zone`.
     let spells_null = text.contains(NULL);
     jinja.set_formatter(move |output, state, value| {
         let null = notes.lock().null.clone();
-        // `join` and `~` turn a null into text.
+        // `join` and `~` turn a null into the text `None`. That text counts as a null, unless the template itself
+        // contains it.
         let is_joined = null.is_some() && !spells_null && value.as_str().is_some_and(|text| text.contains(NULL));
         if (value.is_none() || is_joined) && null.as_deref() != Some("zone") {
             let reason = "it prints a null; `ip` is null for a host name";

@@ -1,7 +1,8 @@
-//! A trial is a destination whose new content the data plane has not accepted yet.
+//! A *trial* is a template's destination file whose new content the program that reads it has not accepted yet. The
+//! content counts as accepted once the operator's commands `check` and `reload` have succeeded.
 //!
-//! Until it has, a hidden file beside the destination holds the previous content. So a router that is killed in between
-//! runs the commands again, and can still go back.
+//! Until then, a hidden file beside the destination, the *marker*, holds the previous content. So a router that is
+//! killed in between runs the commands again, and can still go back.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,14 +17,17 @@ const EXISTED: &[u8] = b"# previous content:\n";
 pub(super) struct Trial {
     destination: PathBuf,
     marker: PathBuf,
+    /// The content to go back to; `None` if the destination did not exist.
     previous: Option<Vec<u8>>,
     pub(super) new: Vec<u8>,
 }
 
 impl Trial {
-    /// Replaces the destination; `None` if it has these bytes, and the data plane has accepted them.
+    /// Writes the marker and replaces the destination. Returns `None` if the destination has these bytes, and the
+    /// program has accepted them. `accepted` is the file as the program has last accepted it since the agent's start.
     pub(super) fn begin(destination: &Path, new: Vec<u8>, accepted: Option<&Written>) -> io::Result<Option<Self>> {
-        // The program may have loaded its configuration without the file.
+        // This puts a deleted destination back. It then needs a trial even with the same content, because the program
+        // may have loaded its configuration without the file.
         let was_deleted = accepted.map_or(Ok(false), Written::undelete)?;
         let destination = replaceable(destination)?;
         let name = destination.file_name().unwrap_or_default().to_string_lossy();
@@ -31,6 +35,7 @@ impl Trial {
         let current = read(&destination)?;
         let is_same = current.as_ref() == Some(&new);
         let previous = match read(&marker)? {
+            // An earlier trial has not ended, so its previous content is still the one to go back to.
             Some(saved) => saved.strip_prefix(EXISTED).map(<[u8]>::to_vec),
             None if is_same && !was_deleted => return Ok(None),
             None => {
@@ -51,6 +56,7 @@ impl Trial {
         Ok(Some(trial))
     }
 
+    /// Whether there is previous content that differs from the new content.
     pub(super) fn has_previous(&self) -> bool {
         self.previous.as_ref().is_some_and(|previous| *previous != self.new)
     }
@@ -71,12 +77,13 @@ impl Trial {
         replace_like(&self.marker, &self.destination, &[EXISTED, &self.new].concat())
     }
 
-    /// Notes that the data plane uses the destination as it is.
+    /// Ends the trial by removing the marker, because the program uses the destination as it is.
     pub(super) fn end(&self) -> io::Result<()> {
         std::fs::remove_file(&self.marker)
     }
 
-    /// Goes back after a failed check. Content that was never reloaded stays on trial.
+    /// Goes back to the previous content, after a failed or interrupted check. If that is the same as the new content,
+    /// the trial goes on, because the program has yet to reload it.
     pub(super) fn undo(&self) -> io::Result<()> {
         self.put_previous()?;
         if self.previous.as_ref() == Some(&self.new) {

@@ -12,7 +12,8 @@ use serde::Serialize;
 use super::names::Resolved;
 use crate::outputs::{AddressView, ListView};
 
-/// The attribute of an address with its IP addresses and ports. It is not among those that a template can list.
+/// The attribute of a server that holds its IP addresses, each with the port. A template can read it, but a loop over
+/// the server's attributes leaves it out.
 pub(super) const RESOLVED: &str = "resolved";
 
 /// What one rendering has asked for.
@@ -20,6 +21,7 @@ pub(super) const RESOLVED: &str = "resolved";
 pub(super) struct Notes {
     /// The first missing service; empty if the template lists the services, and there is none.
     pub(super) service: Option<String>,
+    /// The missing attributes of servers and controllers.
     pub(super) attributes: BTreeSet<String>,
     /// The last attribute that was null.
     pub(super) null: Option<String>,
@@ -35,6 +37,7 @@ struct Services {
 #[derive(Debug)]
 struct Record {
     fields: Value,
+    /// The value of the attribute `resolved`; `None` for a controller, which has no such attribute.
     resolved: Option<Value>,
     notes: Arc<Mutex<Notes>>,
 }
@@ -58,6 +61,8 @@ pub(super) fn of(list: &ListView, names: &Resolved, notes: &Arc<Mutex<Notes>>) -
 }
 
 fn address_record(address: &AddressView, names: &Resolved, notes: &Arc<Mutex<Notes>>) -> Value {
+    // A name whose look-up has failed gets an empty list. An IP address, or a name that was not looked up, stands for
+    // itself.
     let resolved = match names.get(&address.backend.address) {
         Some(found) => found.iter().flatten().map(ToString::to_string).collect(),
         None => vec![address.backend.address.to_string()],

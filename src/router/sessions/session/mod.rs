@@ -1,5 +1,9 @@
-//! Runs an open session until it ends. It passes offers to the keeper and returns its responses, and exchanges
-//! heartbeats. `staying` searches for a better controller while this one still serves.
+//! Runs an open session until it ends. It passes the controller's *offers*, which are lists, to the *keeper*, which is
+//! the task that accepts or refuses them. It returns the keeper's responses, and exchanges heartbeats. `staying`
+//! searches for a better controller while this one still serves.
+//!
+//! A *member* is a controller that the held list names. A *flaw* is a reason why a controller's lists are of no use. A
+//! handler that returns `Option<End>` returns `None` if the session goes on.
 
 mod staying;
 
@@ -49,7 +53,8 @@ pub(super) enum End {
     Superseded,
     /// The session ended for any other reason.
     Over {
-        /// How long the controller asks the router to wait.
+        /// The least pause before the next search. It is what the controller has asked for, or a random delay that
+        /// spreads the reconnects of its routers.
         retry_after: Duration,
     },
 }
@@ -60,6 +65,7 @@ impl End {
     };
 }
 
+/// The keeper's future response to an offer, with the nonce of that offer.
 type PendingAnswer = BoxFuture<'static, (u64, Result<Answer, oneshot::error::RecvError>)>;
 
 struct Session {
@@ -68,8 +74,9 @@ struct Session {
     /// The keeper's answers to the offers in flight, in their order.
     answers: FuturesOrdered<PendingAnswer>,
     heartbeat: Interval,
+    /// When the controller's last message arrived.
     last_message: Instant,
-    /// When the controller last was a member with leader contact, or else when the session began.
+    /// When the controller last was a member with leader contact and without a flaw, or else when the session began.
     last_good: Instant,
     /// Since when the controller has published another list than the held one, without a successful offer.
     differs_since: Option<Instant>,
@@ -77,13 +84,16 @@ struct Session {
     searching_for: Option<Requirement>,
     /// The current requirement, for the search in progress.
     wanted: watch::Sender<Requirement>,
-    /// The search for a better session. It resolves to `None` if it gives up.
+    /// The search for a better session. It resolves to `None` if it gives up, and stays pending while there is no
+    /// search.
     better: BoxFuture<'static, Option<OpenSession>>,
-    /// Number of consecutive moves to another controller before this session.
+    /// Number of consecutive moves to another controller before this session. It lengthens the pauses of a search.
     searches: u32,
     /// Set when the controller has closed the stream for a drain, or for a newer session. Then only the search
     /// continues, until its current round ends.
     closed: CancellationToken,
+    /// Registers the router through this controller. It is a future that stays pending once there is nothing to
+    /// register.
     registration: BoxFuture<'static, ()>,
     /// The conditions that this session has reported to its controller.
     reported_conditions: ReportedConditions,
@@ -93,7 +103,8 @@ struct Session {
     hurried: bool,
     /// The controller to which this one has asked the router to move.
     suggested: Option<ControllerId>,
-    /// The verdicts of this session's controller; `None` if it sends none, or has closed the stream.
+    /// The results of health checks that this session's controller has sent; `None` if it sends none, or has closed the
+    /// stream. Dropping it withdraws them from the outputs.
     view: Option<SessionView>,
 }
 
@@ -136,6 +147,7 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
         *retry_after = (*retry_after).max(retry::spread(session.live.reconnect_spread, (context.random)()));
     }
     let Session { live, view, .. } = session;
+    // The outputs stop using this controller's verdicts now, and not only after the wait for the close.
     drop(view);
     live.close(context.timing.close).await;
     end
@@ -146,8 +158,10 @@ impl Session {
         let mut known = self.context.known.clone();
         let mut new_events = self.context.event_reporter.events().newest();
         let mut outputs = self.context.telemetry.outputs.subscribe();
+        // This changes with the number of sessions that send the forwarders' report, which each report states.
         let mut copies = self.context.telemetry.verdicts.copies();
         self.reconsider();
+        // `vetting` has read these messages before the session began.
         for message in std::mem::take(&mut self.live.unhandled) {
             if let Some(end) = self.handle_message(Some(message)).await {
                 return end;
@@ -155,6 +169,7 @@ impl Session {
         }
         while !(self.leaving && self.answers.is_empty()) {
             let open = !self.closed.is_cancelled();
+            // While the session does not read, the timeout for the controller's silence is off too.
             let has_room = self.answers.len() < OFFERS_IN_FLIGHT_MAX && !self.leaving && open;
             let silence_deadline = self.last_message + patience(self.live.heartbeat);
             let end = tokio::select! {
@@ -233,7 +248,7 @@ impl Session {
     }
 
     async fn send_answer(&mut self, nonce: u64, answer: Result<Answer, oneshot::error::RecvError>) -> Option<End> {
-        // The keeper is gone only if the whole agent restarts.
+        // There is no answer if the keeper is gone or stuck.
         let Ok(answer) = answer else { return Some(End::OVER) };
         // A controller of another cluster is useless and would occupy a session.
         self.leaving |= self.context.known().is_foreign(self.live.peer.cluster);
@@ -261,6 +276,8 @@ impl Session {
             self.context.keeper.heard(self.live.peer.clone());
         }
         if let Some(upkeep) = heartbeat.upkeep.as_ref().filter(|_| !foreign) {
+            // `upkeep` tells the task that renews the certificate about new CA certificates, and about the cluster's
+            // time.
             let mailbox = &self.context.telemetry.upkeep;
             mailbox.lock().hints.hear(upkeep, self.live.reconnect_spread);
         }
@@ -268,6 +285,7 @@ impl Session {
         self.update_search();
         self.adjust_intervals(heartbeat);
         if let Some(view) = &self.view {
+            // `Verdicts::of` needs this: a service stops having a primary only if a controller publishes the held list.
             view.publishes(digest_in(heartbeat));
         }
         // If an update was lost, the router's heartbeat states the held version, so the controller sends the list
@@ -329,7 +347,8 @@ impl Session {
         tracing::info!(%endpoint, reason = excerpt(reason, TEXT_CHARS_MAX), hint, "the controller announced the end of the session");
         self.context.registry.failed(&endpoint);
         match reason {
-            // The controller says this before it welcomes the newer session, which may be this router's own.
+            // A controller says this before it welcomes a newer session with the same router id. That session may be
+            // this router's own.
             "superseded" if self.live.reservation.may_be_displaced() => self.handle_displacement(),
             "superseded" => {
                 let router = self.context.router.to_string();
@@ -352,6 +371,8 @@ impl Session {
         }
     }
 
+    /// Sends pending events, and then a heartbeat. With `diagnose`, the heartbeat also carries the diagnosis that an
+    /// operator has asked for.
     async fn send_heartbeat(&mut self, diagnose: bool) -> Option<End> {
         self.send_events();
         let mut heartbeat = heartbeat(&self.context, &self.live, &mut self.reported_conditions);
@@ -385,8 +406,9 @@ impl Session {
         }
     }
 
-    /// Handles a broken stream. If the controller had announced its end, the session's place is kept until the search
-    /// has found a new controller or has failed.
+    /// Handles a broken or silent stream, and usually ends the session. If the controller has asked the router to
+    /// leave, or a newer session has taken the controller over, the session only waits for the current round of its
+    /// search.
     fn handle_loss(&mut self, reason: &'static str) -> Option<End> {
         let endpoint = self.live.reservation.endpoint();
         tracing::info!(%endpoint, reason, "lost a session");
@@ -407,7 +429,8 @@ impl Session {
         self.handle_loss("the stream broke")
     }
 
-    /// Whether the controller belongs to another cluster. The router does not register there.
+    /// Whether the router belongs to a cluster, and the controller names another cluster or none. The router does not
+    /// register there.
     fn is_foreign(&self) -> bool {
         let ours = self.context.known().cluster;
         ours.is_some_and(|ours| self.live.peer.cluster != Some(ours))

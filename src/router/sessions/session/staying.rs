@@ -1,4 +1,7 @@
 //! Decides whether a session stays with its controller, and runs the search for a better controller beside it.
+//!
+//! A *flaw* is a reason why the controller's lists are of no use to the router. An *outsider* is a controller that the
+//! held list does not name. The search is the future `Session::better`, which `Session::run` polls.
 
 use tokio::time::Instant;
 
@@ -14,10 +17,12 @@ use pilothouse_domain::acceptance::LATE_WITHIN;
 const LOG_TARGET: &str = "pilothouse_router::sessions::session";
 
 impl Session {
-    /// Checks after a change of the list whether to stay with this controller.
+    /// Leaves a removed controller, and starts or stops the search that a flaw or an outsider calls for. The session
+    /// calls it at its start, and when the known controllers or the flaw change.
     pub(super) fn reconsider(&mut self) {
         let known = self.context.known();
         let endpoint = self.live.reservation.endpoint();
+        // `reach` uses this record to tell a controller's own address from a seed that may be a load balancer.
         if known.list.as_ref().is_some_and(|list| is_listed(endpoint, list)) {
             self.context.registry.mark_listed(endpoint);
         }
@@ -44,6 +49,7 @@ impl Session {
             .then(|| Requirement::instead_of_outsider(has_leader))
     }
 
+    /// Records the controller's flaw, or that it has none. A change is reported, and may start or stop the search.
     pub(super) fn set_flaw(&mut self, flaw: Option<Flaw>) {
         self.differs_since = None;
         if self.live.flaw != flaw {
@@ -66,7 +72,8 @@ impl Session {
         }
     }
 
-    /// Whether the held list does not name this controller. A controller without an id counts as unlisted.
+    /// Whether the router holds a list that does not name this controller. A controller without an id counts as
+    /// unlisted.
     pub(super) fn is_on_outsider(&self) -> bool {
         let known = self.context.known();
         let peer = &self.live.peer;
@@ -80,7 +87,8 @@ impl Session {
             && !near.is_subset(&self.context.registry.reached().collect())
     }
 
-    /// Searches for a better session while this one continues.
+    /// Searches for a better session while this one continues. A search in progress uses `wanted` from its next round
+    /// on. But a search for `Requirement::Any`, which a controller's request to leave starts, keeps its requirement.
     pub(super) fn start_search(&mut self, wanted: Requirement) {
         if self
             .searching_for
@@ -90,7 +98,8 @@ impl Session {
         }
         log_search(&self.live, wanted);
         self.wanted.send_replace(wanted);
-        // A search for the own zone may have run for days, and its long pauses must not delay an urgent one.
+        // A search for the own zone may have run for days, and its long pauses must not delay an urgent search. So it
+        // is replaced by a new search below.
         if self.searching_for == Some(Requirement::Near) && !self.hurried {
             self.hurried = true;
             self.searching_for = None;
