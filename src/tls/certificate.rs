@@ -1,4 +1,6 @@
 //! Reads the identity and validity of a leaf certificate. Does not decide whether to trust it.
+//!
+//! The *identity* (`Principal`) is the certificate's single URI name, `spiffe://TRUST-DOMAIN/ROLE/ID`.
 
 use std::time::Duration;
 
@@ -72,6 +74,7 @@ impl Leaf {
     }
 }
 
+/// A client gives rustls its own leaf as the clock by which it verifies servers. `Leaf::present` says why.
 impl TimeProvider for Leaf {
     fn current_time(&self) -> Option<UnixTime> {
         Some(self.present(UnixTime::now()))

@@ -1,8 +1,10 @@
-//! Signatures on controller lists, made with a controller's TLS key and verified against the trust anchors of
-//! controllers. [`pilothouse_domain::endorsement`] decides how many signatures a list needs.
+//! Endorsements: the signatures of controllers on the list that routers get. An endorsement is made with a controller's
+//! TLS key, and verified against the trust anchors of controllers, which are the CA certificates that sign them.
+//! [`pilothouse_domain::endorsement`] decides how many signatures a list needs.
 //!
-//! The signed message is [`CONTEXT`] followed by the canonical bytes of the list. A TLS handshake signs messages that
-//! begin with 64 spaces (RFC 8446, 4.4.3), so neither signature can be used as the other.
+//! The signed message is [`CONTEXT`] followed by the *canonical bytes* of the list: its one fixed encoding, which
+//! `proto/router.proto` defines. A TLS handshake signs messages that begin with 64 spaces (RFC 8446, 4.4.3), so neither
+//! signature can be used as the other.
 
 use std::collections::BTreeSet;
 
@@ -71,7 +73,7 @@ fn message(list: &[u8]) -> Vec<u8> {
     [CONTEXT, list].concat()
 }
 
-/// Signs the canonical bytes of a list.
+/// Signs the canonical bytes of a list. Returns the number of the signature scheme, and the signature.
 pub(super) fn sign(key: &dyn SigningKey, list: &[u8]) -> Result<(u16, Vec<u8>), Error> {
     let signer = key
         .choose_scheme(&SCHEMES)

@@ -1,12 +1,15 @@
-//! TLS identities and certificates: the only module that uses rustls, rcgen and X.509.
+//! TLS identities and certificates: the only crate that uses rustls, rcgen and X.509.
 //!
-//! A module uses only those that come after it:
+//! A certificate has one of three *roles*: controller, router or admin. An *issuer* is the CA certificate and key that
+//! sign the certificates of one role. The CA certificates that a host trusts are its *trust anchors*.
+//!
+//! The higher layers come first:
 //!
 //! | module | what it is |
 //! |---|---|
 //! | `enrolment` | how a node gets its certificate: tokens, invitations and renewal |
 //! | [`rotation`], [`endorsement`] | installs new trust anchors and certificates; signs controller lists |
-//! | `connections` | the `[tls]` table; [`security`], through which every connection passes; TLS to other programs |
+//! | `connections` | the `[tls]` table; [`security`], for connections with controllers; TLS to other programs |
 //! | `files` | loads and reloads certificate, key and trust anchors |
 //! | `trust` | [`verify`], handshakes, and signed statements of trust anchors |
 //! | [`authority`] | issuers, requests and certificates, for `pilothouse pki` and enrolment |

@@ -1,4 +1,5 @@
-//! Reads PEM as editors and `cat` leave it. The library skips every section that does not begin a line.
+//! Reads PEM even if an editor has indented it, or if `cat` has joined two files without a line break. The parser of
+//! rustls silently skips a section that does not start at the beginning of a line, so the text is tidied first.
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -7,12 +8,14 @@ use zeroize::Zeroizing;
 /// Most certificates between a leaf and its trust anchor. Two are enough in practice.
 pub const INTERMEDIATES_MAX: usize = 4;
 
-/// The text with each section at the start of a line, and without indentation or comments. It may be a key.
+/// The text with each section at the start of a line, and without indentation or comments. The text may be a key, so
+/// the result is wiped on drop.
 pub(crate) fn tidy(bytes: &[u8]) -> Zeroizing<String> {
     let text = String::from_utf8_lossy(bytes);
     let mut tidy = Zeroizing::new(String::with_capacity(text.len() * 2));
     let lines = text.split(['\n', '\r', '\u{feff}']).map(str::trim);
     for mut line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        // Ten dashes are the end of one section, directly followed by the beginning of the next.
         while let Some(at) = line.find("----------BEGIN ") {
             let (end, rest) = line.split_at(at + "-----".len());
             tidy.extend([end, "\n"]);

@@ -24,6 +24,7 @@ pub enum MemoryDisk {
     Slow(Duration),
     /// Syncs hang until the behaviour is changed.
     Hung,
+    /// Syncs fail with `LogError::DiskFull`, and their writes stay unsynced.
     Full,
     /// The power was cut: syncs fail for ever.
     PoweredOff,
@@ -32,11 +33,13 @@ pub enum MemoryDisk {
 #[derive(Debug, Default)]
 pub struct MemoryLog {
     inner: Mutex<Inner>,
+    /// Notified when `Inner::disk` is set, to wake a slow or hung sync.
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
+    /// What readers get: `synced` with the `pending` writes applied.
     current: Content,
     synced: Content,
     /// Writes since the last sync.
@@ -51,6 +54,7 @@ struct Content {
     entries: BTreeMap<u64, Bytes>,
 }
 
+/// One change of the log. An `Extent` says which indexes the log contains after the change.
 #[derive(Debug, Clone)]
 enum Write {
     Meta(MetaKey, Vec<u8>),
@@ -180,6 +184,7 @@ impl Log for MemoryLog {
         Ok(())
     }
 
+    /// There is nothing to do here, because `purge_to` removes the entries at once.
     fn purge_step(&self) -> Result<bool, LogError> {
         Ok(false)
     }

@@ -3,6 +3,9 @@
 //! A controller uses [`journaled_log`], which puts a write-ahead journal in front of [`sled_log`]. Tests also use
 //! [`memory_log`]. The same test suites run on all three implementations.
 //!
+//! To *truncate* is to remove entries from the end of the log. To *purge* is to remove entries from its beginning, once
+//! a snapshot covers them.
+//!
 //! The trait is synchronous. [`super::Flusher`] owns the thread that syncs.
 
 pub(crate) mod extent;
@@ -36,14 +39,15 @@ pub struct Record {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum MetaKey {
-    /// Incarnation of the data directory. Written first.
+    /// The incarnation of the data directory: the random id that it got when it was formatted. Written first.
     Header = 1,
     Vote = 2,
     /// The last position that is known to be committed. After a crash it may be too low, but never too high.
     Committed = 3,
+    /// The position of the last purged entry.
     Purged = 4,
-    /// Where the replay of the journal starts: the last journal group that is completely in the store, and the key of
-    /// all groups.
+    /// Where the replay of the journal starts: the last group of journaled writes that sled has completely, and the
+    /// random key that marks the groups of this log.
     JournalStart = 5,
 }
 
@@ -81,6 +85,7 @@ impl fmt::Display for MetaKey {
 ///
 /// Supports one writer and any number of readers at a time.
 pub trait Log: fmt::Debug + Send + Sync {
+    /// The value that is stored beside the entries under `key`; `None` if none was saved.
     fn load(&self, key: MetaKey) -> Result<Option<Vec<u8>>, LogError>;
 
     fn save(&self, key: MetaKey, value: &[u8]) -> Result<(), LogError>;
@@ -105,14 +110,15 @@ pub trait Log: fmt::Debug + Send + Sync {
     /// Index of the last entry; `None` if the log has no entries.
     fn last_index(&self) -> Option<u64>;
 
+    /// The position of the last purged entry; `None` if nothing was purged.
     fn purged(&self) -> Option<LogPosition>;
 
     /// Records in a separate file how far the log is synced, so that the next start detects a lost end. While the log
     /// is being synced, the flusher calls this once a second. No writer waits for the call.
     fn mark(&self) {}
 
-    /// Moves synced writes to their final place, if they have waited long enough. The flusher calls this before each
-    /// [`Log::mark`]. Returns whether writes still wait, in which case the flusher calls it again.
+    /// Moves synced writes from the journal to sled, if they have waited long enough. The flusher calls this before
+    /// each [`Log::mark`]. Returns whether writes still wait, in which case the flusher calls it again.
     #[doc(hidden)]
     fn checkpoint(&self) -> bool {
         false

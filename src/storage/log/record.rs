@@ -1,4 +1,5 @@
-//! How values are encoded in the store. Each value has a format, a checksum and its content.
+//! How values are encoded in the store, which is the sled database. Each value has a format, a checksum and its
+//! content. A value is either an entry of the log, or a *meta* value beside the entries, such as the vote.
 //!
 //! ```text
 //! meta   [format u8][crc32c u32][content]                 checksum of key byte and content
@@ -89,6 +90,7 @@ pub fn encode_position(position: LogPosition) -> Vec<u8> {
     .encode_to_vec()
 }
 
+/// Decodes what `encode_position` has encoded. `key` only names the value in an error.
 pub fn decode_position(key: MetaKey, content: &[u8]) -> Result<LogPosition, LogError> {
     let position = store::LogId::decode(content).map_err(|_| damaged(key.to_string(), "it is not a position"))?;
     Ok(LogPosition {

@@ -20,7 +20,7 @@ pub struct SyncTimes {
     pub median: Option<Duration>,
     /// How long the current fsync has been running; `None` if none is.
     pub in_progress: Option<Duration>,
-    /// Whether fsyncs wait for free disk space.
+    /// Whether the last fsync failed for lack of disk space.
     pub disk_full: bool,
 }
 
@@ -48,7 +48,7 @@ struct State {
 
 impl SyncWatch {
     /// Runs and times an fsync. One that fails for lack of space is not part of the median: it says nothing about the
-    /// speed of the disk.
+    /// speed of the disk. `disk_full` recognizes that failure in the result of `sync`.
     pub(crate) fn time<T>(&self, sync: impl FnOnce() -> T, disk_full: impl FnOnce(&T) -> bool) -> T {
         let started = Instant::now();
         self.state.lock().started = Some(started);

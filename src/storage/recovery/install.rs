@@ -6,8 +6,9 @@
 //! DIR/before-recovery-TIME/     the old data afterwards
 //! ```
 //!
-//! The old files move out, and then the new files move in. After a crash, the next process that opens the directory
-//! finishes those moves. Files that Pilothouse did not make are never touched.
+//! A recovery calls `Stopped::stage`, makes a whole data directory at the returned path (the *staged* data), and then
+//! calls `Stopped::install`. The old files move out, and then the new files move in. After a crash, the next process
+//! that opens the directory finishes those moves. Files that Pilothouse did not make are never touched.
 
 use std::fs::{self, File};
 use std::io;
@@ -28,6 +29,9 @@ const UNFINISHED: &str = ".pilothouse-recovering";
 
 impl Stopped {
     /// Returns the path at which the caller makes the new data directory.
+    ///
+    /// First it prepares the directory itself: it creates and locks it if necessary, finishes an interrupted
+    /// replacement, and removes what an earlier attempt has staged.
     pub fn stage(&mut self) -> Result<PathBuf, OpenError> {
         let path = &self.path.clone();
         let to_open_error = |error| explain_denied_access(path, failed(path, "replace the data in", path)(error));
@@ -63,14 +67,18 @@ impl Stopped {
 
 fn install_staged(path: &Path) -> io::Result<Option<PathBuf>> {
     let staged = path.join(UNFINISHED);
+    // The staged data has a lock file of its own, but the directory keeps the lock that this process holds.
     fs::remove_file(staged.join(LOCK_FILE))?;
+    // `finish` collects the old files in this folder, and takes its presence to mean that no new file has moved in.
     fs::create_dir(staged.join(OLD))?;
+    // An operator may recover as root, while the controller runs as the directory's owner.
     if geteuid().is_root() {
         let owner = fs::metadata(path)?;
         change_owner(&staged, &owner)?;
         change_owner(&path.join(LOCK_FILE), &owner)?;
     }
     syncfs(File::open(&staged)?)?;
+    // From this rename on, the new data counts. `finish` then moves the old files out and the new files in.
     fs::rename(&staged, path.join(COMPLETE))?;
     sync_parent(&staged)?;
     finish(path)

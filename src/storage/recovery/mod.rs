@@ -2,6 +2,9 @@
 //!
 //! Opening a directory writes to it, because it replays the journal and counts a start. So a command that only reads
 //! opens a copy. The module `install` replaces the data.
+//!
+//! The *marker* is the file `FORMAT`, which identifies the directory. Its *assignment* names the cluster and the
+//! controller that the directory belongs to. The *store* is the sled database behind the journal of the log.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -29,11 +32,12 @@ mod install;
 #[deprecated(note = "use `recovery::Stopped`, which deletes nothing")]
 pub mod replacement;
 
-/// A data directory that no controller uses, and that none can open while this value lives.
+/// A data directory that no controller uses. This value holds the directory's lock, so that no controller can open it.
+/// A directory without a lock file is not locked until `stage` is called.
 #[derive(Debug)]
 pub struct Stopped {
     path: PathBuf,
-    /// `None` if no controller has ever opened the directory.
+    /// `None` if the directory has no lock file, for example because no controller has ever opened it.
     lock: Option<File>,
 }
 
@@ -105,10 +109,11 @@ impl Stopped {
         Ok(())
     }
 
-    /// Reads a copy of the directory, which needs as much temporary space as its log.
+    /// Opens a temporary copy of the directory, and passes it to `read`. The copy needs as much space as the log.
     pub fn read<T>(&self, read: impl FnOnce(&Directory) -> T) -> Result<T, OpenError> {
         let copy = self.copy()?;
         let options = DirectoryOptions {
+            // By default a disk failure ends the process, which a failure of the copy must not do.
             on_fatal: OnFatal::call(|_| {}),
             ..DirectoryOptions::default()
         };
@@ -127,12 +132,14 @@ impl Stopped {
         let snapshots = directory::open_snapshots(copy.path()).map_err(moved)?;
         let log_path = copy.path().join(LOG_DIRECTORY);
         for mark in [log_end_mark::FILE, vote_mark::FILE] {
-            // Without its marks, a log that has lost its end still opens. Most directories lack one of the marks.
+            // These files record the last entry and the newest vote that the store must have. Without them, a log that
+            // has lost its end still opens. Either file may be missing already.
             let _ = fs::remove_file(log_path.join(mark));
         }
         let store = SledLog::open(&log_path)
             .inspect_err(|error| tracing::warn!(%error, "the store of the log cannot be opened; only a snapshot can be salvaged"))
             .ok();
+        // The writes in the journal are replayed into the copy's store, up to the first damage.
         if let Some(store) = &store
             && let Err(error) = journaled_log::salvage(&log_path, store)
         {

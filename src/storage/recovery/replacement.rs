@@ -1,4 +1,6 @@
 //! Replaces a whole data directory atomically: after a power loss either the old or the new one is in its place.
+//!
+//! This module is deprecated. A recovery uses `Stopped::install`, which replaces the data inside the directory.
 
 use std::fs::{self, File};
 use std::io;

@@ -4,7 +4,8 @@
 //! [magic 8][format u8][term u64][index u64][content …][content length u64][SHA-256 of everything above]
 //! ```
 //!
-//! An incomplete snapshot has a temporary name and is never used.
+//! An incomplete snapshot has a temporary name and is never used. A finished snapshot keeps that name until it is
+//! *installed*: `SnapshotFiles::install` renames it, and only then does it survive a restart.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
@@ -47,7 +48,7 @@ pub struct SnapshotFile {
     position: LogPosition,
     length_bytes: u64,
     sha256: [u8; DIGEST_BYTES],
-    /// Removes the file if it is dropped before it was installed.
+    /// Removes the file when the last clone is dropped. `None` for a snapshot that is installed, opened or in memory.
     _uninstalled: Option<Arc<RemoveOnDrop>>,
 }
 
@@ -143,6 +144,7 @@ impl SnapshotFile {
         Ok(chunk.into())
     }
 
+    /// Reads the content alone, without header and trailer.
     #[must_use]
     pub fn content(&self) -> impl Read + use<> {
         let end = self.length_bytes - TRAILER_BYTES as u64;
@@ -154,6 +156,7 @@ impl SnapshotFile {
         BufReader::with_capacity(CHUNK_BYTES_MAX, content)
     }
 
+    /// The same snapshot after the caller has renamed its file to `path`. It does not remove that file on drop.
     pub(crate) fn renamed(self, path: PathBuf) -> Self {
         Self {
             path,
@@ -300,6 +303,7 @@ struct PartialFile {
     length_bytes: u64,
     synced_bytes: u64,
     free_space: FreeSpace,
+    /// Removes the file, unless `finish` hands this on to the `SnapshotFile`. `None` for a file in memory.
     uninstalled: Option<Arc<RemoveOnDrop>>,
 }
 

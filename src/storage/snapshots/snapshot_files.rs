@@ -1,5 +1,9 @@
 //! The snapshots of a data directory: opens the newest valid one, creates and installs new ones, removes old and
 //! damaged ones.
+//!
+//! A snapshot is written as `NUMBER.partial`, whether it is created here or received from a peer. To *install* it is to
+//! rename it to `TERM-INDEX.snapshot`, the position of the last log entry that it covers. To *set aside* a damaged
+//! snapshot is to rename it to `TERM-INDEX.damaged`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -50,7 +54,8 @@ struct Generations {
 }
 
 impl SnapshotFiles {
-    /// Opens or creates the directory, removes incomplete files, and sets damaged ones aside.
+    /// Opens or creates the directory, and removes incomplete files. It verifies the snapshots from the newest on, and
+    /// sets damaged ones aside until it finds a valid one.
     pub fn open(directory: &Path) -> Result<Self, SnapshotError> {
         Self::open_with(directory, FreeSpace::of_disk())
     }
@@ -62,6 +67,7 @@ impl SnapshotFiles {
             fs::remove_file(&path).map_err(failed("remove", &path))?;
         }
         let newest = newest_valid(directory)?;
+        // `newest_valid` has set the damaged newer files aside, so the last file of this list is `newest`.
         let complete = list(directory, COMPLETE)?;
         let older = complete.iter().rev().skip(1).find_map(|path| position_of(path));
         let kept = Mutex::new(Generations { newest, older });
@@ -112,12 +118,13 @@ impl SnapshotFiles {
         SnapshotWriter::create(self.partial_path(), free_space.clone(), position)
     }
 
+    /// Starts a file for a snapshot that arrives in chunks, as from a peer.
     pub fn receive(&self) -> Result<SnapshotReceiver, SnapshotError> {
         SnapshotReceiver::create(self.partial_path(), self.inner.free_space.clone())
     }
 
     /// Makes a complete snapshot durable under its final name, and removes old ones. A file from another directory is
-    /// copied.
+    /// copied. The snapshot becomes the result of `newest`, unless that has a later position.
     pub fn install(&self, file: &SnapshotFile) -> Result<SnapshotFile, SnapshotError> {
         let path = self.inner.directory.join(file_name(file.position()));
         if file.path() == path {

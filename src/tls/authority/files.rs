@@ -54,6 +54,7 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileErr
     }
 }
 
+/// Reads a file as text, without parsing it. `read_key` uses it for keys too.
 pub fn read_certificates(path: &Path) -> Result<String, FileError> {
     let file = File::open(path).map_err(failed("open", path))?;
     // Reads one byte more than allowed, to detect a file that is too large. The buffer has its full size from the
@@ -79,7 +80,8 @@ pub fn write_key(path: &Path, key: &PrivateKey) -> Result<(), FileError> {
     switch(stage(path, KEY_MODE, key.pem())?)
 }
 
-/// Replaces an issuer. For a moment the key file has both keys, so that the pair can be opened after any crash.
+/// Replaces the key file and the certificate file of an issuer. For a moment the key file has both the new and the old
+/// key. `Issuer::open` picks the key that fits the certificate, so the pair can be opened after any crash.
 pub fn replace_issuer(key_path: &Path, certificate_path: &Path, issuer: &super::Issuer) -> Result<(), FileError> {
     let key = issuer.key_pem();
     if let Ok(old) = read_key(key_path) {
@@ -124,6 +126,7 @@ pub fn write_pair(key_path: &Path, key: &PrivateKey, certificate_path: &Path, ch
     switch(staged_certificate)
 }
 
+/// Writes and syncs `text` under a temporary name beside `path`, with the owner of the file that it is to replace.
 fn stage(path: &Path, mode: u32, text: &str) -> Result<NewFile, FileError> {
     let staged = NewFile::begin(path, mode).map_err(failed("create", path))?;
     staged.keep_owner().map_err(|why| FileError::Owner {
@@ -139,6 +142,7 @@ fn stage(path: &Path, mode: u32, text: &str) -> Result<NewFile, FileError> {
     Ok(staged)
 }
 
+/// Durably renames a staged file to its final name.
 fn switch(staged: NewFile) -> Result<(), FileError> {
     staged
         .commit()

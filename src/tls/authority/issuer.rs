@@ -1,7 +1,11 @@
 //! An issuer: the self-signed certificate of one role in one trust domain, and its key.
 //!
-//! It refuses to sign for another role or trust domain, to add host names for anyone but a controller, and to sign at
-//! all once it has expired.
+//! An identity (`Principal`) is the URI `spiffe://TRUST-DOMAIN/ROLE/ID`, and is written into each leaf.
+//! When an issuer of controllers is replaced, it signs a *cross-certificate* for the key of its *successor*, so that
+//! hosts which still trust the old issuer accept what the new issuer signs.
+//!
+//! An issuer refuses to sign for another role or trust domain, to add host names for anyone but a controller, and to
+//! sign at all once it has expired.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -124,7 +128,8 @@ impl Issuer {
         })
     }
 
-    /// Adds the certificates that [`Issuer::cross_sign`] has returned for this issuer. Those of a successor are skipped.
+    /// Adds the certificates that [`Issuer::cross_sign`] has returned for this issuer. `pem` may begin with those of a
+    /// successor, so the certificates before the first one with this issuer's key are skipped.
     pub fn with_cross_certificates(self, pem: &str) -> Result<Self, IssuerError> {
         let own_key = self.signing.key().subject_public_key_info();
         let crosses = certificates(pem)
@@ -162,6 +167,7 @@ impl Issuer {
         }
     }
 
+    /// Signs any bytes with the issuer's key. `Statement::sign` uses this for a statement of trust anchors.
     pub(crate) fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, IssuerError> {
         self.signing.key().sign(message).map_err(creation_failed)
     }

@@ -3,6 +3,9 @@
 //! It uses two connections. On the first it accepts any server, sends no secret, and asks for the trust anchors of
 //! controllers. It keeps only those whose fingerprint is in its join token. On the second it verifies the controller
 //! against them, and only then sends the secret.
+//!
+//! The *join token* is what `pilothouse token create` writes. It has the secret for which a host gets its certificate.
+//! The *trust anchors* of controllers are the CA certificates that sign them, also called their *issuers*.
 
 use std::fmt;
 use std::sync::Arc;
@@ -75,6 +78,7 @@ impl BootstrapClient {
                 .map_err(|why| BootstrapError::Unusable(why.to_string()))?;
         }
         let provider = crate::provider::ring();
+        // A client verifies neither routers nor admins, so it has no trust anchors for those roles.
         let anchors = TrustAnchors::new(domain, &provider, roots, None, None).map_err(BootstrapError::Unusable)?;
         let texts: Vec<String> = trusted
             .iter()

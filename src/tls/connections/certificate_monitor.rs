@@ -1,4 +1,8 @@
-//! Reports certificates that were replaced, cannot be loaded or expire soon. Controllers and routers both run it.
+//! Reloads the certificate, key and trust anchors of a process when their files change, and reports certificates that
+//! were replaced, cannot be loaded or expire soon. Controllers and routers both run it.
+//!
+//! A file that cannot be loaded and a near expiry are *conditions*: `raise` reports their start, and `resolve` their
+//! end. `resolve` does nothing if the condition is not active, so it can be called after each comparison of the files.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +46,7 @@ pub async fn follow(security: Security, events: Events, metrics: CertificateMetr
                 events.resolve(Kind::CertificateUnusable, &Subject::Itself);
                 reported.update(&credentials, store.clock_s(), &events, &metrics);
             }
-            // This also covers a restore of the earlier files.
+            // This is also the result once an operator has put the earlier files back in place of unusable files.
             Reload::Unchanged(credentials) => {
                 events.resolve(Kind::CertificateUnusable, &Subject::Itself);
                 reported.update(&credentials, store.clock_s(), &events, &metrics);
@@ -55,11 +59,12 @@ pub async fn follow(security: Security, events: Events, metrics: CertificateMetr
         .await;
 }
 
-/// For each certificate, how close to its expiry it was at the last report.
+/// For each certificate file, by a name such as `ca-routers`, how close to its expiry it was at the last update.
 #[derive(Debug, Default)]
 struct ReportedExpiry(BTreeMap<&'static str, Expiry>);
 
 impl ReportedExpiry {
+    /// Sets the metrics, and raises an event for each file that has reached another step towards its expiry.
     fn update(&mut self, credentials: &Credentials, now_s: i64, events: &Events, metrics: &CertificateMetrics) {
         metrics.set(credentials.validities());
         for (certificate, validity) in credentials.validities() {

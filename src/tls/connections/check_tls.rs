@@ -1,4 +1,5 @@
-//! Connections to the applications that a controller checks. They never see the controller's own certificate.
+//! TLS for the health checks that a controller runs against an application's servers. Those servers never see the
+//! controller's own certificate.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use crate::connections::webhook_tls::{self, public_roots};
 use crate::files::credentials::{certificates, private_key};
 use crate::provider::ring;
 
+/// The TLS settings of one health check.
 #[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckTls {
@@ -130,8 +132,8 @@ fn describe(error: &io::Error) -> String {
     }
 }
 
-/// The verifier of a check with `insecure`. It does not even parse the certificate, because a signature by an
-/// unverified key proves nothing.
+/// The verifier of a check without issuers, which the setting `insecure` allows. It does not even parse the
+/// certificate, because a signature by an unverified key proves nothing.
 #[derive(Debug)]
 struct Unverified;
 

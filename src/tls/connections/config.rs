@@ -1,4 +1,9 @@
 //! The `[tls]` table in the configuration of controllers, routers and operators.
+//!
+//! The `…File` structs are the table as it is written. Their `resolve` validates it into a `TlsConfig`, and adds its
+//! errors to `Problems`, which collects those of the whole configuration. The files `ca-*.pem` hold the CA certificates
+//! that are trusted for each role. The *router issuer* is the CA certificate and key with which a controller signs the
+//! certificates of routers.
 
 use std::path::PathBuf;
 
@@ -100,7 +105,7 @@ impl TlsConfig {
         }
     }
 
-    /// Reports an address of `key` whose scheme contradicts this configuration.
+    /// Adds a problem if the scheme of `endpoint` contradicts this configuration. `key` names the setting that has it.
     pub fn check(&self, key: &str, endpoint: &Endpoint, problems: &mut Problems) {
         match (self.scheme(), endpoint.scheme()) {
             (Scheme::Tls, Scheme::Plain) => problems.add(
@@ -200,6 +205,7 @@ impl ControllerTlsFile {
         }
     }
 
+    /// Whether the table sets `dir` or the path of any file.
     fn names_files(&self) -> bool {
         let paths = [
             &self.dir,

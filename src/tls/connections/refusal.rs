@@ -1,5 +1,7 @@
 //! Finds out whether TLS with a controller fails because of a certificate. A failed request does not show that reliably,
 //! because in TLS 1.3 a server refuses a client's certificate only after the client has finished its handshake.
+//!
+//! A controller uses it to find out whether TLS with another controller works. Each call opens a connection of its own.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -14,13 +16,15 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_net::{ADDRESS_TIMEOUT, Handshake, Resolver, Stage};
 
 impl Security {
-    /// Why one side refuses the other; `None` if TLS works, or if the controller does not respond.
+    /// Why one side refuses the other. `None` if TLS works at one of the endpoint's addresses, if the connection fails
+    /// for another reason, or if this process has no certificate.
     #[doc(hidden)]
     pub async fn refusal_at(&self, to: &Endpoint) -> Option<String> {
         let Self::Tls(store) = self else { return None };
         let connector = TlsConnector::from(store.client());
         let name = server_name(to);
-        // A failure must stay a failure here, or the resolver would save the address as a good one.
+        // The handshake leaves the reason in this cell, and still fails. If it returned the reason as its result, the
+        // resolver would save the address as a good one.
         let refusal = Arc::new(OnceLock::new());
         let found = refusal.clone();
         let handshake: Handshake<u8> = Arc::new(move |stream| {
@@ -38,7 +42,8 @@ async fn first_byte(connector: TlsConnector, name: ServerName<'static>, stream: 
     connector.connect(name, stream).await?.read_u8().await
 }
 
-/// Turns an error into the failure of a handshake. If a certificate was refused, it also keeps the reason in `refusal`.
+/// Turns an error into the failure of a handshake. If this side refused the certificate, or the other side sent an
+/// alert, it also keeps the first such reason in `refusal`.
 fn note_refusal(error: io::Error, refusal: &OnceLock<String>) -> (Stage, String) {
     let reason = match readable(error).downcast::<HandshakeRejection>() {
         Ok(rejection) => refusal.get_or_init(|| rejection.to_string()).clone(),

@@ -1,5 +1,10 @@
-//! Transport security: TLS with a verified identity, or plain text where the configuration allows it. Every outgoing
-//! and incoming connection passes through here, so no caller can bypass it.
+//! Transport security: TLS with a verified identity, or plain text where the configuration allows it. Clients dial
+//! controllers through `Security`, and controllers accept TCP connections through it. `check_tls` and `webhook_tls`
+//! connect to other programs.
+//!
+//! An *identity* (`Principal`) is the URI `spiffe://TRUST-DOMAIN/ROLE/ID` in a certificate. *Enrolment* is how a host
+//! gets its first certificate. A router's certificate has *lapsed* if it has expired or its issuer was replaced. During
+//! a *grace* period, the router may still connect with it, in order to renew it.
 
 use std::io;
 use std::net::IpAddr;
@@ -59,7 +64,7 @@ pub struct ControllerConnection {
 pub type PeerCheck = Arc<dyn Fn(Option<&Principal>) -> Result<(), String> + Send + Sync>;
 
 impl Security {
-    /// The scheme of addresses that are built rather than configured.
+    /// The scheme that an endpoint must have to be dialled: `http://` for plain text, otherwise `https://`.
     pub const fn scheme(&self) -> Scheme {
         match self {
             Self::Plain { .. } => Scheme::Plain,
@@ -178,8 +183,11 @@ impl Security {
         }
     }
 
-    /// As [`Security::accept`] for the router port. Also returns the facts of a router's valid, saved certificate. With
-    /// `has_grace`, a router whose certificate has lapsed passes as [`Caller::Lapsed`].
+    /// As [`Security::accept`] for the router port. With `has_grace`, a router whose certificate has lapsed passes as
+    /// [`Caller::Lapsed`].
+    ///
+    /// The third value describes the certificate of a router; it is `None` for a lapsed certificate and for other
+    /// callers. Its times are 0 if the certificate is *unsaved*: the router has renewed it, but not written it to disk.
     pub async fn accept_router(
         &self,
         stream: TcpStream,
@@ -197,6 +205,7 @@ impl Security {
             credentials.server(ListenerKind::Router)
         };
         let (stream, is_unsaved) = config.accept_router(stream).await.map_err(readable)?;
+        // The handshake has verified the certificate. `identify` only reads it, and tells valid from lapsed.
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let issuers = &credentials.anchors().router_issuers;
         let identified = leaf.and_then(|leaf| issuers.identify(leaf, UnixTime::now().as_secs()));
@@ -267,7 +276,8 @@ fn tls_handshake(config: Arc<ClientConfig>, to: &Endpoint, expected: PeerCheck) 
     })
 }
 
-/// Replaces an error of rustls with the message of our own verifier: rustls prints only its debug form.
+/// Turns a refusal by our own verifier, or an alert from the peer, into a `HandshakeRejection`, because rustls prints
+/// only the debug form of our errors. Other errors stay as they are.
 pub(super) fn readable(error: io::Error) -> io::Error {
     let (kind, message) = match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(ours)))) => (
@@ -286,11 +296,13 @@ pub(super) fn readable(error: io::Error) -> io::Error {
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(super) struct HandshakeRejection {
+    /// The category that `failure_kind` returns, such as `issuer` or `alert`.
     kind: &'static str,
     message: String,
 }
 
-/// Sorts the errors of [`Security::accept`] into a few kinds, which tell the certificates of clients from port scans.
+/// Sorts the errors of [`Security::accept`] into a few kinds, so that a refused certificate can be told from a port
+/// scan. An error that is neither a refusal by our verifier nor an alert from the peer has the kind `transport`.
 #[must_use]
 pub fn failure_kind(error: &io::Error) -> &'static str {
     error

@@ -1,5 +1,5 @@
-//! Connections to external servers, such as an Alertmanager. They are the only ones that are verified by host name,
-//! against a configured CA bundle: external servers have no identity in our trust domain.
+//! Connections to external servers, such as an Alertmanager. Unlike controllers, they are verified by host name,
+//! against a configured CA bundle, because they have no identity from the cluster's CA.
 
 use std::io;
 use std::path::{Path, PathBuf};

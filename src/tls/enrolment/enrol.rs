@@ -1,5 +1,9 @@
 //! How a controller signs the certificates of routers, and which trust anchors it hands to them. These are traits so
 //! that tests can replace them. Join tokens, and who may have a certificate, are checked elsewhere.
+//!
+//! A router *enrols* when it gets a certificate in exchange for a join token. The *issuer* is the CA certificate and
+//! key that sign such certificates and their renewals. The *trust anchors* of controllers are the CA certificates by
+//! which the router verifies controllers from then on.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +22,7 @@ pub const ROUTER_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 
 
 pub trait RouterIssuer: Send + Sync {
     /// Signs a certificate for `router` with the key of a request (PKCS#10, DER). Returns a PEM chain, leaf first.
-    /// Ignores everything else in the request. The error is for the log.
+    /// Ignores everything else in the request. The certificate's lifetime counts from `at`. The error is for the log.
     fn sign(&self, request_der: &[u8], router: &RouterId, at: SystemTime) -> Result<String, String>;
 
     /// SHA-256 of the public key in a request, after verifying that the request was signed with its private key.
@@ -26,12 +30,13 @@ pub trait RouterIssuer: Send + Sync {
 }
 
 pub trait ClusterTrust: Send + Sync {
+    /// The trust domain of the cluster, as in the identity `spiffe://TRUST-DOMAIN/ROLE/ID`.
     fn domain(&self) -> String;
 
     /// The trust anchors of controllers, as PEM.
     fn ca_controllers(&self) -> String;
 
-    /// The signed statement that names these trust anchors, if there is one.
+    /// The CA's signed and numbered list of trust anchors, if the file of these anchors contains one.
     #[doc(hidden)]
     fn statement(&self) -> Option<Statement> {
         None

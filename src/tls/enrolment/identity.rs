@@ -1,5 +1,8 @@
 //! The directory in which an enrolling node keeps its key, certificate and trust anchors, under their default names.
 //!
+//! To *enrol* is to get a certificate from a controller in exchange for a join token. The caller calls `prepare`, sends
+//! the certificate request, and passes the response to `complete`.
+//!
 //! The key is written first, because a retry with the same join token must use the same key. The certificate is written
 //! last: if it exists, the directory is complete.
 
@@ -17,6 +20,7 @@ use pilothouse_domain::principal::Principal;
 
 /// Other users cannot read the key.
 const DIR_MODE: u32 = 0o700;
+/// The file in which the new key of a `Replacement` waits until its certificate is issued.
 const NEXT_KEY: &str = "next-key.pem";
 
 /// How far the enrolment of a directory has come.
@@ -54,6 +58,7 @@ pub enum IdentityError {
     },
 }
 
+/// The path of the certificate file in `dir`.
 pub fn certificate(dir: &Path) -> PathBuf {
     dir.join(file_names::CERTIFICATE)
 }
@@ -111,7 +116,8 @@ pub struct Replacement {
 
 impl Replacement {
     /// Prepares the certificate request. A new key waits in a file of its own, because a retry with the same token must
-    /// use the same key.
+    /// use the same key. Without `with_new_key`, the request is for the present key, unless an earlier attempt has left
+    /// a new key waiting.
     pub fn prepare(dir: &Path, principal: &Principal, with_new_key: bool) -> Result<Self, IdentityError> {
         let is_new = with_new_key || dir.join(NEXT_KEY).exists();
         let key_file = if is_new { NEXT_KEY } else { file_names::KEY };
@@ -125,7 +131,7 @@ impl Replacement {
         &self.made.request_der
     }
 
-    /// Writes what a controller has issued.
+    /// Writes the key of the request as the directory's key, and then what a controller has issued.
     pub fn complete(self, certificate_pem: &str, ca_controllers_pem: &str) -> Result<(), FileError> {
         write_key(&self.dir.join(file_names::KEY), &self.made.key)?;
         complete(&self.dir, certificate_pem, ca_controllers_pem)?;

@@ -1,7 +1,10 @@
 //! The file that a new controller starts with: one line with its place in the cluster, its certificates and its keys.
 //!
-//! The invitation of a founder or of a restore holds the keys unencrypted, because no cluster runs yet. In any other
-//! invitation the keys are sealed, and only the cluster has the opener, the secret that decrypts them.
+//! A *founder* is one of the controllers that `cluster init` names. The invitation of a founder, or of a controller
+//! that restores a snapshot, holds the keys unencrypted, because no cluster runs yet.
+//!
+//! In an invitation of `cluster invite` the keys are *sealed*, which means encrypted. The cluster keeps the *opener*,
+//! the secret that decrypts them, and releases it to one host that presents the invitation's token.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,6 +19,7 @@ const PREFIX: &str = "phi1_";
 /// Most characters of an invitation. An invitation with 64 founders and several issuers of each role has a quarter of
 /// that.
 pub const INVITATION_CHARS_MAX: usize = 128 * 1024;
+/// Length of the checksum at the end of an invitation, which is the beginning of a SHA-256.
 const CHECK_BYTES: usize = 8;
 
 /// These bytes live in files: never change a field number.
@@ -23,13 +27,13 @@ const CHECK_BYTES: usize = 8;
 #[prost(skip_debug)]
 #[non_exhaustive]
 pub struct InvitationFile {
-    /// The controller's peer address. Its other ports are the next three.
+    /// The address at which other controllers reach this controller. Its other ports are the next three.
     #[prost(string, tag = "1")]
     pub peer: String,
-    /// The peer addresses of the founders, whose ids count from 1; empty if the cluster exists.
+    /// The peer addresses of the founders, whose ids count from 1; empty unless this controller is a founder.
     #[prost(string, repeated, tag = "2")]
     pub founders: Vec<String>,
-    /// The join token for which the cluster opens the keys; empty for a founder.
+    /// The join token for which the cluster releases the opener; empty if the keys are not sealed.
     #[prost(string, tag = "3")]
     pub token: String,
     /// The deadline for the first use of the invitation, in seconds since 1970.
@@ -44,8 +48,10 @@ pub struct InvitationFile {
     pub ca_routers: String,
     #[prost(string, tag = "8")]
     pub ca_admins: String,
+    /// The CA certificate with which the controller signs the certificates of routers.
     #[prost(string, tag = "9")]
     pub router_issuer: String,
+    /// The encoded `Keys`, which are encrypted after `seal`.
     #[prost(bytes = "vec", tag = "10")]
     keys: Vec<u8>,
     /// The controller's name; empty if it follows from `peer`.
@@ -74,6 +80,7 @@ pub struct Restore {
 #[prost(skip_debug)]
 #[non_exhaustive]
 pub struct Keys {
+    /// The key of the controller's own certificate.
     #[prost(string, tag = "1")]
     pub own: String,
     #[prost(string, tag = "2")]
@@ -90,8 +97,8 @@ pub enum InvalidInvitation {
     Damaged,
 }
 
-/// The hash of a host's random number. The host sends it on its peer port, to show that it is the host that has the
-/// number.
+/// The hash of the random number that a host sends with its request for the opener. Meanwhile the host sends this hash
+/// to callers of its peer port, which shows a controller that the invited address leads to that host.
 #[must_use]
 pub fn host_sha256(host: &[u8]) -> [u8; 32] {
     Sha256::digest(host).into()
@@ -104,12 +111,12 @@ fn cipher(opener: &[u8]) -> Option<(LessSafeKey, Nonce)> {
 }
 
 impl InvitationFile {
-    /// Stores the keys as they are.
+    /// Stores the keys unencrypted.
     pub fn put_keys(&mut self, keys: &Keys) {
         self.keys = keys.encode_to_vec();
     }
 
-    /// Seals the keys. The opener must be random.
+    /// Encrypts the keys that `put_keys` has stored, or removes them if that fails. The opener must be random.
     pub fn seal(&mut self, opener: &[u8; 32]) {
         let Some((key, nonce)) = cipher(opener) else {
             self.keys.clear();
@@ -123,7 +130,8 @@ impl InvitationFile {
         }
     }
 
-    /// The keys; `None` if they are sealed and this is not their opener.
+    /// The keys. Pass no opener for an invitation without a token, whose keys are not sealed. Returns `None` if the
+    /// opener is missing or wrong.
     #[must_use]
     pub fn keys(&self, opener: Option<&[u8]>) -> Option<Keys> {
         let mut bytes = zeroize::Zeroizing::new(self.keys.clone());

@@ -3,6 +3,10 @@
 //!
 //! The key stays the same because certificate and key are two files: a crash between two renames would leave a pair
 //! that cannot be loaded. A new key needs a new enrolment. This module does not know who signs.
+//!
+//! A router renews in these steps. It sends a controller the result of `request`. `stage_renewal` turns the response
+//! into a `StagedCertificate`, with which the router tries to connect to the controllers. `use_from_memory` then puts
+//! the certificate to use. It is *unsaved* until `save` has written it, so a full disk does not prevent a renewal.
 
 use std::sync::PoisonError;
 
@@ -35,8 +39,11 @@ pub enum RenewalError {
 /// A renewed certificate that is neither in use nor on the disk yet.
 #[derive(Debug)]
 pub struct StagedCertificate {
+    /// The new certificate and its intermediates, as PEM.
     chain: String,
+    /// `Security::Tls` with a separate store that has the new certificate.
     security: Security,
+    /// The store of the running process, which still has the present certificate.
     replaces: CredentialStore,
 }
 
@@ -52,6 +59,7 @@ impl CredentialStore {
         let store = self.with_credentials(Credentials::load_unsaved(self.files(), chain)?);
         let new = store.current();
         let present = self.current();
+        // The new certificate must expire later than the present one, or come from a newer issuer.
         if new.leaf().not_after <= present.leaf().not_after && new.issuer_s() <= present.issuer_s() {
             return Err(RenewalError::NoLonger);
         }
@@ -78,7 +86,7 @@ impl CredentialStore {
         }
     }
 
-    /// Replaces the certificate on the disk, and uses it.
+    /// Replaces the certificate on the disk, and uses it. The caller holds `REPLACING`.
     fn write(&self, chain: &str) -> Result<(), RenewalError> {
         let staged = stage_certificates(&self.files().certificate, chain)?;
         let files = CredentialFiles {
@@ -98,8 +106,8 @@ impl CredentialStore {
 }
 
 impl Credentials {
-    /// When the issuer of the certificate became valid, in Unix seconds. If the chain lacks the issuer, this is the
-    /// start of the leaf.
+    /// When the issuer of the certificate became valid, in Unix seconds, which tells a newer issuer from an older one.
+    /// If the chain lacks the issuer, this is the start of the leaf.
     #[must_use]
     pub fn issuer_s(&self) -> u64 {
         self.chain().take(2).last().map_or(0, since_s)
@@ -114,7 +122,7 @@ impl StagedCertificate {
     }
 
     /// Whether a known issuer has signed the new certificate: the issuer of the present certificate, or an issuer of
-    /// routers in the statement of trust anchors.
+    /// routers in the statement of trust anchors, which is the CA's signed list of its issuers.
     #[must_use]
     pub fn has_known_issuer(&self) -> bool {
         let present = self.replaces.current();

@@ -1,7 +1,8 @@
 //! The credentials in use, and their reload: new connections use the newest credentials, open ones keep theirs.
 //!
-//! The files are read and compared every second. File system notifications would miss a replaced Kubernetes secret and
-//! a renamed directory.
+//! The *credentials* of a process are its certificate, its key, and its trust anchors (the CA certificates that it
+//! trusts). While `CredentialStore::follow` runs, their files are read and compared every second. File system
+//! notifications would miss a replaced Kubernetes secret and a renamed directory.
 
 use std::io::Read;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
@@ -20,8 +21,8 @@ use crate::trust::verify::ServerTrust;
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::files::open_regular;
 
-/// This lock is held from reading the files until they are in use. Otherwise a reload could replace what was installed
-/// meanwhile.
+/// A reload, a renewal and an installation hold this lock from reading the files until the result is in use. Otherwise
+/// a reload could replace what was installed meanwhile.
 pub(crate) static REPLACING: Mutex<()> = Mutex::new(());
 
 /// Interval between two comparisons of the files.
@@ -37,9 +38,10 @@ pub struct CredentialStore {
     /// Hash of the files, taken before they were first loaded.
     first: [u8; 32],
     pub(crate) current: Arc<watch::Sender<Arc<Credentials>>>,
-    /// Seconds by which the controllers are ahead of this host's clock.
+    /// Seconds by which the controllers are ahead of this host's clock. It is 0 until a router calls `correct_clock`.
     pub(crate) correction_s: Arc<AtomicI64>,
-    /// If set, any controller passes whose certificate was valid at some moment since then, in Unix seconds.
+    /// Set by `ignoring_the_clock`: a client then accepts a controller whose certificate was valid at some moment since
+    /// this time, in Unix seconds. With `None`, the certificate must be valid now.
     valid_since_s: Option<i64>,
 }
 
@@ -51,7 +53,7 @@ const OPEN_AGAIN_AFTER: Duration = Duration::from_millis(200);
 pub enum Reload {
     /// The files changed, and these credentials are now in use.
     Replaced(Arc<Credentials>),
-    /// The files match the credentials in use.
+    /// The files are as `follow` last loaded them, or as they were at the start. These credentials stay in use.
     Unchanged(Arc<Credentials>),
     /// The files changed and cannot be used, for this reason. The earlier credentials stay in use.
     Failed(String),
@@ -88,6 +90,7 @@ impl CredentialStore {
         Ok(self.with_credentials(self.current().with_identity(chain, key)?))
     }
 
+    /// A separate store with these credentials. It shares the paths and the clock correction with this store.
     pub(crate) fn with_credentials(&self, credentials: Credentials) -> Self {
         Self {
             current: Arc::new(watch::Sender::new(Arc::new(credentials))),
@@ -103,7 +106,7 @@ impl CredentialStore {
         &self.files
     }
 
-    /// Seconds that are added to this host's clock wherever certificates are judged.
+    /// Seconds that `clock_s` and `now_s` add to this host's clock.
     pub fn correction_s(&self) -> i64 {
         self.correction_s.load(Relaxed)
     }
@@ -118,7 +121,8 @@ impl CredentialStore {
         unix_now().saturating_add(self.correction_s())
     }
 
-    /// The corrected clock, but never before the start of this process's certificate.
+    /// The corrected clock, but never before the start of this process's certificate. A device without a battery starts
+    /// in 1970, when no controller's certificate is valid yet.
     pub fn now_s(&self) -> i64 {
         self.clock_s().max(self.current().leaf().not_before)
     }
@@ -133,8 +137,10 @@ impl CredentialStore {
         }
     }
 
+    /// The rustls configuration for gRPC clients, which honours `ignoring_the_clock` and the clock correction.
     pub(crate) fn client(&self) -> Arc<ClientConfig> {
         let current = self.current();
+        // The controller's certificate must be valid at some moment in this range of Unix seconds.
         let range = match self.valid_since_s {
             Some(since_s) => since_s..=i64::MAX,
             None if self.correction_s() != 0 => {
@@ -147,7 +153,8 @@ impl CredentialStore {
         Arc::new(with_trust(&current.client(), trust))
     }
 
-    /// Compares the files every [`POLL_INTERVAL`] until `stop`, and reports the result of each comparison.
+    /// Compares the files every [`POLL_INTERVAL`] until `stop`, puts changed files to use, and reports the result.
+    /// Changed files that cannot be used are reported once, after they have stayed the same for `SETTLE_WITHIN`.
     pub async fn follow(&self, stop: CancellationToken, mut report: impl FnMut(Reload)) {
         let mut in_use = self.first;
         // The hash of the changed files that do not load yet, since when they have it, and whether that was reported.
@@ -208,7 +215,8 @@ impl CredentialStore {
     }
 
     /// Rejects a certificate with another identity, because a running process cannot change its identity. Also rejects
-    /// an invalid certificate in place of a valid one. A certificate that is not valid yet is loaded again until it is.
+    /// a certificate that has expired or is not valid yet, if the present certificate is valid. `follow` loads rejected
+    /// files again at each comparison, so it accepts an early certificate once that becomes valid.
     pub(crate) fn check_successor(&self, credentials: Credentials) -> Result<Credentials, String> {
         let current = self.current();
         let path = self.files.certificate.display();

@@ -1,6 +1,11 @@
 //! Replaces trust anchors, a certificate or the issuer of routers in the files of a running process.
 //!
-//! The sender needs no trust: everything is checked against the files in use, and loaded once before it replaces them.
+//! An *issuer* is the CA certificate and key that sign the certificates of one role, and the *trust anchors* are the CA
+//! certificates that a host trusts. New anchors arrive as a `Statement`: the CA's signed and numbered list of them.
+//! Controllers get their updates from `pilothouse pki rotate`. Routers get statements from the controllers.
+//!
+//! The sender needs no trust, because each update is checked against the files in use. New anchors and a new
+//! certificate are also *staged*: they are written under a temporary name, and loaded from there before they count.
 
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
@@ -58,7 +63,8 @@ impl Credentials {
         self.statement().map_or(0, Statement::number)
     }
 
-    /// The issuers of controllers (DER) that installing `statement` would leave; `None` if it would not be installed.
+    /// The issuers of controllers (DER) that installing `statement` would leave. `None` if the statement is not newer
+    /// than the present one, has no trusted signature, or would go back to older issuers.
     #[doc(hidden)]
     #[must_use]
     pub fn anchors_after(&self, statement: &Statement) -> Option<Vec<Vec<u8>>> {
@@ -70,7 +76,8 @@ impl Credentials {
         is_valid.then(|| stated.iter().map(|anchor| anchor.to_vec()).collect())
     }
 
-    /// Writes into `policy` the issuers of routers that this controller trusts, and the former ones.
+    /// Writes into `policy` the issuers of routers that this controller trusts, and those that were replaced. The
+    /// policy decides whether a router may still renew its certificate.
     pub fn name_router_issuers(&self, policy: &mut Policy) {
         self.anchors().router_issuers.name_in(policy);
     }
@@ -92,11 +99,13 @@ impl Credentials {
 }
 
 impl CredentialStore {
-    /// Replaces files and puts them to use. It blocks. A statement with a number that is not higher changes nothing.
+    /// Replaces files and puts them to use. It blocks. A statement whose number is not higher than that of the
+    /// statement on disk replaces no file.
     pub fn install(&self, update: &Update) -> Result<(), InstallError> {
         let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
         // The files are loaded again, because an operator may just have replaced them after a theft.
         let present = Credentials::load(self.files())?;
+        // Staging points the paths in `next` at the temporary files. A new issuer of routers is written at once.
         let mut next = self.files().clone();
         let staged = match update {
             Update::Anchors(statement) if statement.number() <= present.anchors_number() => Vec::new(),
@@ -125,8 +134,8 @@ impl CredentialStore {
         Ok(())
     }
 
-    /// Writes the next files of trust anchors beside the present ones. The file with the statement comes last, so that
-    /// an interrupted installation is repeated.
+    /// Writes the next files of trust anchors beside the present ones, and points `next` at them. The file with the
+    /// statement comes last in the result, so that an interrupted installation keeps the old number and is repeated.
     fn stage_anchors(
         &self,
         statement: &Statement,
@@ -151,6 +160,7 @@ impl CredentialStore {
         for (path, anchors, appendix) in roles {
             let Some(path) = path else { continue };
             let anchors = merge_bundles(&[anchors]).map_err(refused)?;
+            // An anchor that `pilothouse pki` did not create comes from an operator, and must not be dropped.
             let is_lost = |anchor| !is_ours(anchor) && !anchors.contains(&certificate_text(anchor));
             if certificates(path)?.iter().any(is_lost) {
                 return Err(managed(path, "has a certificate of another CA"));

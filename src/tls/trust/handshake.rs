@@ -1,4 +1,7 @@
 //! The rustls configurations of each listener and of the clients, derived from certificate, key and trust anchors.
+//!
+//! *Trust anchors* are the CA certificates that a process trusts for each role. A router's certificate has *lapsed* if
+//! it has expired or its issuer was replaced. A listener with *grace* admits it, so that the router can renew it.
 
 use std::io;
 use std::sync::Arc;
@@ -16,8 +19,9 @@ use crate::certificate::read_leaf;
 use crate::trust::verify::{ClientVerifier, ServerTrust, ServerVerifier, TrustAnchors};
 use pilothouse_domain::principal::RoleKind;
 
-/// A router offers this beside `h2` while the certificate that it presents is not on its disk. No server chooses it.
-/// It is part of the handshake because that is where controllers learn of certificates.
+/// An ALPN name that serves as a flag. A router offers it beside `h2` while it presents a renewed certificate that is
+/// not on its disk. No server chooses it. It is part of the handshake because that is where controllers learn of
+/// certificates.
 pub(crate) const UNSAVED_PROTOCOL: &[u8] = b"pilothouse-unsaved";
 
 /// A listening port. It decides which roles may connect, and whether they need a certificate.
@@ -34,6 +38,7 @@ pub enum ListenerKind {
 }
 
 impl ListenerKind {
+    /// The roles whose certificates this port accepts.
     const fn roles(self) -> &'static [RoleKind] {
         match self {
             Self::Peer => &[RoleKind::Controller],
@@ -43,6 +48,7 @@ impl ListenerKind {
         }
     }
 
+    /// Whether this port rejects a client without a certificate.
     const fn mandatory(self) -> bool {
         matches!(self, Self::Peer | Self::Admin)
     }
@@ -73,6 +79,7 @@ impl HandshakeConfigs {
         anchors: &TrustAnchors,
         key: &Arc<CertifiedKey>,
     ) -> Result<Self, rustls::Error> {
+        // The `bool` is `has_grace`, which is set only for `with_grace` below.
         let server = |listener| ServerConfigs::new(provider, anchors, key, listener, false);
         let servers = ListenerKind::VARIANTS
             .iter()
@@ -95,7 +102,9 @@ impl HandshakeConfigs {
 /// group.
 #[derive(Clone)]
 pub(crate) struct ServerConfigs {
+    /// Lacks the P-384 key exchange, unless this process has a P-384 key.
     pub(crate) usual: Arc<ServerConfig>,
+    /// For a client that offers none of the groups of `usual`.
     with_p384: Arc<ServerConfig>,
 }
 
@@ -126,7 +135,8 @@ impl ServerConfigs {
         Ok(stream)
     }
 
-    /// Accepts a connection, and also returns whether the client has offered [`UNSAVED_PROTOCOL`].
+    /// Accepts a connection on any listener, and also returns whether the client has offered [`UNSAVED_PROTOCOL`],
+    /// which matters only on the router port.
     pub(crate) async fn accept_router(&self, stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, bool)> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
         let protocols = start.client_hello().alpn();
@@ -185,6 +195,8 @@ fn client_config(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(servers))
         .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(Arc::clone(key))));
+    // As a time provider, the leaf returns the clock, but no time before its own start. So a device whose clock starts
+    // in 1970 can still verify controllers.
     if let Some(Ok(own_leaf)) = key.cert.first().map(|der| read_leaf(der)) {
         config.time_provider = Arc::new(own_leaf);
     }

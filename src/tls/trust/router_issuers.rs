@@ -1,6 +1,12 @@
 //! Tells a router's valid certificate from a lapsed one, without verifying it.
 //!
-//! The verifier lets a lapsed certificate pass only if this module calls it lapsed, so no valid-looking one gets in.
+//! An *issuer* of routers is a CA certificate that signs routers, and a *former* issuer is one that was replaced. A
+//! router's certificate has *lapsed* if it has expired or comes from a former issuer. It is then good for nothing but
+//! its own renewal.
+//!
+//! A controller asks this module twice. During the handshake, the verifier makes an exception only for a certificate
+//! that this module calls lapsed. Afterwards, `Security::accept_router` asks who the caller is. Both use `identify`, so
+//! a certificate that got in through the exception is not taken for a valid one.
 
 use std::sync::Arc;
 
@@ -21,6 +27,7 @@ use pilothouse_domain::principal::Role;
 
 #[derive(Debug)]
 struct KnownIssuer {
+    /// The issuer's subject key identifier, which its leaves repeat as their authority key identifier.
     key_identifier: Vec<u8>,
     /// When the issuer became valid, in Unix seconds.
     since_s: u64,
@@ -40,10 +47,12 @@ impl KnownIssuer {
 pub(crate) struct RouterIssuers {
     trusted: Vec<KnownIssuer>,
     former: Vec<KnownIssuer>,
+    /// Verifies a chain against the former issuers; `None` if there are none.
     pub(crate) former_verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 impl RouterIssuers {
+    /// `former_pem` has the replaced issuers. Those that are still `trusted` do not count as former.
     pub(crate) fn new(trusted: &[CertificateDer<'static>], former_pem: &str) -> Self {
         let mut former = crate::pem::certificates(former_pem.as_bytes()).unwrap_or_default();
         former.retain(|issuer| !trusted.contains(issuer));
@@ -57,7 +66,10 @@ impl RouterIssuers {
         }
     }
 
-    /// The caller that a leaf stands for at `now_s`, and the facts of a router's valid certificate.
+    /// The caller that a leaf stands for at `now_s`; `None` if the leaf is unreadable or has no identity. The second
+    /// value describes the certificate if it is a router's and has not lapsed.
+    ///
+    /// This verifies no signature, so `Caller::Verified` is only true of a leaf that has passed a handshake.
     pub(crate) fn identify(&self, der: &[u8], now_s: u64) -> Option<(Caller, Option<RouterCertificate>)> {
         let leaf = read_leaf(der).ok()?;
         let x509 = parsed(der)?;
@@ -66,6 +78,7 @@ impl RouterIssuers {
             return Some((Caller::Verified(leaf.principal, made_s), None));
         };
         let issuer_key = issuer_key_identifier(&x509);
+        // 0 means that the leaf names none of the trusted issuers.
         let issuer_s = find_issuer(&self.trusted, issuer_key.as_ref()).map_or(0, |issuer| issuer.since_s);
         let is_former = find_issuer(&self.former, issuer_key.as_ref()).is_some();
         let key_sha256 = Sha256::digest(x509.public_key().raw);

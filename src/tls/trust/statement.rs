@@ -1,6 +1,10 @@
 //! A signed statement of which trust anchors a cluster uses. Controllers and operators only pass it on: a host trusts
 //! it because of its signature.
 //!
+//! The *trust anchors* are the certificates of the *issuers*, the CAs that sign controllers, routers and admins. When
+//! an operator replaces an issuer, `pilothouse pki` signs a statement with a higher number, from which hosts install
+//! the new anchors.
+//!
 //! The statement is kept as an indented section of `ca-controllers.pem`, which other programs skip. So it changes in
 //! one step with those anchors, goes wherever the file is copied, and ends when the file is replaced after a theft.
 
@@ -37,13 +41,16 @@ pub struct Anchors {
     pub former_routers: String,
 }
 
+/// A statement as it is sent and stored.
 #[derive(Clone, PartialEq, Eq, Message)]
 struct Signed {
+    /// The encoded `Anchors`. The signature covers `CONTEXT` and these bytes.
     #[prost(bytes = "vec", tag = "1")]
     anchors: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     signature: Vec<u8>,
-    /// The signer's cross-certificates, newest first, as PEM.
+    /// The signer's cross-certificates, newest first, as PEM: in each, an issuer has signed the key of its successor.
+    /// A signer without any puts its own certificate here.
     #[prost(string, tag = "3")]
     chain: String,
 }
@@ -67,7 +74,7 @@ impl Statement {
         Ok(Self { anchors, signed })
     }
 
-    /// The inverse of [`Self::to_bytes`]; `None` if the bytes are empty or malformed.
+    /// The inverse of [`Self::to_bytes`]; `None` if the bytes are empty or malformed, or the number is 0.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let signed = Signed::decode(bytes).ok()?;
@@ -118,6 +125,7 @@ impl Statement {
     pub(crate) fn is_signed_by(&self, trusted: &[CertificateDer<'static>]) -> bool {
         let mut signers = trusted.to_vec();
         let chain = pem::certificates(self.signed.chain.as_bytes()).unwrap_or_default();
+        // From the oldest cross-certificate on, each successor that a known signer has signed becomes a signer too.
         for cross in chain.into_iter().take(INTERMEDIATES_MAX).rev() {
             let is_issuer = crate::authority::parsed(&cross).is_some_and(|cross| cross.is_ca());
             if is_issuer && signers.iter().any(|signer| has_signed(signer, &cross)) {
@@ -137,9 +145,12 @@ impl Statement {
         })
     }
 
-    /// Whether the statement would bring an older issuer of controllers back, or drop the newest issuer. A router that
-    /// has just enrolled has no serial number by which it could tell that. A controller may drop the newest issuer,
-    /// because an attacker may have planted it.
+    /// Whether the statement would take a host that has the `trusted` issuers of controllers back in time. The serial
+    /// number cannot show that to a host without an earlier statement. `holder` is the role of that host.
+    ///
+    /// A statement goes back if it adds an issuer that is older than the newest trusted one. For a router or an admin,
+    /// it also goes back if it names only older issuers. A controller accepts that, because an attacker may have
+    /// planted its newest issuer. Issuers that `pilothouse pki` has not created are ignored.
     pub(crate) fn goes_back_from(&self, trusted: &[CertificateDer<'static>], holder: RoleKind) -> bool {
         let newest_s = trusted
             .iter()

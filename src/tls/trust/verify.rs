@@ -3,6 +3,10 @@
 //! The role in the leaf selects the trust anchors for its chain: each role has its own issuers, so the routers' issuer
 //! cannot sign a controller. The identity comes from the leaf, whose key the handshake verifies, never from another
 //! certificate of the chain. Host names are not compared: addresses change, identities do not (SPIFFE X.509-SVID).
+//!
+//! An *identity* (`Principal`) is the leaf's URI, `spiffe://TRUST-DOMAIN/ROLE/ID`. *Trust anchors* are the certificates
+//! of the *issuers*, the CAs that sign a role. A router's certificate has *lapsed* if it has expired or its issuer was
+//! replaced. A listener with *grace* admits it, so that the router can renew it.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -122,14 +126,18 @@ impl From<VerifyError> for Error {
     }
 }
 
+/// The trust anchors of each role that a process verifies, in the forms that rustls needs.
 #[derive(Debug, Clone)]
 pub struct TrustAnchors {
     domain: TrustDomain,
+    /// Verifies a controller as a server, or as the signer of a list.
     controllers: Arc<RootCertStore>,
     routers: Option<Arc<dyn ClientCertVerifier>>,
     admins: Option<Arc<dyn ClientCertVerifier>>,
+    /// The same anchors as `controllers`, for a controller that connects as a client.
     controllers_as_clients: Arc<dyn ClientCertVerifier>,
     algorithms: WebPkiSupportedAlgorithms,
+    /// Recognizes the lapsed certificates of routers. `new` leaves it empty, and `Credentials::load` fills it.
     pub(crate) router_issuers: Arc<RouterIssuers>,
 }
 
@@ -222,6 +230,7 @@ impl TrustAnchors {
         } else {
             &self.routers
         };
+        // An expired certificate is verified for its last valid second, so its expiry alone does not fail it.
         let last_valid = now.min(unix_time(lapsed.certificate.not_after_s.cast_signed()));
         verifier
             .as_ref()
@@ -237,7 +246,7 @@ impl TrustAnchors {
         signature: &[u8],
     ) -> bool {
         let algorithms = self.algorithms.mapping.iter().find(|(known, _)| *known == scheme);
-        // TLS 1.3 means the first algorithm of a scheme, whose curve is that of the key.
+        // A scheme can map to several algorithms. TLS 1.3 allows only the first, which has the scheme's own curve.
         let algorithm = algorithms.and_then(|(_, algorithms)| algorithms.first());
         let leaf = webpki::EndEntityCert::try_from(leaf).ok();
         leaf.zip(algorithm)
@@ -291,10 +300,12 @@ macro_rules! verify_handshakes_with {
 #[derive(Debug)]
 pub(crate) struct ClientVerifier {
     pub(crate) anchors: TrustAnchors,
+    /// The roles that may connect.
     pub(crate) roles: &'static [RoleKind],
     /// Whether a client without a certificate is rejected.
     pub(crate) mandatory: bool,
-    /// Whether routers with lapsed certificates pass. The caller must then ask [`RouterIssuers::lapsed`].
+    /// Whether routers with lapsed certificates pass. A completed handshake then does not prove that the certificate is
+    /// valid, so the caller must ask `RouterIssuers::identify`.
     pub(crate) has_grace: bool,
 }
 
@@ -358,6 +369,7 @@ impl ServerCertVerifier for ServerVerifier {
                 anchors.controller(leaf, intermediates, now)?;
             }
             ServerTrust::ControllersWithin(anchors, range) => {
+                // The chain is verified for one moment: the time in the range that is nearest to the leaf's start.
                 let begins = read_leaf(leaf).map_or(0, |leaf| leaf.not_before);
                 let moment = unix_time(begins.clamp(*range.start(), *range.end()));
                 anchors.controller(leaf, intermediates, moment)?;

@@ -1,5 +1,9 @@
 //! The current content of the log, as two memtables that lie over the store. It knows neither files nor threads.
 //!
+//! The *store* is the sled log behind the journal. It gets the writes later, in bulk. A *memtable* holds the net effect
+//! of a series of writes in memory. New writes go to the *active* memtable, and to a queue from which the next sync
+//! takes them for the journal. To *freeze* the active memtable is to close it, so that it can be written to the store.
+//!
 //! The frozen memtable stays until the next one is frozen, even when the store has its writes. Recent entries are
 //! therefore always read from memory.
 
@@ -23,7 +27,9 @@ const VALUES: [MetaKey; 4] = [MetaKey::Header, MetaKey::Vote, MetaKey::Committed
 
 #[derive(Debug)]
 pub(crate) struct Overlay {
+    /// Which indexes the log contains, in the store and the memtables together.
     extent: Extent,
+    /// The current value of each key of `VALUES` that has one.
     values: BTreeMap<MetaKey, Vec<u8>>,
     /// Writes since the last [`Overlay::freeze`].
     active: Memtable,
@@ -126,6 +132,7 @@ impl Overlay {
         Some(PendingWrites { bytes, urgent })
     }
 
+    /// Empties the queue of writes that wait for a sync. The caller must write them to the journal.
     pub(crate) fn take_pending(&mut self) -> Vec<Write> {
         self.pending_bytes = 0;
         std::mem::take(&mut self.pending)
@@ -150,7 +157,7 @@ impl Overlay {
         self.removals
     }
 
-    /// Index from which on all entries are in memory.
+    /// Index from which on all entries are in memory; `u64::MAX` if the memtables have no entries.
     fn in_memory_from(&self) -> u64 {
         match (self.frozen.indexes(), self.active.indexes()) {
             // The active memtable continues the frozen one without a gap.
@@ -161,7 +168,8 @@ impl Overlay {
     }
 
     /// Adds the entries before `end` to the batch. If the next entry is only in the store, this adds nothing, and
-    /// returns the range that the caller must read from the store first.
+    /// returns the range that the caller must read from the store first. `None` means that the batch is complete: it
+    /// has reached `end` or its size limit.
     pub(crate) fn read(&self, batch: &mut BatchBuilder, end: u64) -> Result<Option<Range<u64>>, LogError> {
         let in_memory_from = self.in_memory_from();
         if batch.next() < end.min(in_memory_from) {

@@ -1,4 +1,7 @@
 //! Where the replay of the journal starts. The store keeps this value together with the writes that it covers.
+//!
+//! The *store* is the sled log behind the journal. The journal consists of numbered *groups*, each with the writes that
+//! one fsync made durable. When the log is opened, the groups that the store lacks are replayed into the store.
 
 use std::path::Path;
 
@@ -10,14 +13,18 @@ use crate::error::LogError;
 /// The value of [`MetaKey::JournalStart`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct JournalStart {
-    /// The last group that is completely in the store.
+    /// The number of the last group that is completely in the store; 0 for a new log.
     pub(super) group: u64,
-    /// The key of all groups, see [`super::journal_group`].
+    /// A random number in the header of each group of this log, so that the content of an entry cannot pass for a
+    /// group. See [`super::journal_group`].
     pub(super) key: u64,
 }
 
 impl JournalStart {
     /// Reads the start of the journal from the store. For a new log, it chooses a key and saves the first start.
+    ///
+    /// `orderly` says that the log is new or was closed in an orderly way. The store is then complete without the
+    /// journal, so the files of the journal may be missing.
     pub(super) fn load_or_create(directory: &Path, store: &dyn Log, orderly: bool) -> Result<Self, LogError> {
         if let Some(value) = store.load(MetaKey::JournalStart)? {
             if !orderly {

@@ -26,6 +26,7 @@ pub(super) fn wait_for_release(path: &Path, timeout: Duration) -> io::Result<()>
             // Closing the file would not release our own lock if a child had just inherited the handle.
             Ok(()) => return file.unlock(),
             Err(TryLockError::Error(error)) => return Err(error),
+            // This is no busy loop: `files::lock` sleeps and retries for a moment before it returns `WouldBlock`.
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => {}
             Err(TryLockError::WouldBlock) => {
                 let reason = format!("the last process that used {} still has it locked", path.display());

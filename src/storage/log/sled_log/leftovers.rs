@@ -4,12 +4,13 @@ use std::fs::{self};
 use std::io;
 use std::path::Path;
 
-/// Released log lines keep their target, which filters and programs may use.
+/// The `tracing` target is that of the parent module. It must not change, because log filters and programs may use it.
 const LOG_TARGET: &str = "pilothouse_storage::log::sled_log";
 
 /// sled writes its settings and then their checksum. A file that a crash left without the checksum is removed, so that
 /// sled writes both again.
 pub(super) fn remove_unfinished_settings(path: &Path) -> std::io::Result<()> {
+    // The version is the last line of the settings, so a file that ends with it has no checksum.
     let is_unfinished = std::fs::read(path).is_ok_and(|text| text.ends_with(b"version: 0.34\n"));
     if is_unfinished {
         std::fs::remove_file(path)

@@ -2,7 +2,10 @@
 //!
 //! When sled finds a damaged part of its file, it assumes that a crash interrupted the write, and silently drops that
 //! part and everything after it, acknowledged entries included. With this file, the next start rejects a log that
-//! became shorter. The mark is up to [`MARK_EVERY`] behind the log, never ahead of it.
+//! became shorter.
+//!
+//! The *mark* is the index in that file. `SledLog` raises it after a sync, at most once per [`MARK_EVERY`], and when it
+//! is dropped. So the mark may be behind the log, but is never ahead of it.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -16,7 +19,7 @@ use crate::error::engine_error;
 use crate::files::disk;
 use crate::log::record::damaged;
 
-/// The shortest interval between two updates while the log grows. Each update costs three fsyncs.
+/// The shortest interval between two updates while the log grows. Each update costs two fsyncs.
 const MARK_EVERY: Duration = Duration::from_millis(500);
 pub(crate) const FILE: &str = "tail";
 const TITLE: &str = "pilothouse log reaches";
@@ -29,8 +32,10 @@ pub(crate) struct LogEndMark {
 
 #[derive(Debug, Clone, Copy)]
 struct State {
+    /// The index in the file; `None` if there is no file.
     marked: Option<u64>,
     truncations: u64,
+    /// When `LogEndMark::write` last tried to update the file; `None` if it has not since the log was opened.
     written: Option<Instant>,
 }
 
@@ -71,7 +76,7 @@ impl LogEndMark {
     }
 
     /// Notes that the log is durable up to `last`, and updates the mark if that is due. A failed update is harmless,
-    /// because the mark may be behind the log.
+    /// because the mark may be behind the log. `truncations` is what `truncations()` returned before the sync.
     pub(crate) fn synced(&self, last: u64, truncations: u64) {
         let mut state = self.state.lock();
         let due = state.truncations == truncations && state.written.is_none_or(|at| at.elapsed() >= MARK_EVERY);
@@ -88,7 +93,8 @@ impl LogEndMark {
         }
     }
 
-    /// Lowers the mark. Called before the log is truncated behind `last`, so that the mark is never ahead.
+    /// Counts a truncation, and lowers the mark to `last` if it is higher; `None` removes the file. Called before the
+    /// entries after `last` are removed, so that the mark is never ahead.
     pub(crate) fn lower(&self, last: Option<u64>) -> Result<(), LogError> {
         let mut state = self.state.lock();
         state.truncations += 1;

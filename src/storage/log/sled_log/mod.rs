@@ -1,6 +1,9 @@
 //! The log on sled 0.34. Opening it reads everything once, and checks the header, the checksums, and that no entry is
 //! missing.
 //!
+//! In a controller, this log is the store behind `JournaledLog`, which acknowledges writes from its own journal and
+//! passes them on later.
+//!
 //! This module works around these problems of sled:
 //!
 //! - `flush` does not fsync on Linux. So [`Log::sync`] also calls `fdatasync` on the database file.
@@ -71,8 +74,11 @@ pub struct SledLog {
     entries: sled::Tree,
     /// A second handle of the database file, because sled offers no way to sync that file.
     file: File,
+    /// Which indexes the log contains. `open` computes this from the stored entries.
     extent: RwLock<Extent>,
+    /// The file beside the database that records the index which the log must have reached.
     end_mark: LogEndMark,
+    /// The file beside the database that records the newest synced vote.
     vote_mark: VoteMark,
 }
 
@@ -117,6 +123,7 @@ impl SledLog {
             end_mark: LogEndMark::open(directory)?,
             vote_mark: VoteMark::open(directory)?,
         };
+        // The marks reveal entries or a vote that sled has silently dropped.
         let extent = log.verify_all()?;
         log.end_mark.check(extent.end())?;
         let vote = log
@@ -133,6 +140,7 @@ impl SledLog {
 
     /// Reads the whole log, checks it, and returns its extent.
     fn verify_all(&self) -> Result<Extent, LogError> {
+        // The values are not needed here. Loading them verifies their checksums.
         for key in [MetaKey::Header, MetaKey::Vote, MetaKey::Committed] {
             self.load(key)?;
         }
@@ -143,6 +151,7 @@ impl SledLog {
             purged: purged.transpose()?,
             ..Extent::default()
         };
+        // Purged entries may still be stored below `extent.first()`. `purge_step` removes them from `stored_from` on.
         extent.stored_from = self.first_stored_index()?.unwrap_or(0).min(extent.first());
         for (expected, record) in (extent.first()..).zip(self.read_entries(entry_key(extent.first(), 0)..)) {
             let found = record?.index;
@@ -196,7 +205,8 @@ impl SledLog {
         Ok(Some(Record { index, bytes }))
     }
 
-    /// Accesses the pages of an entry that was just read or written, in proportion to its size.
+    /// Accesses the pages of an entry that was just read or written, in proportion to its size. sled's cache evicts
+    /// pages only after a number of accesses, so large entries would otherwise pile up in it.
     fn let_cache_evict(&self, index: u64, bytes: usize) {
         for offset in (BYTES_PER_ACCESS..bytes).step_by(BYTES_PER_ACCESS) {
             // Only the access matters. The next read or write reports a failure.
@@ -206,8 +216,8 @@ impl SledLog {
         }
     }
 
-    /// Removes a range of entries in batches of whole entries. The end of the log is removed backwards, so that a crash
-    /// leaves no gap.
+    /// Removes a range of entries in batches of whole entries. A truncation passes `backwards`, so that the last entry
+    /// goes first and a crash leaves no gap.
     fn remove(&self, keys: impl std::ops::RangeBounds<[u8; KEY_BYTES]>, backwards: bool) -> Result<(), LogError> {
         let keys = self.entries.range(keys).keys();
         let found = if backwards {
@@ -309,6 +319,7 @@ impl Log for SledLog {
         self.remove(entry_key(from, 0)..entry_key(to, 0), false)?;
         let stored_from = self.first_stored_index()?;
         let mut extent = self.extent.write();
+        // The next step begins at the first entry that is still stored, which skips indexes that the log never had.
         extent.stored_from = stored_from.unwrap_or(u64::MAX).max(to).min(extent.first());
         Ok(extent.purge_step().is_some())
     }

@@ -5,9 +5,9 @@
 //! another candidate in the same term. With this file, the next start rejects a log whose vote is older than the
 //! acknowledged vote.
 //!
-//! The mark is written after the vote is durable in the engine and before it is acknowledged, so it is never ahead. It
-//! may be behind: after a crash between the two, or if an older build, which does not write this file, used the
-//! directory.
+//! The *mark* is the vote in that file. Here the *engine* is sled, and a vote is *acknowledged* when `SledLog::sync`
+//! returns. That sync writes the mark after the vote is durable in the engine, so the mark is never ahead. It may be
+//! behind: after a crash between the two, or if an older build, which does not write this file, used the directory.
 //!
 //! ```text
 //! pilothouse vote of term 7 for 3 committed      or `given`
@@ -75,7 +75,8 @@ impl VoteMark {
         })
     }
 
-    /// Rejects a log whose vote `held` is older than the acknowledged one.
+    /// Rejects a log whose vote `held` is missing or older than the mark. Otherwise notes `held` as the engine's vote,
+    /// so that the next sync updates a mark that is behind. Called when the log is opened.
     pub(crate) fn check(&self, held: Option<StoredVote>) -> Result<(), LogError> {
         let mut votes = self.votes.lock();
         if let Some(marked) = votes.marked
@@ -92,14 +93,15 @@ impl VoteMark {
         self.votes.lock().saved = Some(vote);
     }
 
-    /// The vote to mark once it is durable. Read before a sync, which does not cover later votes.
+    /// The vote to mark once it is durable; `None` if the engine has no vote, or the mark already has it. Read before a
+    /// sync, which does not cover later votes.
     pub(crate) fn unmarked(&self) -> Option<StoredVote> {
         let votes = self.votes.lock();
         votes.saved.filter(|saved| votes.marked != Some(*saved))
     }
 
-    /// Notes that the engine has synced this vote. Once this returns, the mark covers the vote, even if a concurrent
-    /// sync wrote the mark.
+    /// Notes that the engine has synced this vote. Once this returns, the mark is this vote or a newer one, even
+    /// if a concurrent sync wrote the mark.
     pub(crate) fn synced(&self, vote: StoredVote) -> Result<(), LogError> {
         let mut votes = self.votes.lock();
         if votes.marked.is_some_and(|marked| marked.covers(vote)) {

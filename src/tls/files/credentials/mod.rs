@@ -1,5 +1,9 @@
 //! Certificate, key and trust anchors of one process. They are loaded and checked together, and used only if all of
 //! them fit.
+//!
+//! An *issuer* is the CA certificate and key that sign the certificates of one role: controllers, routers or admins.
+//! The *trust anchors* are the CA certificates in the files `ca-*.pem`. The *statement* is the CA's signed and numbered
+//! list of those anchors, which `ca-controllers.pem` may contain too.
 
 mod own_chain;
 mod pem_files;
@@ -69,18 +73,24 @@ impl CredentialFiles {
 pub struct Credentials {
     leaf: Leaf,
     chain: Vec<CertificateDer<'static>>,
+    /// Whether the last certificate of `chain` is a self-signed CA certificate.
     ends_in_root: bool,
-    /// The chain as PEM, if it is not on the disk yet.
+    /// The chain as PEM, if it comes from a renewal and is not on the disk yet.
     pub(crate) unsaved: Option<String>,
+    /// Verifies peers against the trust anchors of their role.
     anchors: TrustAnchors,
+    /// The trust anchors of controllers, without those of the other roles.
     anchor_certificates: Vec<CertificateDer<'static>>,
+    /// The names of the trust anchors of all roles, by which hosts compare their anchors.
     trusted: Vec<String>,
     validities: Vec<(&'static str, Validity)>,
+    /// The statement in the file of the controllers' anchors. Loading does not verify its signature.
     pub(crate) statement: Option<Arc<Statement>>,
-    /// The number of that statement; 0 without one, or if the anchors were changed by hand since.
+    /// The number of that statement; 0 without one, or if it names other anchors of controllers than the file has.
     offered_anchors: u64,
     /// When the router issuer became valid, in Unix seconds; 0 without one.
     router_issuer_s: u64,
+    /// Certificate and key (PEM) of the issuer with which this controller signs routers.
     router_issuer: Option<(String, zeroize::Zeroizing<String>)>,
     configs: HandshakeConfigs,
     key: Arc<CertifiedKey>,
@@ -113,12 +123,14 @@ impl Credentials {
                 reason: "cannot be replaced by a text without certificates".to_owned(),
             })?;
         let mut credentials = Self::load_with(files, chain)?;
+        // This entry in the handshake shows controllers that the certificate would not survive a restart.
         let client = Arc::make_mut(&mut credentials.configs.client);
         client.alpn_protocols.push(UNSAVED_PROTOCOL.to_vec());
         credentials.unsaved = Some(pem.to_owned());
         Ok(credentials)
     }
 
+    /// Loads the other files around `chain`, which begins with the leaf and must not be empty.
     fn load_with(files: &CredentialFiles, chain: Vec<CertificateDer<'static>>) -> Result<Self, CredentialsError> {
         let provider = crate::provider::ring();
         let leaf = read_leaf(&chain[0]).map_err(|why| CredentialsError::InvalidLeaf {
@@ -157,6 +169,7 @@ impl Credentials {
         let validities = own_chain.validities(files)?;
         let issuer_pem = router_issuer.as_ref().map_or("", |(certificate, _)| certificate);
         let router_issuer_s = newest_s(issuer_pem);
+        // If an operator has edited the anchors of controllers, the statement is outdated and is not offered.
         let current = statement.as_ref().filter(|statement| statement.names(&controllers));
         let offered_anchors = current.map_or(0, |statement| statement.number());
         let key = Arc::new(key);
@@ -252,7 +265,8 @@ impl Credentials {
             .map(|(certificate, key)| (certificate.as_str(), key.as_str()))
     }
 
-    /// The number of the statement of anchors that this process passes on; 0 if there is none.
+    /// The number of the statement that this controller offers to routers. It is 0 if there is no statement, or if the
+    /// anchors of controllers in the file are not those that the statement names.
     pub const fn offered_anchors(&self) -> u64 {
         self.offered_anchors
     }
@@ -262,7 +276,8 @@ impl Credentials {
         self.router_issuer_s
     }
 
-    /// The configuration of the router port if it admits lapsed certificates.
+    /// The configuration of the router port if it admits lapsed certificates: router certificates that have expired,
+    /// or whose issuer was replaced.
     pub(crate) fn server_with_grace(&self) -> &ServerConfigs {
         &self.configs.with_grace
     }
@@ -430,6 +445,7 @@ fn trust_anchors(
                 reason,
             }
         })?;
+    // A controller also needs the replaced issuers of routers, so that their routers can connect for a renewal.
     if let Some(path) = &files.ca_routers {
         let former = statement.map_or("", |statement| &statement.anchors().former_routers);
         verifiers.router_issuers = Arc::new(RouterIssuers::new(&anchors(path)?, former));

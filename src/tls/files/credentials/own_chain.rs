@@ -1,4 +1,7 @@
 //! The part of a process's own chain that peers depend on: whether they would accept it, and when it ends.
+//!
+//! `Credentials::load` uses it. The chain is followed up to a *trust anchor* of controllers: a CA certificate in
+//! `ca-controllers.pem`. Routers and admins do not have the anchors of their own role, so less is checked for them.
 
 use rustls::pki_types::CertificateDer;
 
@@ -9,16 +12,18 @@ use crate::validity::Validity;
 use pilothouse_domain::principal::RoleKind;
 
 pub(super) struct OwnChain<'a> {
+    /// The certificates of the file, leaf first.
     all: &'a [CertificateDer<'static>],
     /// The leaf and the intermediates that lead to a trust anchor. The file may have other certificates too.
     used: Vec<&'a CertificateDer<'static>>,
     /// The trust anchors that signed the last certificate of `used`. There can be several, because a root can be issued
-    /// again for the same key.
+    /// again for the same key. It is empty if the chain leads to none of the anchors.
     roots: Vec<&'a CertificateDer<'static>>,
 }
 
 impl<'a> OwnChain<'a> {
-    /// `chain` begins with the leaf. Only controllers have the `anchors` of their own role.
+    /// Follows the signatures from the leaf, with which `chain` begins, until one of the `anchors` has signed or the
+    /// chain has no further issuer.
     pub(super) fn new(chain: &'a [CertificateDer<'static>], anchors: &'a [CertificateDer<'static>]) -> Self {
         let mut last = &chain[0];
         let mut used = vec![last];
@@ -52,7 +57,8 @@ impl<'a> OwnChain<'a> {
     }
 
     /// Checks that controllers with the same trust anchors would accept the chain. Otherwise only their logs would say
-    /// why it cannot join. Ignores expiry: the check runs at the last second at which the whole chain is valid.
+    /// why it cannot join. Ignores expiry: the chain is verified for the moment just before it expires. For a router
+    /// or an admin, only the extended key usage is checked.
     pub(super) fn check_accepted_by_peers(
         &self,
         anchors: &TrustAnchors,
@@ -64,7 +70,7 @@ impl<'a> OwnChain<'a> {
         };
         for (position, certificate) in self.used.iter().enumerate() {
             let is_leaf = position == 0;
-            // A root in the file is an anchor for the peers, whose usages they do not check.
+            // A self-signed certificate in the file is a trust anchor for the peers, which do not check its usages.
             let is_checked = is_leaf || !has_signed(certificate, certificate);
             if is_checked && !allows_clients(certificate) {
                 let whose = if is_leaf { "its" } else { "an intermediate's" };
@@ -101,6 +107,7 @@ impl<'a> OwnChain<'a> {
         for (name, path) in others {
             let Some(path) = path else { continue };
             let mut anchors = certificates(path)?;
+            // If the own chain depends on certain anchors, a longer-lived other anchor must not hide their expiry.
             if *path == files.ca_controllers && !self.roots.is_empty() {
                 anchors.retain(|anchor| self.roots.contains(&anchor));
             }

@@ -17,7 +17,7 @@ use pilothouse_ops::files::open_regular;
 
 /// Largest certificate or key file that is read, in bytes.
 pub const FILE_BYTES_MAX: u64 = 256 * 1024;
-/// Most trust anchors of one role. A rollover needs two.
+/// Most trust anchors (trusted CA certificates) of one role. Two are needed while an issuer is being replaced.
 pub const ANCHORS_MAX: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
@@ -69,6 +69,7 @@ fn read_up_to(path: &Path, bytes_max: u64) -> Result<Vec<u8>, CredentialsError> 
     Ok(bytes)
 }
 
+/// Reads a key file without parsing it. Fails if other users have access to the file.
 pub(super) fn read_key(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, CredentialsError> {
     let failed = |source| CredentialsError::Read {
         path: path.to_path_buf(),
@@ -93,6 +94,7 @@ const fn is_open(mode: u32, owner_uid: u32, process_uid: u32) -> bool {
     mode & forbidden_bits != 0
 }
 
+/// The certificates of a PEM file, in order. A file without a certificate is an error, so the result is not empty.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     certificates_up_to(path, FILE_BYTES_MAX)
 }
@@ -135,6 +137,7 @@ pub(super) fn anchors(path: &Path) -> Result<Vec<CertificateDer<'static>>, Crede
     Ok(anchors)
 }
 
+/// Builds the rustls store of these trust anchors. `path` only names their file in an error.
 pub(super) fn store(path: &Path, anchors: &[CertificateDer<'static>]) -> Result<RootCertStore, CredentialsError> {
     let mut store = RootCertStore::empty();
     for anchor in anchors {
