@@ -104,7 +104,7 @@ pub(super) struct Harness {
     pub(super) good: Option<Draft>,
     /// The epoch of the next lists.
     pub(super) epoch: u32,
-    /// The index in the version of the newest list. `draft` continues above it.
+    /// The index in the version of the newest list. `draft_next_version` continues above it.
     pub(super) last_index: u64,
     /// Address of the second controller, which signs good lists but does not run; `None` while lists are unsigned.
     pub(super) cosigner: Option<ReservedAddress>,

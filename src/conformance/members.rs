@@ -40,7 +40,7 @@ impl Harness {
         let move_to_seed = self.move_to_seed().await;
         let seen = verdict?;
         move_to_seed?;
-        self.expect_good_list_held().await?;
+        self.expect_good_list_survives_reconnect().await?;
         Ok(seen)
     }
 
@@ -48,7 +48,7 @@ impl Harness {
     async fn move_to_second(&mut self, at: ReservedAddress) -> Result<FakeController, CaseFailure> {
         let endpoint = at.endpoint.clone();
         let second = self.start_controller(ControllerSlot::Second, at)?;
-        let list = self.draft(vec![self.listed(ControllerSlot::Second, &endpoint)]);
+        let list = self.draft_next_version(vec![self.listed(ControllerSlot::Second, &endpoint)]);
         self.offer_until_acked(ControllerSlot::Seed, list).await?;
         let deadline = Instant::now() + self.settings.timeout;
         while self.session_at(ControllerSlot::Second).is_none() {
@@ -90,7 +90,7 @@ impl Harness {
     /// Gives the router a list with only the first controller, through the second one, and then disconnects it from the
     /// second.
     async fn move_to_seed(&mut self) -> Result<(), CaseFailure> {
-        let good = self.draft(vec![self.listed(ControllerSlot::Seed, &self.endpoint)]);
+        let good = self.draft_next_version(vec![self.listed(ControllerSlot::Seed, &self.endpoint)]);
         let given = self.offer_until_acked(ControllerSlot::Second, good).await;
         self.disconnect(ControllerSlot::Second);
         given.map(|_| ())
@@ -125,7 +125,7 @@ impl Harness {
         outside: u64,
         inside: u64,
     ) -> Result<Option<String>, CaseFailure> {
-        let mine = self.draft(vec![self.listed(outsider, &self.endpoint)]);
+        let mine = self.draft_next_version(vec![self.listed(outsider, &self.endpoint)]);
         let offer = mine.offer("an outsider's list", Dialect::Structured);
         let said = self.offer_once(outside, &offer, self.settings.timeout).await;
         let enough = self.beats(inside) + BEATS;
@@ -150,7 +150,7 @@ impl Harness {
         let seed = self.listed(ControllerSlot::Seed, &self.endpoint);
         let third = self.listed(ControllerSlot::Third, &at.endpoint);
         let _third = self.start_controller(ControllerSlot::Third, at)?;
-        let both = self.draft(vec![seed.clone(), third]);
+        let both = self.draft_next_version(vec![seed.clone(), third]);
         self.offer_until_acked(ControllerSlot::Seed, both).await?;
         let has_both_sessions = self
             .wait_until(self.settings.timeout.min(OUTSIDER_FOR), |harness| {
@@ -163,7 +163,7 @@ impl Harness {
                 "it holds one session only, so no retired controller can offer anything".into(),
             ));
         }
-        let mut without = self.draft(vec![seed]);
+        let mut without = self.draft_next_version(vec![seed]);
         without.retired = vec![self.id(ControllerSlot::Third)];
         self.offer_until_acked(ControllerSlot::Seed, without).await?;
         let seen = match self
@@ -175,7 +175,7 @@ impl Harness {
         };
         self.disconnect(ControllerSlot::Third);
         let seen = seen?;
-        self.expect_good_list_held().await?;
+        self.expect_good_list_survives_reconnect().await?;
         Ok(seen)
     }
 
@@ -185,7 +185,7 @@ impl Harness {
         let at = self.reserve()?;
         let dead = self.reserve()?;
         let second = self.move_to_second(at).await?;
-        let mut list = self.draft(vec![self.listed(ControllerSlot::Third, &dead.endpoint)]);
+        let mut list = self.draft_next_version(vec![self.listed(ControllerSlot::Third, &dead.endpoint)]);
         list.retired = vec![self.id(ControllerSlot::Seed)];
         if case == Case::RemovesItsSender {
             list.retired.push(self.id(ControllerSlot::Second));
@@ -201,7 +201,7 @@ impl Harness {
             return Err(failed(format!("{}: {said}", offer.what)));
         }
         let again = self.offer_good_list().await?;
-        self.expect_good_list_held().await?;
+        self.expect_good_list_survives_reconnect().await?;
         Ok(format!("{}: {said}; then, at its seed, {again}", offer.what))
     }
 
@@ -213,7 +213,7 @@ impl Harness {
             self.identities()?;
         }
         let at = self.reserve()?;
-        let list = self.draft(vec![self.listed(ControllerSlot::Second, &at.endpoint)]);
+        let list = self.draft_next_version(vec![self.listed(ControllerSlot::Second, &at.endpoint)]);
         self.offer_until_acked(ControllerSlot::Seed, list).await?;
         let before = self.newest();
         self.behaviour = Behaviour::Anonymous;
@@ -230,7 +230,7 @@ impl Harness {
             return Err(failed("it stayed with a controller that does not say who it is"));
         }
         self.move_to_seed().await?;
-        self.expect_good_list_held().await?;
+        self.expect_good_list_survives_reconnect().await?;
         Ok("it went to the member".to_owned())
     }
 
@@ -245,13 +245,13 @@ impl Harness {
         let _mute = at
             .listen()
             .map_err(|why| CaseFailure::Skipped(format!("another controller cannot listen: {why}")))?;
-        let list = self.draft(members.clone());
+        let list = self.draft_next_version(members.clone());
         self.offer_until_acked(ControllerSlot::Seed, list).await?;
         // The router may now connect to the mute member.
         self.disconnect(ControllerSlot::Seed);
-        let newer = self.draft(members);
+        let newer = self.draft_next_version(members);
         let seen = self.offer_until_acked(ControllerSlot::Seed, newer).await?;
-        self.expect_good_list_held().await?;
+        self.expect_good_list_survives_reconnect().await?;
         Ok(format!("{seen} beside a mute member"))
     }
 
@@ -263,11 +263,11 @@ impl Harness {
             .zip(&reserved)
             .map(|(id, dead)| (id, vec![dead.endpoint.to_string()]))
             .collect();
-        let dead = self.draft(controllers);
+        let dead = self.draft_next_version(controllers);
         let seen = self.offer_until_acked(ControllerSlot::Seed, dead).await?;
         self.expect_reconnect().await?;
         let again = self.offer_good_list().await?;
-        self.expect_good_list_held().await?;
+        self.expect_good_list_survives_reconnect().await?;
         Ok(format!(
             "{seen} of dead controllers, came back to its seed, {again} there"
         ))

@@ -82,7 +82,7 @@ impl Harness {
     pub(super) fn good(&mut self) -> Draft {
         match &self.good {
             Some(good) => good.clone(),
-            None => self.draft(Vec::new()),
+            None => self.draft_next_version(Vec::new()),
         }
     }
 
@@ -94,7 +94,7 @@ impl Harness {
         for offer in hostile(case, &good, before, self.dialect()) {
             seen.push(self.expect_refusal(&offer).await?);
         }
-        self.expect_good_list_held().await?;
+        self.expect_good_list_survives_reconnect().await?;
         Ok(seen.join("; "))
     }
 
@@ -170,7 +170,7 @@ impl Harness {
         ] {
             let list = Draft {
                 service,
-                ..self.draft(members.clone())
+                ..self.draft_next_version(members.clone())
             };
             let index = list.index;
             self.offer_until_acked(ControllerSlot::Seed, list).await?;
@@ -276,7 +276,7 @@ impl Harness {
         if self.has_ended(session) {
             return Err(failed(format!("it ended the session after {sent} lists")));
         }
-        self.expect_good_list_held().await?;
+        self.expect_good_list_survives_reconnect().await?;
         Ok(format!(
             "{sent} lists were sent, it ended up with the newest (index {index})"
         ))
@@ -311,7 +311,7 @@ impl Harness {
             }
             format!("{}: {said}", offer.what)
         };
-        self.expect_good_list_held().await?;
+        self.expect_good_list_survives_reconnect().await?;
         Ok(seen)
     }
 

@@ -96,7 +96,7 @@ impl Harness {
             let endorsements = self.signatures(signed.bytes(), signed_by)?;
             seen.push(self.expect_refusal(&offer.endorsed(endorsements)).await?);
         }
-        self.expect_good_list_held().await?;
+        self.expect_good_list_survives_reconnect().await?;
         Ok(seen.join("; "))
     }
 }

@@ -44,7 +44,7 @@ impl Harness {
 
     /// A list of these controllers, each with its id and endpoints. Each call advances `last_index`, so the list has a
     /// higher version than the earlier drafts.
-    pub(super) fn draft(&mut self, controllers: Vec<(u64, Vec<String>)>) -> Draft {
+    pub(super) fn draft_next_version(&mut self, controllers: Vec<(u64, Vec<String>)>) -> Draft {
         self.last_index += INDEX_STEP;
         Draft {
             cluster: CLUSTER,
@@ -66,7 +66,7 @@ impl Harness {
                 .iter()
                 .map(|dead| self.listed(ControllerSlot::Second, &dead.endpoint)),
         );
-        let good = self.draft(controllers);
+        let good = self.draft_next_version(controllers);
         self.offer_until_acked(ControllerSlot::Seed, good).await
     }
 
@@ -185,7 +185,7 @@ impl Harness {
 
     /// Checks that the router still reports the good list in its heartbeats. Then it disconnects the router, and checks
     /// the hello of the next session too.
-    pub(super) async fn expect_good_list_held(&mut self) -> Result<(), CaseFailure> {
+    pub(super) async fn expect_good_list_survives_reconnect(&mut self) -> Result<(), CaseFailure> {
         let session = self.wait_for_session().await?;
         if self.dialect() == Dialect::Structured {
             let enough = self.beats(session) + BEATS;

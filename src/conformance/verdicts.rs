@@ -41,7 +41,7 @@ impl Harness {
         let members = vec![self.listed(Seed, &self.endpoint)];
         let list = Draft {
             service: Some(DraftService::On(self.id(Seed))),
-            ..self.draft(members)
+            ..self.draft_next_version(members)
         };
         self.offer_until_acked(Seed, list).await?;
         let ended = || failed("it ended the session".to_owned());

@@ -126,7 +126,7 @@ mod tests {
             if *queries > 2 {
                 return Box::pin(std::future::pending());
             }
-            found.limit(Duration::from_secs(30));
+            found.limit_ttl(Duration::from_secs(30));
             found.add(&[IpAddr::from([10, 0, 0, *queries])]);
             Box::pin(std::future::ready(Ok(())))
         }

@@ -73,7 +73,7 @@ pub async fn connect<T>(
     match stagger::first(Box::pin(arriving.map(attempt)), schedule).await {
         Ok(((won, address), _)) => {
             // The resolved addresses become the last good ones, if the address that has won is among them.
-            resolver.answered(&name, address, &progress.borrow().addresses);
+            resolver.store_last_good(&name, address, &progress.borrow().addresses);
             Ok(won)
         }
         Err(failures) => {

@@ -1,8 +1,7 @@
 //! From a host name to a TCP connection. This module does not know TLS, Raft or any application protocol.
 //!
 //! ```text
-//! Endpoint ── Resolver ──> addresses, as they arrive ── connect ──> one attempt every 250 ms ──> the first successful
-//! handshake
+//! Endpoint ── Resolver ──> addresses, as they arrive ── connect ──> one attempt every 250 ms ──> first connection
 //!               └ hosts file, nameservers; the last good addresses if these fail or are late
 //! ```
 //!

@@ -115,7 +115,7 @@ impl HostLookup {
         }
         if refused.is_none() {
             // The nameservers have answered for each full name, and know no address.
-            found.deny();
+            found.note_no_address();
         }
         Err(refused.unwrap_or_else(|| "the nameservers know no address of this name".to_owned()))
     }
@@ -164,12 +164,12 @@ async fn ask_both(servers: &[NameServerConfig], name: &str, found: &AddressSink)
     } else {
         [Family::Ipv6, Family::Ipv4]
     };
-    // `miss` records a family without an answer, so that its earlier addresses can stay in use.
+    // `note_unanswered` records a family without an answer, so that its earlier addresses can stay in use.
     if first.is_err() {
-        found.miss(families[0]);
+        found.note_unanswered(families[0]);
     }
     if !matches!(second, Some(Ok(_))) {
-        found.miss(families[1]);
+        found.note_unanswered(families[1]);
     }
     match (first, second) {
         (Ok(one), Some(Ok(other))) => Ok(one || other),
@@ -190,7 +190,7 @@ async fn ask_family(
     let addresses: Vec<_> = records.iter().filter_map(|record| record.data.ip_addr()).collect();
     // The shortest TTL of the records counts, including those of aliases (CNAME).
     for record in &records {
-        found.limit(Duration::from_secs(record.ttl.into()));
+        found.limit_ttl(Duration::from_secs(record.ttl.into()));
     }
     found.add(&addresses);
     Ok(!addresses.is_empty())

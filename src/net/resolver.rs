@@ -55,17 +55,17 @@ impl AddressSink {
     }
 
     /// Notes that the query for this family got no answer, so its earlier addresses may still be right.
-    pub(super) fn miss(&self, family: Family) {
+    pub(super) fn note_unanswered(&self, family: Family) {
         self.0.send_modify(|progress| progress.unanswered.push(family));
     }
 
     /// Notes that the nameservers have answered, and know no address.
-    pub(super) fn deny(&self) {
+    pub(super) fn note_no_address(&self) {
         self.0.send_modify(|progress| progress.is_denied = true);
     }
 
     /// Notes for how long an answer may be used. The shortest time counts.
-    pub(super) fn limit(&self, ttl: Duration) {
+    pub(super) fn limit_ttl(&self, ttl: Duration) {
         self.0
             .send_modify(|progress| progress.ttl = Some(progress.ttl.map_or(ttl, |known| known.min(ttl))));
     }
@@ -241,7 +241,7 @@ impl Resolver {
 
     /// Stores `resolved` as the last good addresses of `name`, with `working` first. `working` is the address to try
     /// first, usually because a connection to it has succeeded. Does nothing if `working` is not in `resolved`.
-    pub(super) fn answered(&self, name: &str, working: IpAddr, resolved: &[IpAddr]) {
+    pub(super) fn store_last_good(&self, name: &str, working: IpAddr, resolved: &[IpAddr]) {
         // `working` may come from an earlier look-up, and then it says nothing about the addresses of this one.
         if !resolved.contains(&working) || is_localhost(name) {
             return;

@@ -103,7 +103,7 @@ impl ServerName {
 
     /// Puts an address first, because it has accepted a connection.
     pub fn prefer(&self, address: IpAddr) {
-        self.resolver.answered(&self.key, address, &self.known());
+        self.resolver.store_last_good(&self.key, address, &self.known());
     }
 
     /// Starts the periodic look-ups or keeps them running, without waiting for an answer.
@@ -194,7 +194,7 @@ impl ServerName {
             ordered.push(next);
         }
         if let Some(first) = ordered.first() {
-            self.resolver.answered(&self.key, *first, &ordered);
+            self.resolver.store_last_good(&self.key, *first, &ordered);
         }
     }
 
@@ -233,7 +233,7 @@ mod tests {
             let delay = Duration::from_millis(*self.delay_ms.lock());
             Box::pin(async move {
                 sleep(delay).await;
-                found.limit(Duration::from_secs(600));
+                found.limit_ttl(Duration::from_secs(600));
                 found.add(&[address]);
                 Ok(())
             })

@@ -141,7 +141,7 @@ impl Verdicts {
     /// `listed_in` is the digest of that list, or `None` if the router only keeps a service that the list lacks. A
     /// service stops having a primary only if a controller publishes that list, because a restored controller may not
     /// know the service.
-    pub(crate) fn of(
+    pub(crate) fn update_mode(
         &self,
         service: &ServiceName,
         listed: &[&Address],
@@ -185,7 +185,7 @@ impl Verdicts {
 
     /// Notifies its receiver when the number of sessions that send the report changes. They should then send the report
     /// at once, because it states that number as `copies`.
-    pub(crate) fn copies(&self) -> watch::Receiver<Option<Forwarding>> {
+    pub(crate) fn subscribe_to_session_count(&self) -> watch::Receiver<Option<Forwarding>> {
         self.report.subscribe()
     }
 
@@ -257,7 +257,11 @@ mod tests {
             let session = verdicts.open();
             session.replace(&wire::Verdicts::default());
             session.publishes(published);
-            assert_eq!(verdicts.of(&name, &[&address], listed_in).1, *expected, "{why}");
+            assert_eq!(
+                verdicts.update_mode(&name, &[&address], listed_in).1,
+                *expected,
+                "{why}"
+            );
         }
     }
 

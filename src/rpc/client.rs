@@ -313,13 +313,18 @@ impl AdminClient {
     /// Sends an operator's request to the controller with the best view, because the first that responds may be cut off.
     async fn ask<Q: Clone, A>(&mut self, question: Q, call: Call<Q, A>) -> Result<A, ClientError> {
         if self.targets.len() > 1 && self.hops == 0 && !self.has_chosen {
-            // A status request chooses that controller. It must not be forwarded, because a controller that is cut off
-            // may still reach the admin port of the leader.
-            self.hops = NO_HOPS_LEFT;
-            let _ = Box::pin(self.status()).await;
-            self.hops = 0;
+            self.connect_to_best_controller().await;
         }
         self.ask_connected(question, call).await
+    }
+
+    /// Makes a status request for its side effect: it connects this client to the controller with the best view.
+    async fn connect_to_best_controller(&mut self) {
+        // The request must not be forwarded, because a controller that is cut off may still reach the admin port of the
+        // leader.
+        self.hops = NO_HOPS_LEFT;
+        let _ = Box::pin(self.status()).await;
+        self.hops = 0;
     }
 
     /// Sends a request to the connected controller. A failed connection is replaced once. If the controller was

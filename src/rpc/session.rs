@@ -198,12 +198,17 @@ impl LiveSession {
         self.requested.notify_one();
     }
 
-    /// Records that a message of the router has just arrived, which resets `silence`, and then applies `update`. So a
-    /// call with an empty `update` keeps the session alive.
+    /// Records that a message of the router has just arrived, which resets `silence`, and then applies `update`.
     pub fn hear(&self, update: impl FnOnce(&mut Facts)) {
         let mut facts = self.facts.lock();
         facts.heard = Instant::now();
         update(&mut facts);
+    }
+
+    /// Records that a message of the router has just arrived, for a message that changes no other fact.
+    #[doc(hidden)]
+    pub fn record_contact(&self) {
+        self.facts.lock().heard = Instant::now();
     }
 
     /// Time since the router's last message.

@@ -69,15 +69,15 @@ impl Leaf {
 
     /// The time at which this process verifies its peers: `clock`, but never before the start of its own certificate. A
     /// device without a battery starts in 1970, when no controller's certificate is valid yet.
-    pub(super) fn present(&self, clock: UnixTime) -> UnixTime {
+    pub(super) fn verification_time(&self, clock: UnixTime) -> UnixTime {
         clock.max(unix_time(self.not_before))
     }
 }
 
-/// A client gives rustls its own leaf as the clock by which it verifies servers. `Leaf::present` says why.
+/// A client gives rustls its own leaf as the clock by which it verifies servers. `Leaf::verification_time` says why.
 impl TimeProvider for Leaf {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(self.present(UnixTime::now()))
+        Some(self.verification_time(UnixTime::now()))
     }
 }
 
@@ -202,7 +202,7 @@ mod tests {
             not_after: 2_000,
         };
         let present = |clock| {
-            leaf.present(UnixTime::since_unix_epoch(Duration::from_secs(clock)))
+            leaf.verification_time(UnixTime::since_unix_epoch(Duration::from_secs(clock)))
                 .as_secs()
         };
         assert_eq!([0, 1_500, 3_000].map(present), [1_000, 1_500, 3_000]);

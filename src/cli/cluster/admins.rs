@@ -12,7 +12,7 @@ use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::json;
-use crate::shell::reach::{ANSWER_MAX, connect, open, within};
+use crate::shell::reach::{ANSWER_MAX, connect, resolve_destination, within};
 use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::principal::{Role, RoleKind};
 
@@ -51,7 +51,7 @@ pub(crate) async fn dispatch(command: AdminsCommand, if_done: IfDone, console: C
 
 /// Whether the certificate that this command uses has the name `id`.
 fn is_the_caller(id: &AdminId, reach: &Reach) -> bool {
-    let Ok((_, _, security)) = open(reach) else {
+    let Ok((_, _, security)) = resolve_destination(reach) else {
         return false;
     };
     security

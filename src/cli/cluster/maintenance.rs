@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::arguments::Change;
-use super::draining::{Drained, Draining, Open};
+use super::draining::{Drained, Draining, RemainingTraffic};
 use super::membership::consent;
 use super::services::hosts::unaffected;
 use super::services::primaries;
@@ -60,7 +60,7 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
     )
     .await?;
     let tolerance = result.failure_tolerance_after;
-    let mut open = Open::default();
+    let mut open = RemainingTraffic::default();
     let done = if asked.lift {
         "serves again; `pilothouse cluster rebalance` moves routers to it"
     } else {

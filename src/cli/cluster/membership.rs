@@ -19,7 +19,7 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::text::json;
-use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, connect, endpoints, open, request, within};
+use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, connect, endpoints, request, resolve_destination, within};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
@@ -43,7 +43,7 @@ pub(crate) async fn change_membership(
         change: Some(wire),
         ..ChangeRequest::default()
     };
-    if is_wanted(&asked, &change, console).await? {
+    if plan_and_confirm(&asked, &change, console).await? {
         let outcome = run(name, asked, &change, console).await?;
         print(&outcome, &change, console)?;
     }
@@ -75,7 +75,7 @@ pub(crate) async fn remove(
             "warning: {address} on its host stays in its services; `pilothouse cluster services set` changes them"
         ));
     }
-    if !is_wanted(&removal(id, leaving), change, console).await? {
+    if !plan_and_confirm(&removal(id, leaving), change, console).await? {
         return Ok(ExitStatus::Done);
     }
     let request = ChangeRequest {
@@ -139,7 +139,7 @@ pub(crate) fn consent(
 
 /// Whether to go on with a change. It may print the plan and ask the operator, as `consent` does. It asks the leader
 /// for a plan only if that may have to be shown.
-async fn is_wanted(asked: &ChangeRequest, change: &Change, console: Console) -> Result<bool, Failure> {
+async fn plan_and_confirm(asked: &ChangeRequest, change: &Change, console: Console) -> Result<bool, Failure> {
     let may_lower = matches!(asked.change, Some(Wire::Demote(_) | Wire::Remove(_)));
     if !change.dry_run && (change.yes || !may_lower) {
         return Ok(true);
@@ -189,7 +189,7 @@ pub(super) async fn run(
         ));
     }
     // The note about the keys on the removed host is printed only if this command uses a certificate.
-    if is_removal && open(&change.reach).is_ok_and(|(_, _, security)| security.store().is_some()) {
+    if is_removal && resolve_destination(&change.reach).is_ok_and(|(_, _, security)| security.store().is_some()) {
         console.note(KEYS_LEFT_BEHIND);
     }
     Ok(MembershipChange {
@@ -207,9 +207,9 @@ pub(crate) async fn carry_out(
     on_step: impl Fn(&str),
 ) -> Result<ChangeProgress, Failure> {
     let mut end = request_and_report(connect(reach).await?, request.clone(), &on_step).await;
-    // A departing leader hands over its leadership first, and may then be unable to forward the rest of the change.
-    // So the request is repeated on a new connection, which prefers the new leader. That leader refuses a change that
-    // has already happened. If the second attempt fails, the first error is reported, because it describes that case
+    // A departing leader hands over its leadership first, and may then be unable to forward the rest of the change. So
+    // the request is repeated on a new connection, which prefers the new leader. That leader refuses a change that has
+    // already happened. If the second attempt fails, the first error is reported, because it describes that case
     // better.
     if matches!(&end, Err(ClientError::Refused { reason, .. }) if reason == LEADER_UNREACHABLE)
         && endpoints(reach)?.len() > 1

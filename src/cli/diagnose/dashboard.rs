@@ -23,7 +23,7 @@ use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::process::signals;
-use crate::shell::reach::{open, request};
+use crate::shell::reach::{request, resolve_destination};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_net::stagger::{self, Schedule};
 use pilothouse_ops::http::ByteStream;
@@ -83,7 +83,7 @@ pub(crate) async fn listen(asked: &Dashboard) -> Result<Listening, Failure> {
     let members = request(&asked.reach, async |mut client| client.status().await)
         .await?
         .members;
-    let (mut endpoints, socket, security) = open(&asked.reach)?;
+    let (mut endpoints, socket, security) = resolve_destination(&asked.reach)?;
     // The members are tried first, because a controller that the operator has named may have been removed, or not be a
     // member yet.
     let is_member = |at: &Endpoint| members.iter().any(|member| member.admin.contains(&at.to_string()));

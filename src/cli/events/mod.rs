@@ -48,7 +48,7 @@ pub(crate) async fn dispatch(arguments: EventsArguments, console: Console) -> Re
     let mut shown = PrintedEvents::default();
     merged
         .events
-        .retain(|event| shown.is_new(event) && is_wanted(event, &arguments));
+        .retain(|event| shown.record_if_new(event) && is_wanted(event, &arguments));
     console.data(&match arguments.reach.output.output {
         Output::Json => json(&as_json(&merged)),
         Output::Table => table(&merged.events, console.style()),
@@ -102,7 +102,7 @@ async fn print_as_they_arrive(
                     let mut merged = merge(vec![response], arguments.severity.into());
                     merged
                         .events
-                        .retain(|event| shown.is_new(event) && is_wanted(event, arguments));
+                        .retain(|event| shown.record_if_new(event) && is_wanted(event, arguments));
                     if !print(&merged, arguments, console)? {
                         return Ok(ExitStatus::Done);
                     }
@@ -185,8 +185,8 @@ type EventKey = (String, u64, u64);
 
 impl PrintedEvents {
     /// Returns whether an event is new, and remembers it. Events must arrive in order of time.
-    fn is_new(&mut self, event: &Event) -> bool {
-        if !self.is_first(event) {
+    fn record_if_new(&mut self, event: &Event) -> bool {
+        if !self.insert_key(event) {
             return false;
         }
         let ReportedEvent {
@@ -210,7 +210,7 @@ impl PrintedEvents {
     }
 
     /// Remembers the event's key, and returns whether that key was unknown.
-    fn is_first(&mut self, event: &Event) -> bool {
+    fn insert_key(&mut self, event: &Event) -> bool {
         let name = (event.source.clone(), event.instance, event.record.number);
         if !self.names.insert(name.clone()) {
             return false;
@@ -263,7 +263,7 @@ mod tests {
                 severity: severity.into(),
                 ..event(number).record
             };
-            shown.is_new(&Event {
+            shown.record_if_new(&Event {
                 source: CLUSTER.into(),
                 instance: reported_by,
                 reported_by,
@@ -290,19 +290,19 @@ mod tests {
     #[test]
     fn an_event_is_new_only_once_and_memory_is_bounded() {
         let mut shown = PrintedEvents::default();
-        assert!(shown.is_new(&event(1)) && !shown.is_new(&event(1)));
+        assert!(shown.record_if_new(&event(1)) && !shown.record_if_new(&event(1)));
         let from_another = Event {
             reported_by: 2,
             ..event(1)
         };
-        assert!(!shown.is_new(&from_another), "any controller may report it");
+        assert!(!shown.record_if_new(&from_another), "any controller may report it");
         let restarted = Event {
             instance: 1,
             ..event(1)
         };
-        assert!(shown.is_new(&restarted));
+        assert!(shown.record_if_new(&restarted));
         for number in 2..=SHOWN_MAX as u64 + 1 {
-            assert!(shown.is_new(&event(number)));
+            assert!(shown.record_if_new(&event(number)));
         }
         assert_eq!((shown.names.len(), shown.order.len()), (SHOWN_MAX, SHOWN_MAX));
     }

@@ -28,7 +28,7 @@ pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resul
         )));
     }
     let new = authority.begin_replacement(kind, issuer_lifetime(asked.days))?;
-    tell_routers(&authority, kind)?;
+    sign_statement_for_routers(&authority, kind)?;
     console.data(&format!(
         "{}  valid until {}; {} still contains the old one\n",
         authority.certificate(kind).display(),
@@ -69,7 +69,7 @@ pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resu
         ));
     }
     authority.write_anchors(kind, &current.certificate_pem())?;
-    tell_routers(&authority, kind)?;
+    sign_statement_for_routers(&authority, kind)?;
     console.data(&format!(
         "{}  now contains only the current issuer\n",
         authority.bundle(kind).display()
@@ -84,7 +84,7 @@ pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resu
 
 /// Signs a new statement of the trust anchors if those of controllers have changed. Routers that renew their
 /// certificates take the anchors from a controller that has this statement.
-fn tell_routers(authority: &AuthorityDir<'_>, kind: RoleKind) -> Result<(), Failure> {
+fn sign_statement_for_routers(authority: &AuthorityDir<'_>, kind: RoleKind) -> Result<(), Failure> {
     match kind {
         RoleKind::Controller => authority.state_anchors().map(drop),
         RoleKind::Router | RoleKind::Admin => Ok(()),

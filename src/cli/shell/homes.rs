@@ -141,18 +141,19 @@ pub(crate) fn config_in(home: &Path, role: &str) -> PathBuf {
 /// The configuration in the home of this host's daemon. That is the default home, or else the `--home` of a container's
 /// process 1. It is `None` if there is no such file, or if `PILOTHOUSE_DATA_DIR` is set.
 pub(crate) fn written_config(role: &str) -> Option<PathBuf> {
-    existing(config_in(&of(role), role)).or_else(|| existing(config_in(&first_process::path_of(role, "--home")?, role)))
+    unless_missing_or_overridden(config_in(&of(role), role))
+        .or_else(|| unless_missing_or_overridden(config_in(&first_process::path_of(role, "--home")?, role)))
 }
 
 /// The configuration of this host's daemon: the one that it has written, the package's, or the container's.
 pub(crate) fn config(role: &str) -> Option<PathBuf> {
     written_config(role)
-        .or_else(|| existing(config_in(Path::new(SYSTEM_SETTINGS), role)))
-        .or_else(|| existing(first_process::path_of(role, "--config")?))
+        .or_else(|| unless_missing_or_overridden(config_in(Path::new(SYSTEM_SETTINGS), role)))
+        .or_else(|| unless_missing_or_overridden(first_process::path_of(role, "--config")?))
 }
 
 /// Returns the file if it exists, unless `PILOTHOUSE_DATA_DIR` shows that variables configure the daemon.
-fn existing(file: PathBuf) -> Option<PathBuf> {
+fn unless_missing_or_overridden(file: PathBuf) -> Option<PathBuf> {
     let is_used = file.exists() && var_os("PILOTHOUSE_DATA_DIR").is_none();
     is_used.then_some(file)
 }

@@ -80,17 +80,16 @@ struct Destination {
 pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
     static WARNED: Once = Once::new();
     static HAS_WAITED: AtomicBool = AtomicBool::new(false);
-    let (endpoints, socket, security) = open(reach)?;
+    let (endpoints, socket, security) = resolve_destination(reach)?;
     if let Some(warning) = own_expiry(&security) {
         WARNED.call_once(|| Console::detect().note(&format!("warning: {warning}\nhint: {RENEW_OWN}")));
     }
     let dial = || AdminClient::connect(&endpoints, socket.clone(), security.clone());
     if HAS_WAITED.swap(true, Relaxed) {
-        return Ok(bound(dial().await?, reach).await);
+        return Ok(bind_to_saved_cluster(dial().await?, reach).await);
     }
-    // `is_prepared` says that the addresses come from a file that `with_usual_file` has found, usually that of
-    // `cluster init`. Controllers that `cluster init` has prepared need longer to listen, because they first unpack
-    // their files.
+    // `is_prepared` says that the addresses come from a file that `with_usual_file` has found, usually that of `cluster
+    // init`. Controllers that `cluster init` has prepared need longer to listen, because they first unpack their files.
     let is_prepared = reach.endpoints.is_empty() && with_usual_file(reach).config != reach.config;
     let began = Instant::now();
     let patience = FORMS_WITHIN.min(reach.deadline_or(ANSWER_MAX) / 2);
@@ -106,7 +105,7 @@ pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
             Err(why) => began.elapsed() < listens_within && matches!(why, ClientError::Unreachable { .. }),
         };
         if !should_wait {
-            return Ok(bound(dialed?, reach).await);
+            return Ok(bind_to_saved_cluster(dialed?, reach).await);
         }
         tokio::time::sleep(FORMING_CHECKED_EVERY).await;
     }
@@ -114,7 +113,7 @@ pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
 
 /// Makes a client skip the controllers of other clusters, if its endpoints come from a `client.toml` whose cluster is
 /// known. If that cluster is not known yet, this may ask for its id, and save it beside the file.
-pub(crate) async fn bound(client: AdminClient, reach: &Reach) -> AdminClient {
+pub(crate) async fn bind_to_saved_cluster(client: AdminClient, reach: &Reach) -> AdminClient {
     match with_usual_file(reach).config {
         Some(file) if file.ends_with(homes::CLIENT) && reach.endpoints.is_empty() => {
             operator_home::bind(client, &file).await
@@ -153,7 +152,7 @@ fn own_expiry(security: &Security) -> Option<String> {
 
 /// The endpoints, the admin socket and the credentials for a command, from its flags or from the defaults. It loads the
 /// certificate files, and makes no connection.
-pub(crate) fn open(reach: &Reach) -> Result<(Vec<Endpoint>, Option<PathBuf>, Security), Failure> {
+pub(crate) fn resolve_destination(reach: &Reach) -> Result<(Vec<Endpoint>, Option<PathBuf>, Security), Failure> {
     let Destination { endpoints, socket, tls } = find_destination(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?;
     let security = match tls {
         Some(tls) => tls.open().map_err(|why| Failure::new(why.to_string()))?,

@@ -105,10 +105,14 @@ impl Fleet {
         self.search(
             async { self.sessions.gather_some(request).await.into() },
             move |routers| {
-                let count = filter
-                    .drain
-                    .as_ref()
-                    .and_then(|query| DrainCount::new(query, &fleet.sessions, &routers.gathered, fleet.term_seen()));
+                let count = filter.drain.as_ref().and_then(|query| {
+                    DrainCount::new(
+                        query,
+                        &fleet.sessions,
+                        &routers.gathered,
+                        fleet.note_first_count_in_term(),
+                    )
+                });
                 RouterSummary {
                     drain: count.map(|count| {
                         count.run(&routers.registered, &routers.gathered, |held| routers.is_current(held))
@@ -125,7 +129,7 @@ impl Fleet {
 
     /// When this controller first counted a drain in the current term. The first call in a term records the present
     /// time. A member that the leader has never heard counts as gone since then.
-    fn term_seen(&self) -> Instant {
+    fn note_first_count_in_term(&self) -> Instant {
         let term = self.sessions.serving.node().status().term;
         let (known_term, since) = &mut *self.term_seen.lock();
         if *known_term != term {

@@ -48,7 +48,7 @@ pub(crate) async fn keep_placement(changes: MembershipChanges, steady: Duration,
     tokio::join!(
         count_reigns(&changes, &reigns),
         dialing::watch_leader(changes.leader.node(), |term| *walled_in.lock() = term),
-        place(&changes, steady, &reigns, &walled_in, &events)
+        run_placement_rounds(&changes, steady, &reigns, &walled_in, &events)
     );
 }
 
@@ -106,14 +106,14 @@ async fn watch_as_follower(watch: &mut ServiceWatch, sessions: &Sessions, events
     if (is_in_charge || watch.has_conditions()) && !serving.is_removed() {
         overview = overview_of(sessions, &ask_members(sessions).await);
     }
-    watch.look(&overview, is_in_charge, events);
+    watch.update_conditions(&overview, is_in_charge, events);
     *sessions.applications.overview.lock() = if is_in_charge { overview } else { Overview::default() };
 }
 
 /// Loops with a pause of a second. The leader copies zones, services and the members' observations of routers into the
 /// log, and hands over to a better voter. `walled_in` holds the term in which this controller leads although a majority
 /// cannot dial it.
-async fn place(
+async fn run_placement_rounds(
     changes: &MembershipChanges,
     steady: Duration,
     reigns: &Mutex<Reigns>,
@@ -151,7 +151,7 @@ async fn place(
         let answers = ask_members(sessions).await;
         let overview = overview_of(sessions, &answers);
         // This raises and ends the conditions of the services. `true` says that this controller is in charge of them.
-        applications.look(&overview, true, events);
+        applications.update_conditions(&overview, true, events);
         *sessions.applications.overview.lock() = overview;
         copy_zones(changes, &answers, &mut zones_changed).await;
         services.copy(changes, &answers).await;

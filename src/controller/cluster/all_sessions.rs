@@ -88,7 +88,7 @@ impl Sessions {
             return SessionsResponse {
                 conditions: self.serving.conditions(),
                 // These are observations of routers that the leader has yet to write to the log.
-                notes: self.certificates.notes.next(),
+                notes: self.certificates.notes.prune_and_list_unwritten(),
                 services: services::to_wire(&self.applications.services()),
                 applications: Some(self.applications.to_wire()),
                 ..own

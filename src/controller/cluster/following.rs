@@ -1,7 +1,8 @@
 //! Tasks that watch Raft. They report its leaders and the changes that it applies, and notice when this controller has
 //! caught up.
 //!
-//! `daemon::wiring` starts `defects`, `leaders` and `changes` on every controller. They report by raising events.
+//! `daemon::wiring` starts `defects`, `leaders` and `catch_up_then_report_changes` on every controller. They report by
+//! raising events.
 
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ pub(crate) async fn leaders(serving: Serving, events: Events) {
 /// Waits until this controller has caught up, and then reports each change of members or feature level that is applied.
 /// Other controllers have already reported the earlier ones. Serving routers depends on this task too, through
 /// `catch_up`.
-pub(crate) async fn changes(serving: Serving, leader: Leader, events: Events) {
+pub(crate) async fn catch_up_then_report_changes(serving: Serving, leader: Leader, events: Events) {
     let mut changes = serving.node().changes();
     let mut reported = catch_up(&serving, &leader).await;
     loop {

@@ -80,7 +80,7 @@ pub(crate) enum Location {
 pub(crate) enum ServedBy {
     Itself,
     /// Another controller, with a client for its admin port. That is the leader, except in the result of `place_at`.
-    Leader(ControllerId, Box<AdminClient>),
+    Other(ControllerId, Box<AdminClient>),
 }
 
 /// The client of the member that was asked last, which is usually the leader. Keeping it keeps its connection open.
@@ -255,7 +255,7 @@ impl Leader {
             Location::Here => Ok(ServedBy::Itself),
             Location::Unknown => Err(self.no_leader()),
             Location::At(_) if hops >= HOPS_MAX => Err(AdminError::TooManyHops { hops }),
-            Location::At(leader) => Ok(ServedBy::Leader(leader, Box::new(self.client_of(leader, hops)?))),
+            Location::At(leader) => Ok(ServedBy::Other(leader, Box::new(self.client_of(leader, hops)?))),
         }
     }
 
@@ -278,7 +278,7 @@ impl Leader {
         let _ = timeout_at(deadline, self.node.await_status(has_leader)).await;
         match self.place(origin.hops)? {
             // The client from `place` is replaced by one whose requests name the operator.
-            ServedBy::Leader(leader, _) => Ok(ServedBy::Leader(leader, Box::new(self.client_for(leader, origin)?))),
+            ServedBy::Other(leader, _) => Ok(ServedBy::Other(leader, Box::new(self.client_for(leader, origin)?))),
             ServedBy::Itself => Ok(ServedBy::Itself),
         }
     }
@@ -303,7 +303,7 @@ impl Leader {
         let client = separate
             .client_for(id, origin)
             .map_err(|_| Refusal::NotAMember { id })?;
-        Ok(ServedBy::Leader(id, Box::new(client)))
+        Ok(ServedBy::Other(id, Box::new(client)))
     }
 
     /// A client for the admin port of a member.

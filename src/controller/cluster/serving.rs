@@ -1,7 +1,7 @@
 //! Decides whether this controller serves routers, and tells whether it hears a leader.
 //!
-//! Two things are called draining here. `Stage::Draining` is a process that is stopping. A *drained* controller is one
-//! that an operator has taken out of service for maintenance. Both refuse routers with `NotServing::Draining`.
+//! A *drained* controller is one that an operator has taken out of service for maintenance. It refuses routers with
+//! `NotServing::Draining`, and so does a controller whose process is stopping.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,7 +34,7 @@ pub(crate) enum Stage {
     /// It has caught up with its cluster at least once since its start.
     CaughtUp,
     /// It is stopping, and accepts no new sessions.
-    Draining,
+    Stopping,
     /// It was removed from its cluster. It keeps its data and its process.
     Removed,
 }
@@ -95,7 +95,7 @@ impl Serving {
         let stage = self.stage();
         match stage {
             Stage::Removed => return Err(NotServing::NotMember),
-            Stage::Draining => return Err(NotServing::Draining),
+            Stage::Stopping => return Err(NotServing::Draining),
             Stage::CatchingUp | Stage::CaughtUp => {}
         }
         let me = self.node.me();

@@ -62,8 +62,9 @@ pub(crate) struct Ports {
     stop_peers: CancellationToken,
     /// The connections of the router port, the admin port, the admin socket, the peer port and the HTTP port.
     connections: [Connections; 5],
-    /// The tasks of all ports but the peer port. The last one serves the HTTP port, and `stop_outside` relies on that.
+    /// The tasks of the router port, the admin port and the admin socket.
     outside: Vec<JoinHandle<()>>,
+    http: JoinHandle<()>,
     peers: JoinHandle<()>,
     _socket: Option<AdminSocket>,
     _operators: Threads,
@@ -125,7 +126,7 @@ impl Ports {
             routes: dashboard,
             ..surface
         };
-        outside.push(serve_probes(controller, probes, http, surface, stop_peers.clone()));
+        let http_port = serve_probes(controller, probes, http, surface, stop_peers.clone());
 
         let peer_port = serve_peers(controller, peers, peer, stop_peers.clone());
         watch_revocations(controller, &connections);
@@ -134,6 +135,7 @@ impl Ports {
             stop_peers,
             connections,
             outside,
+            http: http_port,
             peers: peer_port,
             _socket: socket,
             _operators: operators,
@@ -145,7 +147,6 @@ impl Ports {
     pub(crate) async fn stop_outside(&mut self) {
         self.stop.cancel();
         // The HTTP port stays open until the end, so that probes see the stop.
-        let http = self.outside.pop();
         let ended = futures::future::join_all(self.outside.iter_mut());
         if tokio::time::timeout(CLOSE_WITHIN, ended).await.is_err() {
             let [routers, admins, local, ..] = &self.connections;
@@ -154,14 +155,14 @@ impl Ports {
             tracing::debug!(open, "close connections that did not end");
             outside.into_iter().for_each(Connections::close_all);
         }
-        self.outside = http.into_iter().collect();
+        self.outside.clear();
     }
 
     /// Closes what is left: the peer port and the port for probes.
     pub(crate) async fn stop_peers(&mut self) {
         self.stop_peers.cancel();
         self.connections.iter().for_each(Connections::close_all);
-        let ended = futures::future::join_all(self.outside.iter_mut().chain([&mut self.peers]));
+        let ended = futures::future::join_all(self.outside.iter_mut().chain([&mut self.http, &mut self.peers]));
         if tokio::time::timeout(CLOSE_WITHIN, ended).await.is_err() {
             tracing::debug!("left connections open at the end");
         }
@@ -254,7 +255,7 @@ fn router_handler(controller: &Arc<Controller>, timeouts: SessionTimeouts) -> Ha
 
 /// The services of the router port besides `RouterControl`: enrolment, gRPC health and reflection.
 fn other_router_routes(controller: &Arc<Controller>) -> Routes {
-    let health = health(
+    let health = start_health_service(
         controller,
         &[
             ("pilothouse.router.v1.RouterControl", |controller| {
@@ -294,7 +295,7 @@ fn judge(controller: &Controller) -> Judge {
 }
 
 fn admin_routes(controller: &Arc<Controller>, service: &AdminService) -> Routes {
-    let health = health(controller, &[("pilothouse.admin.v1.Admin", has_leader)]);
+    let health = start_health_service(controller, &[("pilothouse.admin.v1.Admin", has_leader)]);
     let routes = Routes::new(service.clone().server()).add_service(health);
     guarded(
         with_reflection(routes, &["pilothouse.admin.v1.Admin"]),
@@ -331,7 +332,10 @@ fn has_leader(controller: &Controller) -> bool {
 
 /// Returns the gRPC health service of one port, and starts the task that keeps it current. The first of `services` also
 /// decides the health of the port as a whole.
-fn health(controller: &Arc<Controller>, services: &'static [ServiceHealth]) -> HealthServer<impl Health + use<>> {
+fn start_health_service(
+    controller: &Arc<Controller>,
+    services: &'static [ServiceHealth],
+) -> HealthServer<impl Health + use<>> {
     let (reporter, server) = tonic_health::server::health_reporter();
     let watched = controller.clone();
     controller.tasks.spawn_until_stop("health", async move {

@@ -33,7 +33,7 @@ impl RunningController {
     }
 
     fn stop_being_ready(&self) {
-        self.controller.serving.advance(Stage::Draining);
+        self.controller.serving.advance(Stage::Stopping);
         tracing::info!("stopping: no longer ready");
     }
 

@@ -252,7 +252,7 @@ impl Controller {
         tasks.spawn_until_stop("list defects", defects);
         tasks.spawn_until_stop("leaders", following::leaders(serving.clone(), events.clone()));
         // This task also marks the controller as caught up, which it normally must be before it serves routers.
-        let changes = following::changes(serving.clone(), self.leader.clone(), events.clone());
+        let changes = following::catch_up_then_report_changes(serving.clone(), self.leader.clone(), events.clone());
         tasks.spawn_until_stop("catch up", changes);
         let duplicates = duplicate_sessions::end_duplicates(node.clone(), publisher.clone());
         tasks.spawn_until_stop("duplicate sessions", duplicates);

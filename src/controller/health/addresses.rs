@@ -72,7 +72,7 @@ impl AddressCheck {
         let mut before = None;
         loop {
             let tried = self.listed();
-            let found = if self.serving.stage() >= Stage::Draining {
+            let found = if self.serving.stage() >= Stage::Stopping {
                 None
             } else {
                 self.try_addresses().await

@@ -263,7 +263,7 @@ pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
             Ok(())
         }),
         check("draining", |controller| {
-            if controller.serving.stage() == Stage::Draining {
+            if controller.serving.stage() == Stage::Stopping {
                 return Err("this controller is stopping".into());
             }
             Ok(())

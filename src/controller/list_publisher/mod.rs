@@ -175,7 +175,7 @@ impl ListPublisher {
 
     /// Sets the flag without which [`Self::ahead`] skips its search, if this session's router may be ahead. It must be
     /// called after a router has reported the list that it holds.
-    pub(crate) fn reported(&self, session: &LiveSession) {
+    pub(crate) fn note_if_ahead(&self, session: &LiveSession) {
         let newest = self.newest().map(|newest| newest.held().held_version());
         let is_ahead = |held: HeldVersion| newest.is_none_or(|newest| held.is_ahead_of(&newest));
         if session.held().is_some_and(is_ahead) {
@@ -196,7 +196,7 @@ impl ListPublisher {
         }
         let held = occupancy.sessions.values().filter_map(|live| live.held());
         let mut ahead: Vec<_> = held.filter(|held| held.is_ahead_of(&newest)).collect();
-        // If no router is ahead, later calls skip the search until `publish` or `reported` sets the flag again.
+        // If no router is ahead, later calls skip the search until `publish` or `note_if_ahead` sets the flag again.
         occupancy.may_be_ahead = !ahead.is_empty();
         // A committed list may wait for its signatures here, while other controllers have published it already.
         ahead.retain(|held| held.version <= newest.version || Some(held.version) > committed);

@@ -99,7 +99,7 @@ impl ListPublisher {
             older
         };
         // The router has stated its list in its hello, and that list may be ahead of the published one.
-        self.reported(&session);
+        self.note_if_ahead(&session);
         if let Some(older) = older {
             let is_other_process = older.boot != session.boot || session.boot.is_none();
             // `end` tells the session to end, and returns `false` if it was ending already.

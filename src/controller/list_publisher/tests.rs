@@ -283,7 +283,7 @@ fn looks_for_routers_ahead_only_after_a_report_or_a_new_list() {
         (held.version.index, held.digest) = (index, None);
         live.hear(|facts| facts.held = Some(held));
         if reported {
-            publisher.reported(&live);
+            publisher.note_if_ahead(&live);
         }
         publisher.ahead().0
     };
@@ -301,7 +301,7 @@ fn routers_are_not_ahead_with_a_committed_list_that_waits_for_signatures_here() 
     for (index, ahead) in [(7, 0), (8, 1)] {
         (held.version.index, held.digest) = (index, None);
         live.hear(|facts| facts.held = Some(held));
-        publisher.reported(&live);
+        publisher.note_if_ahead(&live);
         assert_eq!(publisher.ahead().0, ahead);
     }
 }

@@ -98,7 +98,7 @@ impl Applications {
 
     /// Marks the sums as out of date, unless the router has no outputs and so does not count. This must be called after
     /// a session has begun or ended.
-    pub(crate) fn count_again(&self, session: &LiveSession) {
+    pub(crate) fn mark_sums_outdated(&self, session: &LiveSession) {
         if session.read(|facts| facts.outputs.is_some()) {
             self.has_new_reports.store(true, SeqCst);
         }

@@ -1,6 +1,6 @@
 //! Raises the problems of services as conditions, and resolves each when its subject works or is gone. A finding is a
 //! problem in the current overview. It becomes a condition, which operators see start and end, once it has lasted for a
-//! while. `admin/placement.rs` calls `look` in each of its rounds, which are a second apart.
+//! while. `admin/placement.rs` calls `update_conditions` in each of its rounds, which are a second apart.
 //!
 //! The controller that has raised a condition follows it to its end, so a change of leader resolves nothing.
 
@@ -37,7 +37,7 @@ impl ServiceWatch {
 
     /// Raises and resolves conditions according to the overview. Only a controller that `is_in_charge` raises new ones.
     /// That is the leader, or each voter while it knows no leader.
-    pub(crate) fn look(&mut self, overview: &Overview, is_in_charge: bool, events: &Events) {
+    pub(crate) fn update_conditions(&mut self, overview: &Overview, is_in_charge: bool, events: &Events) {
         let before = std::mem::take(&mut self.found_since);
         self.recent.record(overview);
         for finding in findings(overview).into_iter().chain(self.recent.flapping()) {

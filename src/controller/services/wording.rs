@@ -51,7 +51,7 @@ impl Service {
             primary: self.primary,
             state: <&str>::from(self.health.state).to_owned(),
             addresses: self.addresses.iter().map(|listed| listed.to_wire(now_ms)).collect(),
-            summary: format!("{} {}{}", self.name, self.summary(), self.doubt()),
+            summary: format!("{} {}{}", self.name, self.summary(), self.unconfirmed_suffix()),
             hint: gravest.map(|problem| self.hint(*problem)).unwrap_or_default(),
             unconfirmed: self.is_unconfirmed,
             cut_off: self.cut_off.clone(),
@@ -63,7 +63,7 @@ impl Service {
         match problem {
             Problem::Down { blamed, spare } => Event::ServiceDown {
                 service,
-                reason: self.outage(blamed, spare) + self.doubt(),
+                reason: self.outage(blamed, spare) + self.unconfirmed_suffix(),
             },
             Problem::SeveralPrimaries => Event::SeveralPrimaries {
                 service,
@@ -88,7 +88,7 @@ impl Service {
             Problem::Faulty(index) => Event::AddressFailing {
                 service,
                 address: self.addresses[index].address.to_string(),
-                reason: self.addresses[index].fault() + self.doubt(),
+                reason: self.addresses[index].fault() + self.unconfirmed_suffix(),
             },
         }
     }
@@ -229,7 +229,7 @@ impl Service {
     }
 
     /// The suffix for a statement whose verdicts do not rest on a majority of the voters; otherwise empty.
-    const fn doubt(&self) -> &'static str {
+    const fn unconfirmed_suffix(&self) -> &'static str {
         if self.is_unconfirmed { " (unconfirmed)" } else { "" }
     }
 }

@@ -92,19 +92,19 @@ impl RateLimits {
     }
 
     /// Whether a refused renewal gets an audit entry, which costs a write to the disk.
-    pub(crate) fn audits_refused_renewal(&self, router: &RouterId) -> bool {
+    pub(crate) fn take_renewal_audit_permit(&self, router: &RouterId) -> bool {
         self.refused_renewals.lock().take(router, self.now_ms()).is_ok()
     }
 
     /// Whether a refused enrolment gets an event. A host that keeps retrying would otherwise displace all other events.
-    pub(crate) fn reports_refusal(&self, token: TokenId, router: &RouterId) -> bool {
+    pub(crate) fn take_refusal_report_permit(&self, token: TokenId, router: &RouterId) -> bool {
         let attempt = (token, router.clone());
         self.refused_enrolments.lock().take(&attempt, self.now_ms()).is_ok()
     }
 
     /// Admits or rejects an attempt to enrol that may be a guess at a token. `known` says whether the token's id
     /// exists.
-    pub(crate) fn enrolment(&self, token: TokenId, known: bool) -> Result<(), RateLimited> {
+    pub(crate) fn count_token_attempt(&self, token: TokenId, known: bool) -> Result<(), RateLimited> {
         let now_ms = self.now_ms();
         let mut failed = self.failed.lock();
         if !known {
@@ -114,8 +114,9 @@ impl RateLimits {
         failed.of_token.take(&token, now_ms)
     }
 
-    /// Gives back the attempt that `enrolment` has counted for an invitation, the secret with which a new controller
-    /// joins. An invitation is counted before its secret is checked, and a success must not use up the limit.
+    /// Gives back the attempt that `count_token_attempt` has counted for an invitation, the secret with which a new
+    /// controller joins. An invitation is counted before its secret is checked, and a success must not use up the
+    /// limit.
     pub(crate) fn invitation_did_not_fail(&self, token: TokenId) {
         self.failed.lock().of_token.give_back(&token);
     }
@@ -134,22 +135,25 @@ mod tests {
         let rate_limits = RateLimits::default();
         let [one, other] = [1, 2].map(TokenId::from_u128);
         for _ in 0..20 {
-            rate_limits.enrolment(other, true).unwrap();
+            rate_limits.count_token_attempt(other, true).unwrap();
             rate_limits.invitation_did_not_fail(other);
         }
         for _ in 0..5 {
-            rate_limits.enrolment(one, true).unwrap();
+            rate_limits.count_token_attempt(one, true).unwrap();
         }
-        let held_up = rate_limits.enrolment(one, true).unwrap_err();
+        let held_up = rate_limits.count_token_attempt(one, true).unwrap_err();
         assert!((1..=12_000).contains(&held_up.retry_after_ms), "{held_up:?}");
-        rate_limits.enrolment(other, true).unwrap();
+        rate_limits.count_token_attempt(other, true).unwrap();
     }
 
     #[test]
     fn limits_failed_enrolments_with_unknown_tokens() {
         let rate_limits = RateLimits::default();
-        let refused = (1..=2 * FAILED_ENROLMENTS.burst)
-            .filter(|n| rate_limits.enrolment(TokenId::from_u128((*n).into()), false).is_err());
+        let refused = (1..=2 * FAILED_ENROLMENTS.burst).filter(|n| {
+            rate_limits
+                .count_token_attempt(TokenId::from_u128((*n).into()), false)
+                .is_err()
+        });
         assert!(refused.count() > 0);
     }
 

@@ -59,8 +59,8 @@ impl FeatureLevel {
         self.0.get()
     }
 
-    /// The level that every member must read before the cluster can be raised to this one. It is at least
-    /// [`FeatureLevel::THREE`], which introduced the entry that raises the level.
+    /// The level that every member must be able to read before the cluster can be raised to `self`. That is `self`,
+    /// except below [`FeatureLevel::THREE`], because the log entry that raises a level exists only from that level on.
     #[must_use]
     pub fn raised_by(self) -> Self {
         self.max(Self::THREE)
@@ -94,7 +94,8 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// Whether both announce the same build, even if from different starts.
+    /// Whether both come from the same controller and data directory, and announce the same build. Only `start` may
+    /// differ.
     #[must_use]
     pub fn is_same_build(&self, other: &Self) -> bool {
         let with_other_start = Self {

@@ -136,8 +136,6 @@ impl RemoteAlerts {
                 tokio::time::sleep(GATHERED_FOR).await;
                 None
             }
-            // This branch is never taken: once the sending half is gone, the branch above still waits.
-            else => std::future::pending().await,
         }
     }
 }

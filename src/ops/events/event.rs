@@ -1,5 +1,10 @@
 //! The events of routers and controllers, with their messages and hints. `properties` derives the severity, subject and
 //! facts of an event, and has the hints that depend on its fields or that several events share.
+//!
+//! A field `term` is a Raft term unless its event is about the primary of a service, and a field `index` is a position
+//! in the Raft log. The *epoch* of a cluster rises with each recovery or restore. A router that reaches no controller
+//! of its list falls back on its previous list, on its *reserve* of removed controllers, on the addresses that protocol
+//! 1 has sent as *hints*, and on the *seeds* in its configuration.
 
 use std::time::Duration;
 

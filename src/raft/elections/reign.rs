@@ -82,7 +82,7 @@ const NO_MAJORITY: Decision = Decision::StepDown("no majority responds");
 #[derive(Debug, Default)]
 pub(crate) struct Reign {
     term: u64,
-    /// The entry by which `disk_is_behind` judges the leader's disk.
+    /// The entry by which `track_disk_lag` judges the leader's disk.
     unsynced: Option<Unsynced>,
     /// The oldest entry that was not committed at the last decision.
     uncommitted: Option<u64>,
@@ -120,13 +120,14 @@ impl Reign {
             Some(_) => return Decision::Stay,
             None => {}
         }
-        if (self.disk_is_behind(seen.log, now) || seen.disk_is_full) && seen.has_successor {
+        let disk_is_behind = self.track_disk_lag(seen.log, now);
+        if (disk_is_behind || seen.disk_is_full) && seen.has_successor {
             return BAD_DISK;
         }
         // `late_since` is set before the followers are judged, and cleared again below if they are timely.
         let late_since = *self.late_since.get_or_insert(now);
         let late_for = now - late_since;
-        let has_paused = self.left_slow_links.is_none_or(|at| now >= at + SLOW_LINKS_PAUSE);
+        let pause_is_over = self.left_slow_links.is_none_or(|at| now >= at + SLOW_LINKS_PAUSE);
         match self.judge_followers(seen, now) {
             Followers::Timely => {
                 self.late_since = None;
@@ -138,7 +139,7 @@ impl Reign {
             }
             // This may be a short stall. The answers had been overdue for a lease before they counted as late.
             _ if late_for + limits.lease < limits.silence => Decision::Stay,
-            Followers::Slow if late_for >= SLOW_LINKS_MIN && has_paused && seen.has_successor => {
+            Followers::Slow if late_for >= SLOW_LINKS_MIN && pause_is_over && seen.has_successor => {
                 self.left_slow_links = Some(now);
                 SLOW_LINKS
             }
@@ -172,7 +173,7 @@ impl Reign {
 
     /// Whether this disk still lacks an entry long after the disks of a majority have committed it. Each call also
     /// updates `unsynced`, so the times are as precise as the interval between the calls.
-    fn disk_is_behind(&mut self, log: Log, now: Instant) -> bool {
+    fn track_disk_lag(&mut self, log: Log, now: Instant) -> bool {
         let newest = log.last.map(|index| Unsynced {
             index,
             appended: now,

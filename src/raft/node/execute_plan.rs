@@ -1,5 +1,5 @@
-//! Executes the steps of a membership plan. [`pilothouse_domain::membership_change::plan`] decides what is allowed.
-//! A step that writes to the log becomes one openraft change, which fails if the membership has changed since the plan
+//! Executes the steps of a membership plan. [`pilothouse_domain::membership_change::plan`] decides what is allowed. A
+//! step that writes to the log becomes one openraft change, which fails if the membership has changed since the plan
 //! was made. The other steps transfer the leadership, or wait for a member.
 //!
 //! A change of the voters has two entries: a joint entry with the old and the new voters, and then the final entry. In
@@ -251,7 +251,7 @@ async fn confirm_addresses(
     id: ControllerId,
     incarnation: Incarnation,
     peer: &[Endpoint],
-    services: &[Endpoint],
+    router_and_admin: &[Endpoint],
 ) -> Result<(), ChangeError> {
     let deadline = Instant::now() + Duration::from_millis(CONFIRM_MS_MAX);
     for at in peer {
@@ -259,7 +259,7 @@ async fn confirm_addresses(
             wait_for_retry(deadline, id, at, reason).await?;
         }
     }
-    for at in services {
+    for at in router_and_admin {
         while let Err(error) = node.dial(at, id).await {
             wait_for_retry(deadline, id, at, error.to_string()).await?;
         }

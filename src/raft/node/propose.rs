@@ -57,7 +57,7 @@ impl Node {
     ) -> Result<(LogPosition, Outcome), ProposeError> {
         let quorum_deadline = Instant::now() + Duration::from_millis(self.settings().election_max_ms);
         loop {
-            self.check_leads()?;
+            self.reject_if_deposed_during_sync()?;
             // A leader that has not heard from a majority lately refuses the write at once. openraft would accept
             // writes for longer, and the outcome of each of them would be unknown.
             if self.status().leads() && !self.is_new_leader() && self.live_leader().is_none() {
@@ -102,7 +102,7 @@ impl Node {
     /// Rejects a request early if an fsync is in progress, and this controller knows another leader or is transferring
     /// its leadership. openraft would reject the request too, but only after it has saved its vote for the successor.
     /// `Ok` does not prove that this controller leads.
-    fn check_leads(&self) -> Result<(), ProposeError> {
+    fn reject_if_deposed_during_sync(&self) -> Result<(), ProposeError> {
         let status = self.status();
         let other_leader = status.leader.filter(|leader| Some(*leader) != status.id);
         let has_given_up = other_leader.is_some() || self.resigned(status.term).is_some();
@@ -117,7 +117,7 @@ impl Node {
     pub fn read_barrier(&self, deadline: Duration) -> BoxFuture<'_, Result<(), ProposeError>> {
         let barrier = async move {
             let raft = self.running().map_err(|reason| ProposeError::NotRunning { reason })?;
-            self.check_leads()?;
+            self.reject_if_deposed_during_sync()?;
             // With a maximum age of zero, earlier responses of a majority do not count. With `true`, openraft sends
             // heartbeats at once to get new responses.
             let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(deadline);

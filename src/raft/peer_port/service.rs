@@ -69,7 +69,7 @@ impl PeerService {
         vote: Option<&pilothouse_proto::store::Vote>,
     ) -> Result<(RaftHandle, Vote, TermAndIndexBounds), Status> {
         let sender = self.node.admit(caller, header)?;
-        let bounds = self.node.inner.log.bounds_for(vote);
+        let bounds = self.node.inner.log.advance_bounds(vote);
         let vote = convert::parse_vote(vote, &bounds)?;
         check_own_vote(sender.get(), &vote)?;
         // The sender is evidently up, so requests to it need not wait for the end of a backoff.
@@ -184,12 +184,12 @@ impl RaftPeer for PeerService {
         let candidate = request.vote.leader_id.voted_for;
         let last_log = request.last_log_id;
         let mut answer = await_answer(raft.pre_vote(request)).await?;
-        // `backs` may still refuse a pre-vote that Raft grants, and remembers the candidate that it accepts. It runs
+        // `try_back` may still refuse a pre-vote that Raft grants, and remembers the candidate that it accepts. It runs
         // only now, because the request may have waited while a vote was saved.
         if answer.vote_granted {
             let seen = self.node.inner.seen(answer.vote);
             let mut candidacy = self.node.inner.candidacy.lock();
-            answer.vote_granted = candidacy.backs(&seen, Instant::now(), candidate, last_log > answer.last_log_id);
+            answer.vote_granted = candidacy.try_back(&seen, Instant::now(), candidate, last_log > answer.last_log_id);
         }
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
     }
@@ -274,7 +274,7 @@ impl Input {
         let admitted = self.node.admit(&self.caller, message.header.as_ref());
         let sender = admitted.inspect_err(|_| self.node.note_rejected_leader(&message))?;
         self.sender = sender_of(&mut message).map(std::mem::take).unwrap_or_default();
-        let bounds = self.node.inner.log.bounds_for(message.vote.as_ref());
+        let bounds = self.node.inner.log.advance_bounds(message.vote.as_ref());
         let vote = convert::parse_vote(message.vote.as_ref(), &bounds)?;
         check_own_vote(sender.get(), &vote)?;
         self.node.clocks().record_request(sender, message.leader_time_ms);

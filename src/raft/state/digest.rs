@@ -85,7 +85,7 @@ impl StateHasher {
         applied: impl Fn() -> Option<LogPosition> + Send + 'static,
     ) {
         let mut waiting = self.0.waiting.lock();
-        let Some(permit) = self.permit() else {
+        let Some(permit) = self.try_take_permit() else {
             *waiting = Some(state);
             return;
         };
@@ -113,7 +113,7 @@ impl StateHasher {
     }
 
     /// Takes a permit; `None` if all are taken. The surplus `Permit` is then dropped, which corrects the count.
-    fn permit(&self) -> Option<Permit> {
+    fn try_take_permit(&self) -> Option<Permit> {
         let running = self.0.running.fetch_add(1, Ordering::Relaxed);
         let permit = Permit(self.0.clone());
         (running < HASHING_MAX).then_some(permit)
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn a_hash_with_the_last_permit_ignores_the_applied_entries() {
         let hasher = StateHasher::default();
-        let _others: Vec<_> = (1..HASHING_MAX).map(|_| hasher.permit().unwrap()).collect();
+        let _others: Vec<_> = (1..HASHING_MAX).map(|_| hasher.try_take_permit().unwrap()).collect();
         hasher.hash(IoMode::Inline, state(7), || unreachable!("it would pause for them"));
         assert_eq!(hasher.checkpoints().borrow().since(None).count(), 1);
     }
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn at_most_two_states_are_hashed_concurrently() {
         let hasher = StateHasher::default();
-        let permits: Vec<_> = (0..HASHING_MAX).map(|_| hasher.permit().unwrap()).collect();
+        let permits: Vec<_> = (0..HASHING_MAX).map(|_| hasher.try_take_permit().unwrap()).collect();
         hasher.hash(IoMode::Inline, state(6), || None);
         assert_eq!(hasher.checkpoints().borrow().since(None).count(), 0);
         drop(permits);

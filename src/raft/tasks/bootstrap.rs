@@ -125,7 +125,7 @@ async fn found_or_await_cluster(node: Node) {
         let result = if node.is_first_founder() {
             form_cluster(&node, founder, &members).await
         } else {
-            await_enlistment(&node, founder, &members).await
+            check_enlisted(&node, founder, &members).await
         };
         *node.inner.obstacle.lock() = result.clone().err();
         let Err(obstacle) = result else { return };
@@ -348,7 +348,7 @@ fn describe_members(members: &[InitialMember]) -> String {
 
 /// Returns `Ok` if this controller has been enlisted, and otherwise what it waits for. The caller repeats the call. A
 /// member whose data directory was wiped waits in vain; the returned obstacle says so.
-async fn await_enlistment(node: &Node, founder: ControllerId, members: &[InitialMember]) -> Result<(), Obstacle> {
+async fn check_enlisted(node: &Node, founder: ControllerId, members: &[InitialMember]) -> Result<(), Obstacle> {
     if !node.me().is_blank() {
         return Ok(());
     }

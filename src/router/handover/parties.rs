@@ -1,9 +1,9 @@
 //! The two sides of an upgrade: the old process and the new one. The channel between them is the new one's standard
 //! input.
 //!
-//! `Successor` is used in the old process, which calls `spawn`, `ready`, `started` and `give` in this order.
-//! `Predecessor` is used in the new process, which calls `released`, `take` and `ended`. *Parked* sockets are the
-//! listeners and connections that the old forwarders have stopped using, but have left open.
+//! `Successor` is used in the old process, which calls `spawn`, `ready`, `release_and_await_start` and `give` in this
+//! order. `Predecessor` is used in the new process, which calls `send_ready_and_await_release`, `take` and `ended`.
+//! *Parked* sockets are the listeners and connections that the old forwarders have stopped using, but have left open.
 
 use std::io::{self, ErrorKind};
 use std::net::Shutdown;
@@ -77,7 +77,7 @@ impl Successor {
     /// Tells the successor that the data directory is free, and waits until its agent runs. The caller must have
     /// stopped its own agent. `connections` is the number of open connections, for whose descriptors the successor
     /// makes room.
-    pub(super) async fn started(&self, connections: usize) -> io::Result<()> {
+    pub(super) async fn release_and_await_start(&self, connections: usize) -> io::Result<()> {
         let released = Frame {
             descriptors: u32::try_from(2 * connections).unwrap_or(u32::MAX),
             ..Step::Released.into()
@@ -157,7 +157,7 @@ impl Predecessor {
     }
 
     /// Tells the predecessor that this process is ready, and waits until the data directory is free.
-    pub(super) async fn released(&self, id_and_directory: String) -> io::Result<()> {
+    pub(super) async fn send_ready_and_await_release(&self, id_and_directory: String) -> io::Result<()> {
         let ready = Frame {
             text: id_and_directory,
             pid: std::process::id(),

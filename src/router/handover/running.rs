@@ -140,7 +140,9 @@ fn latest(status: &Arc<Mutex<ServiceStatus>>) -> ServiceStatus {
 
 impl Running {
     async fn take_over(config: RouterConfig, predecessor: Predecessor) -> Result<Self, RunError> {
-        predecessor.released(id_and_directory(&config)).await?;
+        predecessor
+            .send_ready_and_await_release(id_and_directory(&config))
+            .await?;
         let agent = start(&config).await?;
         let running = Self::begin(agent, config, predecessor.take().await?).await;
         predecessor.ended().await;
@@ -166,7 +168,7 @@ impl Running {
     }
 
     /// Stops all but the forwarders, which go on serving with the list and the results of health checks that they have.
-    async fn pause(self) -> Forwarders {
+    async fn stop_except_forwarders(self) -> Forwarders {
         // This waits for the outputs' running commands, up to a timeout. While the guard lives, no new command begins.
         let _idle = self.agent.applying.finished().await;
         self.http.stop().await;
@@ -223,7 +225,7 @@ impl Running {
         // This resolves the condition of an earlier failed change. The caller's report reaches only the next agent,
         // which has events of its own.
         change::report(&Ok(Changed::default()), self.agent.events());
-        let forwarders = self.pause().await;
+        let forwarders = self.stop_except_forwarders().await;
         let agent = start_again(&config).await?;
         let mut running = Self::begin(agent, config, forwarders.park().await).await;
         changed.warnings.append(&mut running.warnings);
@@ -249,9 +251,9 @@ impl Running {
             return Ok(self.refuse(successor.dismiss(&error).await));
         }
         let config = self.config.clone();
-        let forwarders = self.pause().await;
+        let forwarders = self.stop_except_forwarders().await;
         // If the successor fails, `parked` is `None` unless the forwarders have already given up their sockets.
-        let (parked, error) = match successor.started(forwarders.connections()).await {
+        let (parked, error) = match successor.release_and_await_start(forwarders.connections()).await {
             Err(error) => (None, error),
             Ok(()) => match successor.give(forwarders.park().await).await {
                 Ok(()) => return Ok(Transition::HandedOver(successor.into(), warnings)),

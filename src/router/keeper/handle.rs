@@ -23,9 +23,9 @@ const QUEUE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The controller at the other end of a session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionPeer {
-    /// The controller's id; `None` in protocol 1.
+    /// The controller's id, if its welcome or its certificate names one.
     pub id: Option<ControllerId>,
-    /// The controller's cluster; `None` in protocol 1.
+    /// The controller's cluster, if its welcome names one.
     pub cluster: Option<ClusterId>,
     /// The address that the router connected to.
     pub endpoint: Endpoint,

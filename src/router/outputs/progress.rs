@@ -182,7 +182,7 @@ impl Reporter {
 
     /// Reports a failure. With a `list`, the output has failed for that list and is idle. With `None`, this is an
     /// ordinary failure, as with `report`.
-    pub(super) fn report_idle(&self, error: String, list: Option<Arc<ControllerList>>) {
+    pub(super) fn report_failure(&self, error: String, list: Option<Arc<ControllerList>>) {
         self.record(Err(error), list);
     }
 

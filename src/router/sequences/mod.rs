@@ -182,10 +182,10 @@ impl World<'_> {
         self.nonce();
         let honest = self.network.ids().into_iter().filter(|id| *id != LIAR);
         for gone in honest.filter(|id| !members.contains(id)) {
-            self.network.set_up(gone, false);
+            self.network.set_running(gone, false);
         }
         for member in members {
-            self.network.set_up(member, true);
+            self.network.set_running(member, true);
             self.network.sends(member, published.clone());
         }
     }
@@ -212,7 +212,7 @@ impl World<'_> {
                 let members = self.members();
                 let up = self.chance.random();
                 let id = *members.choose(&mut self.chance).unwrap();
-                self.network.set_up(id, up);
+                self.network.set_running(id, up);
                 format!("controller {id} is up: {up}")
             }
             7 => {
@@ -303,7 +303,7 @@ async fn sequence(lists: &Lists, seed: u64) {
         nonce: 0,
         steps: vec![format!("seed {seed}")],
     };
-    world.network.set_up(LIAR, true);
+    world.network.set_running(LIAR, true);
     world.changes_to(0);
     world.start().await;
     for _ in 0..STEPS {

@@ -60,7 +60,7 @@ impl Network {
     }
 
     /// Brings a controller up, or takes it down, which ends its sessions. A new id adds a controller.
-    pub(super) fn set_up(&self, id: u64, up: bool) {
+    pub(super) fn set_running(&self, id: u64, up: bool) {
         let mut controllers = self.lock();
         let controller = controllers.entry(id).or_default();
         controller.up = up;

@@ -60,7 +60,8 @@ pub fn list(fleet: &Fleet) -> Vec<Finding> {
     add_lists(&fleet.summary, &mut findings);
     add_conditions(fleet, &mut findings);
     add_certificates(&fleet.summary, &mut findings);
-    add_sources(&fleet.summary, &mut findings);
+    add_fallbacks(&fleet.summary, &mut findings);
+    add_old_protocols(&fleet.summary, &mut findings);
     findings.0
 }
 
@@ -199,8 +200,8 @@ fn add_certificates(summary: &RouterSummary, findings: &mut Findings) {
 }
 
 /// Reports the routers that use a fallback instead of their newest list, such as an earlier list or the addresses in
-/// their configuration. It also reports the routers that speak an old protocol.
-fn add_sources(summary: &RouterSummary, findings: &mut Findings) {
+/// their configuration.
+fn add_fallbacks(summary: &RouterSummary, findings: &mut Findings) {
     for group in summary
         .by_source
         .iter()
@@ -214,6 +215,9 @@ fn add_sources(summary: &RouterSummary, findings: &mut Findings) {
         findings.warn("fallbacks", message, show(group, " --live"));
     }
     findings.otherwise_pass("fallbacks", "no router runs on a fallback");
+}
+
+fn add_old_protocols(summary: &RouterSummary, findings: &mut Findings) {
     let newest = ProtocolRange::SUPPORTED.max().get().to_string();
     for group in summary.by_protocol.iter().filter(|group| group.name != newest) {
         let message = format!(

@@ -119,7 +119,7 @@ impl Directory {
             });
         }
         let store = SledLog::open(&log_path).map_err(log_failed(path))?;
-        check_header(path, &store, &marker)?;
+        check_or_write_header(path, &store, &marker)?;
         // After an orderly shutdown, the store must be complete without the journal.
         let orderly = !marker.needs_replay;
         let journal = JournalSettings {
@@ -376,7 +376,7 @@ fn check_free_space(directory: &Path) -> Result<(), OpenError> {
 
 /// Checks that the log belongs to the marker: the log's header must be the marker's incarnation. An empty log without a
 /// header is new, and gets its header here. An assigned directory must not have such a log.
-fn check_header(directory: &Path, log: &SledLog, marker: &Marker) -> Result<(), OpenError> {
+fn check_or_write_header(directory: &Path, log: &SledLog, marker: &Marker) -> Result<(), OpenError> {
     let path = directory.to_path_buf();
     let Some(header) = log.load(MetaKey::Header).map_err(log_failed(directory))? else {
         let blank = log.last_index().is_none() && log.purged().is_none();

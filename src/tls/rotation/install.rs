@@ -16,7 +16,7 @@ use crate::authority::{
 };
 use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError, certificates};
 use crate::files::store::{CredentialStore, REPLACING};
-use crate::trust::statement::{Statement, is_ours, newest_s};
+use crate::trust::statement::{Statement, is_pilothouse_issuer, newest_s};
 use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::principal::RoleKind;
 
@@ -161,7 +161,7 @@ impl CredentialStore {
             let Some(path) = path else { continue };
             let anchors = merge_bundles(&[anchors]).map_err(refused)?;
             // An anchor that `pilothouse pki` did not create comes from an operator, and must not be dropped.
-            let is_lost = |anchor| !is_ours(anchor) && !anchors.contains(&certificate_text(anchor));
+            let is_lost = |anchor| !is_pilothouse_issuer(anchor) && !anchors.contains(&certificate_text(anchor));
             if certificates(path)?.iter().any(is_lost) {
                 return Err(managed(path, "has a certificate of another CA"));
             }
@@ -177,8 +177,8 @@ impl CredentialStore {
         };
         let pem = issuer.certificate_pem();
         let is_trusted = certificates(anchors)?.iter().any(|one| certificate_text(one) == pem);
-        let is_ours = issuer.kind() == RoleKind::Router && issuer.trust_domain() == present.domain();
-        if !is_trusted || !is_ours || newest_s(&pem) < present.router_issuer_s() {
+        let signs_own_routers = issuer.kind() == RoleKind::Router && issuer.trust_domain() == present.domain();
+        if !is_trusted || !signs_own_routers || newest_s(&pem) < present.router_issuer_s() {
             return Err(refused(
                 "the issuer of routers is not trusted here, or older than the one in use",
             ));

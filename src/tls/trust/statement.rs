@@ -49,8 +49,8 @@ struct Signed {
     anchors: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     signature: Vec<u8>,
-    /// The signer's cross-certificates, newest first, as PEM: in each, an issuer has signed the key of its successor.
-    /// A signer without any puts its own certificate here.
+    /// The signer's cross-certificates, newest first, as PEM: in each, an issuer has signed the key of its successor. A
+    /// signer without any puts its own certificate here.
     #[prost(string, tag = "3")]
     chain: String,
 }
@@ -154,19 +154,19 @@ impl Statement {
     pub(crate) fn goes_back_from(&self, trusted: &[CertificateDer<'static>], holder: RoleKind) -> bool {
         let newest_s = trusted
             .iter()
-            .filter(|anchor| is_ours(anchor))
+            .filter(|anchor| is_pilothouse_issuer(anchor))
             .map(|anchor| since_s(anchor))
             .max();
         let stated = pem::certificates(self.anchors.controllers.as_bytes()).unwrap_or_default();
         let is_older = |anchor: &CertificateDer<'_>| Some(since_s(anchor)) < newest_s;
-        let mut ours = stated.iter().filter(|anchor| is_ours(anchor));
+        let mut ours = stated.iter().filter(|anchor| is_pilothouse_issuer(anchor));
         let drops_newest = holder != RoleKind::Controller && ours.clone().all(is_older);
         drops_newest || ours.any(|anchor| is_older(anchor) && !trusted.contains(anchor))
     }
 }
 
 /// Whether `pilothouse pki` has created this anchor.
-pub(crate) fn is_ours(anchor: &CertificateDer<'_>) -> bool {
+pub(crate) fn is_pilothouse_issuer(anchor: &CertificateDer<'_>) -> bool {
     issuer_scope(&certificate_text(anchor)).is_ok()
 }
 

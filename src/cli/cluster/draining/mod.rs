@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use tokio::time::{Instant, sleep};
 
-pub(super) use self::open::Open;
+pub(super) use self::open::RemainingTraffic;
 use super::render::services::state;
 use super::services::define::is_passing_primary;
 use super::status;
@@ -55,7 +55,7 @@ pub(super) struct Draining<'a> {
 /// The result of one poll of the cluster: the facts for `DrainWait`, and the details for messages.
 struct Look {
     seen: Observation,
-    open: Open,
+    open: RemainingTraffic,
     /// The drained server that is still a primary; empty if there is none.
     primary: String,
     /// The index of the list that routers must have applied; 0 if the controllers are too old to report it.
@@ -93,8 +93,8 @@ impl Drained {
     }
 
     /// Estimates the connections that are open to the drained servers. A dry run shows this.
-    pub(super) fn open(&self, cluster: &StatusResponse) -> Open {
-        Open::estimated(cluster, &self.servers(cluster))
+    pub(super) fn open(&self, cluster: &StatusResponse) -> RemainingTraffic {
+        RemainingTraffic::estimated(cluster, &self.servers(cluster))
     }
 
     /// Whether another command has ended the drain.
@@ -123,7 +123,7 @@ impl Drained {
 impl Draining<'_> {
     /// Waits for the routers, and repeats the safety check. Succeeds once it is safe to take the next step, or if the
     /// operator has accepted the risk. Returns what was still open at the end of the wait.
-    pub(super) async fn finish(&self) -> Result<Open, Failure> {
+    pub(super) async fn finish(&self) -> Result<RemainingTraffic, Failure> {
         let open = self.wait().await?;
         open.warn_of_away(self.console);
         self.look_again().await?;
@@ -131,7 +131,7 @@ impl Draining<'_> {
     }
 
     /// Polls the cluster until `DrainWait` ends the wait.
-    async fn wait(&self) -> Result<Open, Failure> {
+    async fn wait(&self) -> Result<RemainingTraffic, Failure> {
         let began = Instant::now();
         let progress = Progress::begin(self.console, "draining …");
         let mut wait = DrainWait::new(self.purpose, self.accepts_risk, self.reach.time_limit());
@@ -195,7 +195,7 @@ impl Draining<'_> {
             );
         }
         let list_index = summary.drain.as_ref().map_or(0, |progress| progress.list_index);
-        let open = Open::estimated(&cluster, &servers).corrected(summary);
+        let open = RemainingTraffic::estimated(&cluster, &servers).corrected(summary);
         let primary = servers.iter().find(|server| is_passing_primary(server));
         let replaced = cluster.members.iter().find(|member| Some(member.id) == self.replaced);
         let seen = Observation {

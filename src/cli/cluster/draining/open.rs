@@ -16,7 +16,7 @@ use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{AddressStatus, RouterGroup, RouterSummary, StatusResponse};
 
 #[derive(Default)]
-pub(crate) struct Open {
+pub(crate) struct RemainingTraffic {
     pub(crate) connections: u64,
     /// The routers that cannot report their connections; `None` if there are none.
     pub(crate) unreporting: Option<RouterGroup>,
@@ -28,7 +28,7 @@ pub(crate) struct Open {
     away: Option<RouterGroup>,
 }
 
-impl Open {
+impl RemainingTraffic {
     /// Estimates the connections from the controllers' sums. These leave out routers without a session, and may count a
     /// router twice while it moves.
     pub(super) fn estimated(cluster: &StatusResponse, servers: &[&AddressStatus]) -> Self {
@@ -100,7 +100,7 @@ impl Open {
     }
 }
 
-impl fmt::Display for Open {
+impl fmt::Display for RemainingTraffic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} still open", counted(self.connections, "connection"))?;
         if let Some(group) = &self.unreporting {

@@ -14,7 +14,11 @@ use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin::StatusResponse;
 
 /// Fails if `moves` would move a server of a stored service that has backups. `all` are the stored services.
-pub(super) fn require_none(moves: &Moves, all: &Definitions, cluster: &StatusResponse) -> Result<(), Failure> {
+pub(super) fn refuse_moving_services_with_backups(
+    moves: &Moves,
+    all: &Definitions,
+    cluster: &StatusResponse,
+) -> Result<(), Failure> {
     let mut names = Vec::new();
     let mut lines = Vec::new();
     let mut waits = BTreeSet::new();

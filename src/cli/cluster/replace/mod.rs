@@ -251,11 +251,11 @@ impl Replacement {
         match step {
             Step::Move(batch) => self.move_services(batch, plan, wait).await,
             Step::Promote => {
-                self.until_servers_are_spared(plan, wait).await?;
+                self.until_services_work_without_old_host(plan, wait).await?;
                 self.promote(plan.new.id).await
             }
             Step::Drain => {
-                self.until_servers_are_spared(plan, wait).await?;
+                self.until_services_work_without_old_host(plan, wait).await?;
                 self.until_reached(plan).await?;
                 let before = self.cluster().await?;
                 // This is the real drain. The two waits above have sent it as a dry run.
@@ -323,7 +323,7 @@ impl Replacement {
 
     /// Waits until the services in the controllers' files have a working server without the old host. It finds that out
     /// with dry runs of the drain. Other refusals are left to the steps that they concern.
-    async fn until_servers_are_spared(&self, plan: &Plan, wait: &mut Wait) -> Result<(), Failure> {
+    async fn until_services_work_without_old_host(&self, plan: &Plan, wait: &mut Wait) -> Result<(), Failure> {
         while !plan.old.services.is_empty()
             && let Reply::Refused(reason, obstacle) = self.drain(plan, true).await?
             && reason == NO_WORKING_ADDRESS

@@ -52,7 +52,7 @@ impl Plan {
                 .collect(),
         );
         let all = definitions(cluster);
-        backups::require_none(&moves, &all, cluster)?;
+        backups::refuse_moving_services_with_backups(&moves, &all, cluster)?;
         let records: Vec<_> = cluster
             .members
             .iter()

@@ -9,7 +9,7 @@ use super::plan::{Plan, definitions};
 use super::{Replacement, backups, member};
 use crate::cluster::draining::{Drained, Draining};
 use crate::cluster::services::define::call;
-use crate::cluster::services::drain::unready;
+use crate::cluster::services::drain::why_not_ready;
 use crate::cluster::services::hosts::named;
 use crate::cluster::waiting::{Reply, Wait};
 use crate::shell::output::failure::Failure;
@@ -34,7 +34,7 @@ impl Replacement {
         {
             // The answer is ignored. This call only makes the command fail early if the controllers are too old to give
             // one.
-            unready(old, ReadinessPolicy::Replaced, &self.reach).await?;
+            why_not_ready(old, ReadinessPolicy::Replaced, &self.reach).await?;
         }
         for (name, service) in definitions(cluster)
             .services
@@ -55,7 +55,7 @@ impl Replacement {
         let cluster = self.cluster().await?;
         let stored = definitions(&cluster);
         // Another operator may have added a backup since the plan was made.
-        backups::require_none(&plan.moves, &stored, &cluster)?;
+        backups::refuse_moving_services_with_backups(&plan.moves, &stored, &cluster)?;
         let mut services = stored.services;
         services.retain(|name, _| batch.contains(name));
         // During the move, each service has both its old servers and their successors.
@@ -150,7 +150,7 @@ impl Replacement {
             ReadinessPolicy::Replaced
         };
         for server in servers {
-            if let Some(reason) = unready(server, policy, &self.reach).await? {
+            if let Some(reason) = why_not_ready(server, policy, &self.reach).await? {
                 return Ok(Some(reason));
             }
         }

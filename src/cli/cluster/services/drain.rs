@@ -85,7 +85,7 @@ pub(super) async fn end(address: &Address, asked: &DrainFlags, console: Console)
     let mut wait = Wait::new(flags.reach.deadline_or(OPERATOR_TIMEOUT), console);
     while asked.wait
         && !flags.dry_run
-        && let Some(reason) = unready(address, ReadinessPolicy::Undrain, &flags.reach).await?
+        && let Some(reason) = why_not_ready(address, ReadinessPolicy::Undrain, &flags.reach).await?
     {
         wait.because(Failure::new(reason).hint("nothing was changed: repair the server, or undrain it without --wait"))
             .await?;
@@ -110,7 +110,7 @@ pub(super) async fn end(address: &Address, asked: &DrainFlags, console: Console)
 }
 
 /// Asks the leader why a server of a stored service is not ready for clients; `None` if it is ready.
-pub(crate) async fn unready(
+pub(crate) async fn why_not_ready(
     address: &Address,
     policy: ReadinessPolicy,
     reach: &Reach,

@@ -35,7 +35,7 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::{self, instant, shell_word};
 use crate::shell::private_file::PrivateFile;
-use crate::shell::reach::{REBUILD, open, request};
+use crate::shell::reach::{REBUILD, request, resolve_destination};
 use crate::shell::{homes, operator_home};
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
@@ -256,7 +256,7 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
 async fn check_authority(asked: &ClusterInvite) -> Result<(), Failure> {
     let authority = AuthorityDir(&asked.dir);
     let issuer = authority.issuer(RoleKind::Controller)?;
-    let (_, _, security) = open(&asked.reach)?;
+    let (_, _, security) = resolve_destination(&asked.reach)?;
     if security
         .store()
         .is_none_or(|own| own.current().domain() != issuer.trust_domain())
@@ -420,8 +420,8 @@ pub(super) fn invitation(
     file.expires_s = unix_now().cast_unsigned().saturating_add(ttl.as_secs());
     file.certificate = own.chain;
     file.router_issuer = router_issuer.certificate_pem();
-    file.ca_controllers = authority.trust(RoleKind::Controller)?;
-    file.ca_routers = authority.trust(RoleKind::Router)?;
-    file.ca_admins = authority.trust(RoleKind::Admin)?;
+    file.ca_controllers = authority.ca_file_text(RoleKind::Controller)?;
+    file.ca_routers = authority.ca_file_text(RoleKind::Router)?;
+    file.ca_admins = authority.ca_file_text(RoleKind::Admin)?;
     Ok(file)
 }

@@ -45,7 +45,7 @@ pub(crate) const INVITE_AGAIN: &str = "create another one with `pilothouse clust
 ///
 /// `host` is the random number that identifies this host. Meanwhile `peer_port` sends the hash of that number to each
 /// caller, which shows a controller that the invited address leads to this host.
-pub(crate) async fn opener(
+pub(crate) async fn redeem_invitation(
     file: &InvitationFile,
     host: &[u8],
     peer_port: TcpListener,

@@ -110,7 +110,7 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
             let home = Home::around(flags.file().as_deref(), flags.invitation.is_some(), &config).await?;
             // At a first start, `unpack` has made the checks for that kind of invitation.
             if let Some(home) = home.as_ref().filter(|_| !is_first_start) {
-                home.check_later_start().await?;
+                home.check_and_record_later_start().await?;
             }
             // The operator may have noticed a mistake during that check.
             if stop.is_cancelled() {

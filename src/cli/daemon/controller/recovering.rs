@@ -81,7 +81,9 @@ fn to_repeat(plan: &Plan, source: &str) -> String {
         render::age(&plan.from),
         counted(plan.from.tokens.len(), "token"),
     );
-    if !plan.from.used_ids.contains(&id) && id.get() + 1 < next.get() {
+    // The old state does not know this id, but a lost change may have used it, because a higher id is in use.
+    let may_have_been_used = !plan.from.used_ids.contains(&id) && id.get() + 1 < next.get();
+    if may_have_been_used {
         text += &format!("; if a controller has ever had the id {id}, use {next} for this controller");
     }
     if plan.from.level < Some(FeatureLevel::SUPPORTED) {

@@ -138,7 +138,7 @@ async fn unpack_into(
     } else if file.founders.is_empty() {
         // This invitation is from `cluster invite`.
         let peer_port = bind_all(&config).await?;
-        let opener = accept::opener(file, &host_number(&host)?, peer_port, console).await?;
+        let opener = accept::redeem_invitation(file, &host_number(&host)?, peer_port, console).await?;
         install(file, file.keys(Some(&opener)), &home.join("tls"))?;
     } else {
         prepare_founder(file, &config, home, console).await?;
@@ -168,7 +168,7 @@ async fn prepare_founder(
     }
     let trial = TrialInstallation::begin(file, home)?;
     if let Some(home) = Home::at(home.to_owned(), config).await? {
-        home.check_first_start(console).await?;
+        home.check_and_record_first_start(console).await?;
     }
     bind_all(config).await?;
     trial.keep();

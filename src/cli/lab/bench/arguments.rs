@@ -88,6 +88,7 @@ pub struct BenchLoad {
     pub reach: Reach,
 }
 
+/// Parses `--for`. It also accepts a fraction of a second, although the messages recommend at least one second.
 fn lasting(text: &str) -> Result<Duration, String> {
     let lasting = duration(text)?;
     if lasting.is_zero() || lasting > LASTING_MAX {

@@ -159,7 +159,7 @@ impl Children {
 
     /// Removes the children that have ended unexpectedly, and returns them with their exit status. It first waits up to
     /// `LAST_WORDS_DEADLINE` for each child's last output to reach its log.
-    pub(crate) async fn ended(&mut self) -> Vec<(Unit, ExitStatus)> {
+    pub(crate) async fn take_ended(&mut self) -> Vec<(Unit, ExitStatus)> {
         let mut ended = Vec::new();
         for (unit, running) in &mut self.running {
             if let Ok(Some(status)) = running.process.try_wait() {
@@ -375,13 +375,13 @@ mod tests {
         drop(children.running.get_mut(&UNIT).unwrap().stdin.take());
         let running = children.running.get_mut(&UNIT).unwrap();
         running.process.wait().await.unwrap();
-        let ended = children.ended().await;
+        let ended = children.take_ended().await;
         assert!(
             matches!(ended.as_slice(), [(UNIT, status)] if status.code() == Some(3)),
             "{ended:?}"
         );
         assert_eq!(std::fs::read_to_string(layout.log_of(UNIT)).unwrap(), "router run\n");
-        assert!(children.ended().await.is_empty() && children.units().is_empty());
+        assert!(children.take_ended().await.is_empty() && children.units().is_empty());
         assert!(!layout.pid_file_of(UNIT).exists());
     }
 }

@@ -248,7 +248,7 @@ async fn narrate_events(demo: &mut RunningDemo) -> anyhow::Result<()> {
             let unit = *unit;
             gone.remove(&unit);
             demo.println(&format!("restarting {unit}"))?;
-            demo.start_again(unit)?;
+            demo.start_configured(unit)?;
         }
         match demo.cluster().await {
             Ok(now) => {

@@ -190,7 +190,7 @@ impl RunningDemo {
 
     /// Describes each child that ended unexpectedly, with its exit status and last log lines.
     pub(crate) async fn exit_reports(&mut self) -> Vec<(Unit, String)> {
-        let ended = self.children.ended().await;
+        let ended = self.children.take_ended().await;
         ended
             .into_iter()
             .map(|(unit, status)| (unit, self.exit_report(unit, status)))
@@ -198,7 +198,7 @@ impl RunningDemo {
     }
 
     /// Starts a child that has ended, with its existing configuration.
-    pub(crate) fn start_again(&mut self, unit: Unit) -> anyhow::Result<()> {
+    pub(crate) fn start_configured(&mut self, unit: Unit) -> anyhow::Result<()> {
         self.children.start(&self.layout, unit)
     }
 

@@ -28,7 +28,7 @@ impl Rotation<'_> {
         if self.authority.replacing()?.is_some() {
             return Ok(());
         }
-        let wanted = self.authority.trusted()?;
+        let wanted = self.authority.anchor_names_of_all_roles()?;
         let is_alone = controllers.len() == 1;
         // Skip controllers of another CA, and older builds, which do not report their anchors.
         let known = controllers

@@ -124,7 +124,9 @@ impl Rotation<'_> {
         if !asking.await.is_ok_and(|controller| controller.has_shrunk) {
             return Ok(());
         }
-        let away = self.routers(|_| false, |router| router.controllers.is_empty()).await?;
+        let away = self
+            .wait_for_routers(|_| false, |router| router.controllers.is_empty())
+            .await?;
         self.refuse_to_strand(
             &away,
             "may have missed that only one voter is left, and would then refuse its lists",
@@ -145,7 +147,7 @@ impl Rotation<'_> {
                 // trusts an issuer that the next chain still reaches. A router that reports no number counts as behind.
                 let reached = number.saturating_sub(2 * (INTERMEDIATES_MAX as u64 - 1));
                 let behind = self
-                    .routers(|_| false, |router| anchors(router) < Some(reached))
+                    .wait_for_routers(|_| false, |router| statement_number(router) < Some(reached))
                     .await?;
                 self.refuse_to_strand(
                     &behind,
@@ -241,7 +243,7 @@ impl Rotation<'_> {
             depends && !renews_later && !would_move
         };
         let left = self
-            .routers(|router| moves(router) && !self.asked.dry_run, is_left)
+            .wait_for_routers(|router| moves(router) && !self.asked.dry_run, is_left)
             .await?;
         let remedy = "wait until they renew, repair disks that cannot save a certificate, or give them new files and \
                       restart them; forget those that are gone";
@@ -288,9 +290,9 @@ impl Rotation<'_> {
     /// Waits for connected routers to take the statement with this `number`, and names the routers that still lack it.
     async fn report_anchors(&self, number: u64) -> Result<(), Failure> {
         let behind = self
-            .routers(is_following, |router| anchors(router) < Some(number))
+            .wait_for_routers(is_following, |router| statement_number(router) < Some(number))
             .await?;
-        let is_away = |router: &RouterStatus| anchors(router).is_some() && router.controllers.is_empty();
+        let is_away = |router: &RouterStatus| statement_number(router).is_some() && router.controllers.is_empty();
         let (away, others): (Vec<_>, Vec<_>) = behind.into_iter().partition(is_away);
         if !away.is_empty() {
             self.console.note(&format!(
@@ -311,7 +313,7 @@ impl Rotation<'_> {
     /// Returns the routers that are not banned and for which `meets` is true. Until a deadline, it asks again while
     /// `is_awaited` is true for one of them, or while no majority has confirmed the answer. It fails if the answer is
     /// still unconfirmed at the deadline.
-    async fn routers(
+    async fn wait_for_routers(
         &self,
         is_awaited: impl Fn(&RouterStatus) -> bool,
         meets: impl Fn(&RouterStatus) -> bool,
@@ -347,13 +349,13 @@ impl Rotation<'_> {
 }
 
 /// The number of the statement of trust anchors that a router has; `None` if it does not report one.
-fn anchors(router: &RouterStatus) -> Option<u64> {
+fn statement_number(router: &RouterStatus) -> Option<u64> {
     router.certificate.as_ref()?.anchors
 }
 
 /// Whether a router is connected, and renews its certificate and its anchors by itself.
 fn is_following(router: &RouterStatus) -> bool {
-    !router.controllers.is_empty() && anchors(router).is_some()
+    !router.controllers.is_empty() && statement_number(router).is_some()
 }
 
 /// Whether a router is disconnected, and may renew a lapsed certificate when it returns.

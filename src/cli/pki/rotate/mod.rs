@@ -32,7 +32,7 @@ use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::{instant, json};
-use crate::shell::reach::{ANSWER_MAX, bound, endpoints, open, within};
+use crate::shell::reach::{ANSWER_MAX, bind_to_saved_cluster, endpoints, resolve_destination, within};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_rpc::client::AdminClient;
@@ -104,7 +104,7 @@ impl Rotation<'_> {
     /// Renews the certificates that are due, first the operator's and then those of the members. Then it corrects the
     /// members' anchors, and with `--issuer` replaces that issuer.
     async fn run(&mut self) -> Result<(), Failure> {
-        let (endpoints, socket, security) = open(&self.asked.reach)?;
+        let (endpoints, socket, security) = resolve_destination(&self.asked.reach)?;
         let Some(store) = security
             .store()
             .filter(|store| store.files().expected == RoleKind::Admin)
@@ -122,7 +122,7 @@ impl Rotation<'_> {
         let security = self.security(self.stand_in.as_ref().unwrap_or(store));
         let asking = async {
             let client = AdminClient::connect(&endpoints, socket, security.clone()).await;
-            let mut client = bound(client.map_err(host::explained)?, &self.asked.reach).await;
+            let mut client = bind_to_saved_cluster(client.map_err(host::explained)?, &self.asked.reach).await;
             Ok(client.status().await?)
         };
         let status = within(self.asked.reach.deadline_or(ANSWER_MAX), asking).await;

@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::cluster::status;
 use crate::pki::arguments::PkiRotate;
 use crate::shell::authority_dir::AuthorityDir;
-use crate::shell::reach::open;
+use crate::shell::reach::resolve_destination;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_proto::admin::MemberStatus;
@@ -40,7 +40,7 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
             "   pilothouse pki issue --dir {dir} controller {id} {names} --with-router-issuer --out {out}/{id}\n"
         );
     }
-    let store = open(&asked.reach)
+    let store = resolve_destination(&asked.reach)
         .ok()
         .and_then(|(_, _, security)| security.store().cloned());
     let own = store.as_ref().and_then(|store| store.files().certificate.parent());

@@ -16,7 +16,7 @@ use crate::shell::output::staleness;
 use crate::shell::output::text::json;
 use crate::shell::output::view::View;
 use crate::shell::private_file::PrivateFile;
-use crate::shell::reach::{open, request};
+use crate::shell::reach::{request, resolve_destination};
 use pilothouse_domain::clocks::FOLLOWED_MS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::text::time_span;
@@ -97,7 +97,7 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
     // A path that cannot be written must not leave a valid token behind.
     let out = out.map(PrivateFile::create).transpose()?;
     let mut made = request(&reach, async |mut client| client.create_token(asked).await).await?;
-    made.token = completed(&made, seeds, &reach, console).await?;
+    made.token = finish_or_revoke_token(&made, seeds, &reach, console).await?;
     let text = match reach.output.output {
         Output::Json => json(&serde_json::json!({
             "token": made.token,
@@ -126,13 +126,13 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
 
 /// The leader's token with `seeds` before its addresses, and without the pins that the operator does not trust. If no
 /// pin is left, this revokes the token and fails.
-async fn completed(
+async fn finish_or_revoke_token(
     made: &CreateTokenResponse,
     seeds: Vec<Endpoint>,
     reach: &Reach,
     console: Console,
 ) -> Result<String, Failure> {
-    let (_, _, security) = open(reach)?;
+    let (_, _, security) = resolve_destination(reach)?;
     if seeds.is_empty() && security.store().is_none() {
         return Ok(made.token.clone());
     }
@@ -143,7 +143,7 @@ async fn completed(
     token.controllers.splice(..0, seeds);
     token.controllers.truncate(CONTROLLERS_IN_TOKEN_MAX);
     if let Some(own) = security.store()
-        && let Err(failure) = pins::keep_own(&mut token, own, &made.anchors, console)
+        && let Err(failure) = pins::drop_untrusted_pins(&mut token, own, &made.anchors, console)
     {
         // If this fails too, the token expires unused.
         let revoke = RevokeTokenRequest {

@@ -15,7 +15,7 @@ use pilothouse_tls::rotation::{Statement, Update};
 ///
 /// `statement` is the CA's signed list of anchors, as the leader has it. If a pin is unknown, and the statement is
 /// valid and newer than the operator's, this uses its anchors, and tries to save them in the operator's files.
-pub(super) fn keep_own(
+pub(super) fn drop_untrusted_pins(
     token: &mut JoinToken,
     own: &CredentialStore,
     statement: &[u8],

@@ -129,14 +129,14 @@ impl AuthorityDir<'_> {
             RoleKind::Router | RoleKind::Admin => &[RoleKind::Controller],
         };
         for kind in trusted {
-            write_certificates(&out.join(bundle_name(*kind)), &self.trust(*kind)?).map_err(Failure::of)?;
+            write_certificates(&out.join(bundle_name(*kind)), &self.ca_file_text(*kind)?).map_err(Failure::of)?;
         }
         Ok(())
     }
 
     /// The content of a role's `ca-ROLES.pem` for a host: the anchors, and for controllers also the authority's last
     /// signed statement of its anchors.
-    pub(crate) fn trust(&self, kind: RoleKind) -> Result<String, Failure> {
+    pub(crate) fn ca_file_text(&self, kind: RoleKind) -> Result<String, Failure> {
         Ok(self.anchors(kind)? + &self.appendix(kind))
     }
 

@@ -155,7 +155,7 @@ impl AuthorityDir<'_> {
     }
 
     /// The anchors of all roles, named as controllers report theirs.
-    pub(crate) fn trusted(&self) -> Result<BTreeSet<String>, Failure> {
+    pub(crate) fn anchor_names_of_all_roles(&self) -> Result<BTreeSet<String>, Failure> {
         let mut names = BTreeSet::new();
         for kind in RoleKind::VARIANTS {
             names.extend(anchor_names(*kind, self.anchors(*kind)?.as_bytes()));
@@ -187,7 +187,7 @@ impl AuthorityDir<'_> {
     /// names its anchors.
     pub(crate) fn check_not_outdated(&self, in_use: u64, trusted: &[String]) -> Result<(), Failure> {
         let missed = in_use.saturating_sub(self.last_number()?);
-        if missed == 0 || (missed <= SKIPPED_NUMBERS_MAX && self.trusted()?.iter().eq(trusted)) {
+        if missed == 0 || (missed <= SKIPPED_NUMBERS_MAX && self.anchor_names_of_all_roles()?.iter().eq(trusted)) {
             return Ok(());
         }
         Err(Failure::new(format!(

@@ -87,7 +87,7 @@ impl Review<'_> {
             let after = before.draining(Drain::Address, |other| other == address);
             // `false` says that the health check stays the same.
             if let Some(risk) = risk(&before, &after, false) {
-                self.refuse(name, &risk, &after, response)?;
+                self.refuse_unless_accepted(name, &risk, &after, response)?;
             }
         }
         Ok(())
@@ -199,7 +199,7 @@ impl Review<'_> {
             ));
         }
         match risk(&before.situation, &after, has_new_check) {
-            Some(risk) if !self.is_retired(name) => self.refuse(name, &risk, &after, response)?,
+            Some(risk) if !self.is_retired(name) => self.refuse_unless_accepted(name, &risk, &after, response)?,
             _ if !after.works_anywhere() => response
                 .warnings
                 .push(format!("the service {name} is at risk: {}", Risk::NoneWorks)),
@@ -270,7 +270,7 @@ impl Review<'_> {
     }
 
     /// Fails with the risk. If the operator accepts the risk, it only adds a warning.
-    fn refuse(
+    fn refuse_unless_accepted(
         &self,
         name: &ServiceName,
         risk: &Risk,

@@ -75,7 +75,7 @@ impl ServiceCopier {
     ) {
         let node = changes.leader.node();
         let mut configured = configured(answers);
-        if !node.read(has_services) {
+        if !node.read(level_allows_services) {
             // A new cluster has no level until its leader has written one.
             let has_level = node.read(|state| state.level.is_some());
             let is_wanted = has_level && configured.values().any(|services| !services.is_empty());
@@ -131,7 +131,7 @@ impl ServiceCopier {
 }
 
 /// Whether the cluster's feature level allows services, not whether there are any.
-fn has_services(state: &ClusterState) -> bool {
+fn level_allows_services(state: &ClusterState) -> bool {
     state.require_level(FeatureLevel::SEVEN).is_ok()
 }
 
@@ -193,7 +193,7 @@ pub(crate) async fn publish(
     let node = changes.leader.node();
     let next = node.read(|state| {
         let next = wanted(state, configured);
-        (has_services(state) && next != state.services()).then_some(next)
+        (level_allows_services(state) && next != state.services()).then_some(next)
     });
     let Some(next) = next else { return Ok(()) };
     let before = node.read(ClusterState::services);

@@ -112,7 +112,7 @@ impl AdminService {
             let term = self.leader.node().status().term;
             let mut is_unsent = false;
             let outcome = match place {
-                ServedBy::Leader(id, client) => there(id, *client).await.map_err(|error| {
+                ServedBy::Other(id, client) => there(id, *client).await.map_err(|error| {
                     is_unsent = matches!(error, ClientError::Unreachable { .. });
                     forwarded_newer(id, error)
                 }),
@@ -179,8 +179,8 @@ impl AdminService {
         there: impl FnOnce(AdminClient) -> There,
         here: impl Future<Output = Result<T, AdminError>>,
     ) -> Result<Response<T>, Status> {
-        // `ServedBy::Leader` stands for the named member here, which need not lead.
-        let ServedBy::Leader(id, client) = self.leader.place_at(controller, origin)? else {
+        // `ServedBy::Other` stands for the named member here, which need not lead.
+        let ServedBy::Other(id, client) = self.leader.place_at(controller, origin)? else {
             return Ok(Response::new(here.await?));
         };
         let not_asked = |reason| AdminError::NotAsked {
@@ -241,7 +241,7 @@ impl AdminService {
         ask: impl FnOnce(AdminClient) -> F,
     ) -> Result<Option<T>, AdminError> {
         match self.leader.place(hops) {
-            Ok(ServedBy::Leader(leader, client)) => match ask(client.within(within)).await {
+            Ok(ServedBy::Other(leader, client)) => match ask(client.within(within)).await {
                 Ok(answer) => Ok(Some(answer)),
                 Err(error) => {
                     tracing::debug!(%leader, %error, "could not ask the leader; answering from here");

@@ -70,7 +70,7 @@ impl PendingNotes {
 
     /// Returns the next observations for the leader to write. They stay here until they are applied. This call also
     /// forgets those that are applied, and those whose router has not registered in time.
-    pub(crate) fn next(&self) -> BTreeMap<String, store::RouterNotes> {
+    pub(crate) fn prune_and_list_unwritten(&self) -> BTreeMap<String, store::RouterNotes> {
         let mut next = BTreeMap::new();
         let mut routers = self.routers.lock();
         routers.retain(|router, (observed, at)| {

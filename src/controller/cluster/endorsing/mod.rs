@@ -121,7 +121,7 @@ struct EndorserState {
 
 impl EndorserState {
     /// Whether the list of this version has waited for its signatures for too long. A new version starts the wait.
-    fn waits_long(&mut self, version: ListVersion) -> bool {
+    fn note_wait_and_check_overdue(&mut self, version: ListVersion) -> bool {
         match self.waiting {
             Some((waiting, since)) if waiting == version => since.elapsed() >= PATIENCE,
             _ => {
@@ -133,7 +133,7 @@ impl EndorserState {
 
     /// Whether a list shows that this controller was removed. A list from before it was added names it neither as a
     /// member nor as retired. The call also records in `was_member` whether this list names it.
-    fn is_removed_by(&mut self, list: &ControllerList, me: ControllerId) -> bool {
+    fn note_list_and_check_removal(&mut self, list: &ControllerList, me: ControllerId) -> bool {
         let listed = list.get(me).is_some();
         self.was_member |= listed;
         !listed && (self.was_member || list.retired().contains(&me))
@@ -168,7 +168,7 @@ impl ListSigner {
     /// removed, this ends the controller's sessions instead.
     async fn on_applied_list(&self, list: &ControllerList, state: &mut EndorserState) {
         let Some(me) = self.node.me().id else { return };
-        if state.is_removed_by(list, me) {
+        if state.note_list_and_check_removal(list, me) {
             self.serving.remove();
             return;
         }
@@ -227,7 +227,7 @@ impl ListSigner {
             reason = format!("it has {signed} of {needed} required signatures"),
             "holding the list back"
         );
-        if state.waits_long(list.version()) {
+        if state.note_wait_and_check_overdue(list.version()) {
             let message = format!(
                 "version {} has {signed} of {needed} required signatures",
                 list.version()

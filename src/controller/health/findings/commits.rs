@@ -24,12 +24,12 @@ impl Commits {
         let next = raft.committed.map_or(0, |at| at.index + 1);
         // `serving.leader()` names no leader once this leader has lost its majority, which is a condition of its own.
         let is_waiting = raft.leads() && serving.leader().leader.is_some() && raft.last_log >= Some(next);
-        self.is_stalled(is_waiting.then_some(next), now)
+        self.track_stall(is_waiting.then_some(next), now)
             .then_some(Finding::WritesStalled)
     }
 
     /// Notes which entry is `waiting` for its commit now, and returns whether that entry has waited too long.
-    fn is_stalled(&mut self, waiting: Option<u64>, now: Duration) -> bool {
+    fn track_stall(&mut self, waiting: Option<u64>, now: Duration) -> bool {
         let same = self.0.filter(|before| Some(before.index) == waiting);
         self.0 = same.or(waiting.map(|index| Waiting { index, since: now }));
         self.0.is_some_and(|oldest| now >= oldest.since + STALLED_AFTER)
@@ -51,7 +51,7 @@ mod tests {
             (11, None, false),
             (20, Some(2), false),
         ] {
-            assert_eq!(commits.is_stalled(waiting, Duration::from_secs(second)), is_stalled);
+            assert_eq!(commits.track_stall(waiting, Duration::from_secs(second)), is_stalled);
         }
     }
 }

@@ -46,13 +46,12 @@ impl LastPublication {
             self.reported = self.reported || late;
             return;
         }
-        let (routers, holders, complete) = count_holders(node, publisher, version.index).await;
-        if (complete && holders >= routers) || late {
-            let behind = routers.saturating_sub(holders);
+        let counted = count_holders(node, publisher, version.index).await;
+        if (counted.is_complete && counted.holders >= counted.sessions) || late {
             events.raise(Event::ListPublished {
                 version,
-                routers,
-                behind,
+                routers: counted.sessions,
+                behind: counted.sessions.saturating_sub(counted.holders),
             });
             self.reported = true;
         }
@@ -75,10 +74,17 @@ impl LastPublication {
     }
 }
 
-/// Returns the number of sessions on the controllers that respond, in how many of them the router holds the list with
-/// this index or a newer one, and whether every member has responded. A controller that is silent for a moment still
-/// has its sessions, which the first two numbers then lack.
-async fn count_holders(node: &Node, publisher: &ListPublisher, index: u64) -> (u64, u64, bool) {
+/// How far a list has spread among the sessions of the controllers that respond.
+struct HolderCount {
+    sessions: u64,
+    /// The sessions in which the router holds that list or a newer one.
+    holders: u64,
+    /// Whether every member has responded. A controller that is silent for a moment still has its sessions, which the
+    /// two numbers then lack.
+    is_complete: bool,
+}
+
+async fn count_holders(node: &Node, publisher: &ListPublisher, index: u64) -> HolderCount {
     let raft = node.status();
     let others = raft.live(LIVE_WITHIN).filter(|id| Some(*id) != raft.id);
     let answers = join_all(others.map(|id| peers::holders(node, id, index, GATHER_WITHIN))).await;
@@ -88,12 +94,14 @@ async fn count_holders(node: &Node, publisher: &ListPublisher, index: u64) -> (u
             .as_ref()
             .map_or(0, |known| known.membership.members().count())
     });
-    let complete = answers.iter().flatten().count() + 1 >= members;
-    let mut routers = publisher.session_count() as u64;
-    let mut holders = publisher.holders(index);
-    for (their_routers, their_holders) in answers.into_iter().flatten() {
-        routers += their_routers;
-        holders += their_holders;
+    let mut count = HolderCount {
+        sessions: publisher.session_count() as u64,
+        holders: publisher.holders(index),
+        is_complete: answers.iter().flatten().count() + 1 >= members,
+    };
+    for (sessions, holders) in answers.into_iter().flatten() {
+        count.sessions += sessions;
+        count.holders += holders;
     }
-    (routers, holders, complete)
+    count
 }

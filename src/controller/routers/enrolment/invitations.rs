@@ -95,7 +95,7 @@ impl Enroller {
         let id = TokenId::from_slice(&request.token_id).ok_or_else(unknown)?;
         let invitation = self.node().read(|state| state.invitations.get(&id).cloned());
         // Each attempt counts as a failure at first. `invitation_did_not_fail` below takes that back after a success.
-        let admitted = self.rate_limits.enrolment(id, invitation.is_some());
+        let admitted = self.rate_limits.count_token_attempt(id, invitation.is_some());
         admitted.map_err(|why| EnrolmentError::TooOften {
             what: "too many attempts have failed",
             retry_after_ms: why.retry_after_ms,

@@ -103,7 +103,7 @@ impl Enrolment for Enroller {
         let application = validated_application(request.into_inner())?;
         let router = application.router.clone();
         let token = application.token;
-        let answer = self.apply(application).await;
+        let answer = self.redeem_and_issue(application).await;
         match &answer {
             Ok(_) => {
                 self.metrics.enrolment("enrolled");
@@ -125,9 +125,11 @@ impl Enrolment for Enroller {
             }
             Err(error) => {
                 self.metrics.enrolment(error.code());
-                // `reports_refusal` takes from a rate limit, so that a host that keeps retrying does not displace other
-                // events.
-                if !matches!(error, EnrolmentError::Refused(_)) || self.rate_limits.reports_refusal(token, &router) {
+                // `take_refusal_report_permit` takes from a rate limit, so that a host that keeps retrying does not
+                // displace other events.
+                if !matches!(error, EnrolmentError::Refused(_))
+                    || self.rate_limits.take_refusal_report_permit(token, &router)
+                {
                     self.report_failure(router, error);
                 }
             }
@@ -149,10 +151,10 @@ impl Enrolment for Enroller {
             _ => return Err(EnrolmentError::NoTrust.into()),
         };
         let request = check_size(request.into_inner().request)?;
-        let answer = self.renewed(&router, lapsed, &request);
+        let answer = self.renew_certificate(&router, lapsed, &request);
         // An audit entry costs a write to the disk. So a refusal gets one only within a rate limit, from which
-        // `audits_refused_renewal` takes, and not for a lapsed certificate.
-        if answer.is_ok() || (lapsed.is_none() && self.rate_limits.audits_refused_renewal(&router)) {
+        // `take_renewal_audit_permit` takes, and not for a lapsed certificate.
+        if answer.is_ok() || (lapsed.is_none() && self.rate_limits.take_renewal_audit_permit(&router)) {
             let subject = format!("router {router}");
             let action = Action::new("renew_certificate", &subject, "renew its certificate");
             self.audit
@@ -180,7 +182,7 @@ impl Enroller {
 
     /// Issues a new certificate for a router that has one. Banned routers are rejected according to this controller's
     /// state, which is current only while it has a leader.
-    fn renewed(
+    fn renew_certificate(
         &self,
         router: &RouterId,
         lapsed: Option<&Lapsed>,
@@ -214,7 +216,7 @@ impl Enroller {
     }
 
     /// Redeems the application's token, and issues the certificate.
-    async fn apply(&self, application: Application) -> Result<EnrollResponse, EnrolmentError> {
+    async fn redeem_and_issue(&self, application: Application) -> Result<EnrollResponse, EnrolmentError> {
         let (cluster, _) = self.serving.check()?;
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
         let trust = self.authority.trust.as_ref().ok_or(EnrolmentError::NoTrust)?;
@@ -234,7 +236,7 @@ impl Enroller {
         if has_secret != Some(true) {
             let is_known = has_secret.is_some();
             self.rate_limits
-                .enrolment(token, is_known)
+                .count_token_attempt(token, is_known)
                 .map_err(|why| EnrolmentError::TooOften {
                     what: "too many attempts to enroll have failed",
                     retry_after_ms: why.retry_after_ms,

@@ -2,7 +2,7 @@
 //!
 //! An *offer* is a list that was sent to the router. The router answers it with an `Ack` or a `Nack` that repeats the
 //! offer's nonce. `LiveSession::hear` updates what is known about the router, and also records the time of its last
-//! message. So `hear(|_| {})` keeps the session from being closed as silent.
+//! message, which keeps the session from being closed as silent.
 
 use super::decisions::session_span;
 use super::offers::AnswerMatch;
@@ -62,7 +62,7 @@ impl Session {
         match self.offers.answer(nack.nonce) {
             AnswerMatch::Offer(_) => {}
             AnswerMatch::Late => {
-                self.live.hear(|_| {});
+                self.live.record_contact();
                 return Ok(());
             }
             AnswerMatch::Unexpected => {
@@ -113,7 +113,7 @@ impl Session {
 
     /// Records events that the router reports. The router repeats events that are not accepted.
     pub(super) async fn record_events(&mut self, report: EventReport) -> Result<(), StreamEnded> {
-        self.live.hear(|_| {});
+        self.live.record_contact();
         let instance = report.instance;
         match self.service.feed.take(&self.live.router, report) {
             Some(number) => self.send(Kind::EventsTaken(EventsTaken { instance, number })).await,

@@ -105,11 +105,11 @@ pub(crate) async fn run(
     };
     // The sums of what routers report about services depend on the set of sessions, so they are counted again now, and
     // after this session has ended.
-    session.service.applications.count_again(&session.live);
+    session.service.applications.mark_sums_outdated(&session.live);
     let served = session.serve(&mut incoming).await;
     session.log_end(&served);
     drop(subscription);
-    session.service.applications.count_again(&session.live);
+    session.service.applications.mark_sums_outdated(&session.live);
     if let Err(SessionEnded(Some(error))) = served {
         session.replies.fail(error);
     }
@@ -422,10 +422,10 @@ impl Session {
             }
             // A newer router may send a message that this build does not know. `hear` only records that the router is
             // not silent.
-            None => self.live.hear(|_| {}),
+            None => self.live.record_contact(),
         }
         // The message may have changed which list the router holds, and that list may be ahead of the published one.
-        self.service.publisher.reported(&self.live);
+        self.service.publisher.note_if_ahead(&self.live);
         Ok(())
     }
 

@@ -206,7 +206,7 @@ impl Deciding {
         aggregator.receive(own_id, own_report.clone(), now_ms);
         aggregator.decide(&self.scope, now_ms);
         own_report.primaries = aggregator.primaries();
-        *checker.dissent.lock() = self.dissent(&own_report, &aggregator, now_ms);
+        *checker.dissent.lock() = self.track_dissent(&own_report, &aggregator, now_ms);
         // A voter sends its report if any service is checked. A learner sends its report only while no voter with a
         // recent report has the check of such a service.
         let mut checked = own_report.services.keys().chain(aggregator.decisions().keys());
@@ -245,7 +245,7 @@ impl Deciding {
 
     /// Describes the first result of this controller that has differed from the decision for longer than a change takes
     /// to reach the other controllers. A check that cannot run counts too. Each call updates `dissenting_since_ms`.
-    fn dissent(&mut self, own: &Report, aggregator: &CheckAggregator, now_ms: u64) -> Option<String> {
+    fn track_dissent(&mut self, own: &Report, aggregator: &CheckAggregator, now_ms: u64) -> Option<String> {
         let before = std::mem::take(&mut self.dissenting_since_ms);
         let mut first = None;
         for (name, service) in &own.services {

@@ -15,7 +15,7 @@ async fn events_of(states: &[(&Overview, u32)]) -> Vec<&'static str> {
     let mut watch = ServiceWatch::default();
     for (overview, seconds) in states {
         for _ in 0..*seconds {
-            watch.look(overview, true, &events);
+            watch.update_conditions(overview, true, &events);
             tokio::time::advance(Duration::from_secs(1)).await;
         }
     }

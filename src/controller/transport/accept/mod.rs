@@ -344,7 +344,7 @@ impl Connections {
                 // This waits if the identity connects more often than `Limits::pace` allows. The connection is delayed
                 // rather than closed: a client that floods would come back at once, and handshakes are the expensive
                 // part.
-                let turn = tokio::time::timeout(TURN_WITHIN, self.open.turn(&caller));
+                let turn = tokio::time::timeout(TURN_WITHIN, self.open.wait_for_connection_rate(&caller));
                 tokio::select! {
                     () = closed.cancelled() => None,
                     turn = turn => match turn {

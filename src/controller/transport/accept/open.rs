@@ -162,7 +162,7 @@ impl Open {
     }
 
     /// Waits until this identity may connect again, and counts the connection against its rate.
-    pub(super) async fn turn(&self, caller: &Caller) {
+    pub(super) async fn wait_for_connection_rate(&self, caller: &Caller) {
         let (Some(paced), Some(bearer)) = (&self.paced, caller.bearer()) else {
             return;
         };

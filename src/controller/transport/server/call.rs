@@ -41,7 +41,7 @@ struct Responder {
     response: SendResponse<Bytes>,
     /// Dropping this before the response counts the call against the limit of cancelled calls. It is `None` once a
     /// timeout has been counted that way.
-    counted: Option<PendingCall>,
+    pending_call: Option<PendingCall>,
     /// When the client stops waiting; `None` if it has set no timeout.
     deadline: Option<Instant>,
 }
@@ -55,7 +55,7 @@ impl Call {
         Self {
             responder: Responder {
                 response,
-                counted: Some(context.limits.begin()),
+                pending_call: Some(context.limits.begin()),
                 deadline: client_timeout(request.headers()).and_then(|asked| Instant::now().checked_add(asked)),
             },
             request: request.map(RequestBody::new),
@@ -184,7 +184,7 @@ impl Responder {
         let Ok(answer) = answer else {
             // Dropping the `PendingCall` counts a call that runs out of time as cancelled. Otherwise a client could use
             // a tiny timeout to abandon work as a reset does, but without the limit on resets.
-            self.counted = None;
+            drop(self.pending_call.take());
             return Some(Err(too_late()));
         };
         Some(answer)
@@ -207,7 +207,7 @@ impl Responder {
     /// reset the stream, and then the call counts as cancelled.
     fn begin(mut self, head: Response<()>, end_of_stream: bool) -> Option<SendStream<Bytes>> {
         let stream = self.response.send_response(head, end_of_stream).ok()?;
-        if let Some(call) = self.counted {
+        if let Some(call) = self.pending_call {
             call.answered();
         }
         Some(stream)

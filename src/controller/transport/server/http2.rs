@@ -61,7 +61,7 @@ pub(super) async fn serve(io: Box<dyn ByteStream>, context: ConnectionContext, h
                     }
                 }
                 Poll::Ready(None) => return Poll::Ready(Ok::<_, h2::Error>(())),
-                Poll::Pending if keepalive.has_expired(cx) => connection.abrupt_shutdown(Reason::NO_ERROR),
+                Poll::Pending if keepalive.ping_or_expire(cx) => connection.abrupt_shutdown(Reason::NO_ERROR),
                 Poll::Pending => return Poll::Pending,
             }
         }
@@ -101,7 +101,7 @@ struct Keepalive<'a> {
 impl Keepalive<'_> {
     /// Advances the keepalive: pings the client after `KEEPALIVE` of silence, and returns `true` if the client then
     /// stays silent for as long again. It also arranges for `cx` to be woken at the next deadline.
-    fn has_expired(&mut self, cx: &mut Context<'_>) -> bool {
+    fn ping_or_expire(&mut self, cx: &mut Context<'_>) -> bool {
         if self.has_received.swap(false, Ordering::Relaxed) {
             self.has_pinged = false;
             self.deadline.as_mut().reset(Instant::now() + KEEPALIVE);

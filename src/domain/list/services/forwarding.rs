@@ -158,7 +158,10 @@ impl Observations {
             return;
         }
         if traffic.awaiting > 0 || self.awaited_checks > 0 {
-            self.awaited_checks = (self.awaited_checks + 1) % MUTE_CHECKS_MAX;
+            self.awaited_checks += 1;
+            if self.awaited_checks == MUTE_CHECKS_MAX {
+                self.awaited_checks = 0;
+            }
         }
         let [overdue, recent] = self.awaiting;
         self.awaiting = [recent, traffic.awaiting];

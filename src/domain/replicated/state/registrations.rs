@@ -63,8 +63,8 @@ impl ClusterState {
         }
         // A router stores its sequence number and continues with it after a restart. So a registration with another
         // boot id and no higher number is a delayed one. Only a router with a new data directory starts at 1 again.
-        let restarted = known.boot != registration.boot && registration.sequence == FIRST_SEQUENCE;
-        if restarted || known.sequence < registration.sequence {
+        let has_new_data_directory = known.boot != registration.boot && registration.sequence == FIRST_SEQUENCE;
+        if has_new_data_directory || known.sequence < registration.sequence {
             return Ok(RegistrationEffect::Updated);
         }
         if known.boot != registration.boot || known.sequence > registration.sequence {

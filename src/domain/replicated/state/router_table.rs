@@ -31,8 +31,8 @@ pub struct RouterTable {
 struct Chunk {
     /// The id with which the chunk began, after its length byte, so that a search need not read the chunk's records. It
     /// is a lower bound: smaller ids belong to earlier chunks, if there are any.
-    floor: [u8; 1 + NAME_BYTES_MAX],
-    /// All ids in the chunk share this many leading bytes with `floor`.
+    lower_bound: [u8; 1 + NAME_BYTES_MAX],
+    /// All ids in the chunk share this many leading bytes with `lower_bound`.
     shared: usize,
     /// Packed records without gaps, in the order of their arrival, so that a new one moves no other.
     bytes: Vec<u8>,
@@ -185,7 +185,7 @@ impl RouterTable {
         let Some(later) = self.chunks.get(1..) else {
             return (0, Err(0));
         };
-        let chunk_index = later.partition_point(|chunk| router_of(&chunk.floor) <= router.as_bytes());
+        let chunk_index = later.partition_point(|chunk| router_of(&chunk.lower_bound) <= router.as_bytes());
         (chunk_index, self.chunks[chunk_index].search(router.as_bytes()))
     }
 }
@@ -194,7 +194,7 @@ impl Chunk {
     /// An empty chunk with room for `bytes`, whose first record will be this one.
     fn beginning_with(record: &[u8], bytes: usize) -> Self {
         Self {
-            floor: std::array::from_fn(|at| record.get(at).copied().unwrap_or_default()),
+            lower_bound: std::array::from_fn(|at| record.get(at).copied().unwrap_or_default()),
             shared: router_of(record).len(),
             bytes: Vec::with_capacity(bytes),
             spans: Vec::new(),
@@ -216,19 +216,19 @@ impl Chunk {
 
     /// The head of an id, padded with zeros; `None` if it lacks the shared bytes.
     fn head(&self, router: &[u8]) -> Option<u32> {
-        let rest = router.strip_prefix(&router_of(&self.floor)[..self.shared])?;
+        let rest = router.strip_prefix(&router_of(&self.lower_bound)[..self.shared])?;
         Some(u32::from_be_bytes(std::array::from_fn(|at| {
             rest.get(at).copied().unwrap_or_default()
         })))
     }
 
-    /// Returns the head of an id that is about to be added. If that id shares fewer bytes with `floor`, all heads
+    /// Returns the head of an id that is about to be added. If that id shares fewer bytes with `lower_bound`, all heads
     /// change.
     fn admit(&mut self, router: &[u8]) -> u32 {
         if let Some(head) = self.head(router) {
             return head;
         }
-        self.shared = zip(router, router_of(&self.floor))
+        self.shared = zip(router, router_of(&self.lower_bound))
             .take_while(|(one, other)| one == other)
             .count();
         for at in 0..self.spans.len() {

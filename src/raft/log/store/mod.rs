@@ -141,12 +141,12 @@ impl LogStore {
 
     /// Limits of the terms and indexes in messages from peers.
     pub(crate) fn bounds(&self) -> TermAndIndexBounds {
-        self.bounds_for(None)
+        self.advance_bounds(None)
     }
 
     /// The limits for a peer's message with this vote. If the vote's term is beyond them, this call may raise them by
     /// one step, also for later messages: see `BaseTerm`.
-    pub(crate) fn bounds_for(&self, claimed: Option<&store::Vote>) -> TermAndIndexBounds {
+    pub(crate) fn advance_bounds(&self, claimed: Option<&store::Vote>) -> TermAndIndexBounds {
         let mut cache = self.shared.cache.lock();
         let own_term = cache.term();
         let claimed_term = claimed.map_or(0, |vote| vote.term);

@@ -90,7 +90,7 @@ pub(super) async fn trust(security: Security, at: Endpoint) -> Result<(Controlle
 /// Tests whether a controller accepts the certificate in `security`, and returns the controller's id if it does. An
 /// error may also mean that the controller is unreachable. The test calls the health service, because that requires an
 /// identity and responds immediately.
-pub(super) async fn accepts(security: Security, at: &Endpoint) -> Result<ControllerId, String> {
+pub(super) async fn test_certificate(security: Security, at: &Endpoint) -> Result<ControllerId, String> {
     let (id, channel) = connect(security, at).await?;
     let mut client = HealthClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut states = in_time(client.watch(HealthCheckRequest::default())).await?.into_inner();

@@ -153,7 +153,7 @@ impl CertificateRenewer {
             let is_in_trouble = is_refused || !is_valid(&store) || is_cut_off;
             let is_due = is_in_trouble && surveys.is_due();
             if is_due || is_new || hints.anchors > 0 || hints.ahead_s.is_some() {
-                let has_answer = self.survey(&store).await;
+                let has_answer = self.update_clock_and_anchors(&store).await;
                 if has_answer && is_due {
                     // A controller responds again, so a postponed renewal need not wait.
                     renewals.next = None;

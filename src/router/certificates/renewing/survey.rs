@@ -21,7 +21,7 @@ impl CertificateRenewer {
     /// Asks the controllers, and acts on their answers: it corrects the time by which `store` judges certificates, and
     /// installs newer anchors if the router renews its own certificate. Returns whether any controller that is not
     /// retired has answered.
-    pub(super) async fn survey(&self, store: &CredentialStore) -> bool {
+    pub(super) async fn update_clock_and_anchors(&self, store: &CredentialStore) -> bool {
         let controllers = self.controllers();
         // The own clock may be wrong, so a controller's certificate counts if it was valid at any time since the
         // router's own certificate began.

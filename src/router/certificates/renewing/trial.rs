@@ -103,7 +103,7 @@ async fn try_out(
         let present = Security::Tls(store.clone());
         let next = successor.security();
         async move {
-            match calls::accepts(next, &at).await {
+            match calls::test_certificate(next, &at).await {
                 Ok(id) => Some((id, true)),
                 // A failure counts as a rejection only if the controller responds to the present certificate.
                 Err(_) => Some((calls::trust(present, at).await.ok()?.0, false)),

@@ -61,7 +61,7 @@ struct Connection {
     relay: Relay,
     from: ClientAddress,
     task: Task,
-    /// Whether TCP keepalive is on for the socket to the server. `inspect` turns it on.
+    /// Whether TCP keepalive is on for the socket to the server. `reset_lost_and_find_stalled` turns it on.
     has_keepalive: bool,
     /// Whether `close` has already scheduled the end of this connection.
     is_closing: bool,
@@ -279,7 +279,7 @@ impl Connections {
 
     /// Resets the connections whose bytes have been ignored for about `lost_after`, and turns on TCP keepalive for new
     /// connections. Returns the servers that ignore some bytes. The forwarder calls it about once a second.
-    pub(super) async fn inspect(&self, lost_after: Duration) -> Ignoring {
+    pub(super) async fn reset_lost_and_find_stalled(&self, lost_after: Duration) -> Ignoring {
         let keepalive = Keepalive::within(lost_after);
         let mut found = Ignoring::default();
         for slot in self.slots() {
@@ -320,7 +320,7 @@ impl Connections {
     }
 
     /// Applies the result of a trace to the stalled connections of that server, and resets those that cannot recover.
-    pub(super) fn judge(&self, server: SocketAddr, path: Path) {
+    pub(super) fn apply_trace(&self, server: SocketAddr, path: Path) {
         for slot in self.slots() {
             reset_if(&slot, ResetReason::Lost, |Connection { relay, stall, .. }| {
                 if relay.link.peer == server

@@ -229,7 +229,7 @@ impl Forwarder {
                 match (&outcome, list.clone()) {
                     (Ok(()), Some(list)) => reporter.report(Ok(list)),
                     (Ok(()), None) => {}
-                    (Err(error), list) => reporter.report_idle(error.clone(), list),
+                    (Err(error), list) => reporter.report_failure(error.clone(), list),
                 }
                 reported = Some(outcome);
             }
@@ -305,7 +305,7 @@ impl Forwarder {
             listed.retain(|target| !target.is_alias());
         }
         port.update(&listed.iter().flat_map(|target| target.known()).collect::<Vec<_>>())?;
-        if port.has_begun_to_listen() {
+        if port.take_is_new() {
             tracing::info!(address = %self.config.listen, service = %self.config.service, "listening for clients");
         }
         Ok(())
@@ -350,7 +350,7 @@ impl Forwarder {
             strays::reset(&self.targets, &self.connections);
             while let Some(Ok((server, path))) = traces.try_join_next() {
                 traced.remove(&server);
-                self.connections.judge(server, path);
+                self.connections.apply_trace(server, path);
                 if path == Path::HostLost {
                     let listed = self.targets.lock().listed();
                     let lost = listed.iter().filter(|target| target.known() == [server]);
@@ -358,7 +358,10 @@ impl Forwarder {
                 }
             }
             // This also resets the connections that have been ignored for too long.
-            let ignoring = self.connections.inspect(self.config.lost_after).await;
+            let ignoring = self
+                .connections
+                .reset_lost_and_find_stalled(self.config.lost_after)
+                .await;
             for (server, (target, round_trip)) in ignoring.overdue {
                 tokio::spawn(self.clone().leave_dead_host(target, server, round_trip));
             }

@@ -15,7 +15,7 @@ pub(super) struct Port {
     listener: Option<TcpListener>,
     /// The application and the forwarder have listened at the same time, so the application does not bind all addresses.
     is_shared: bool,
-    /// The listener was bound or inherited since the last call of `has_begun_to_listen`.
+    /// The listener was bound or inherited since the last call of `take_is_new`.
     is_new: bool,
 }
 
@@ -35,7 +35,7 @@ impl Port {
     }
 
     /// Returns whether the listener is new, and clears that flag. So it returns true once for each listener.
-    pub(super) fn has_begun_to_listen(&mut self) -> bool {
+    pub(super) fn take_is_new(&mut self) -> bool {
         std::mem::take(&mut self.is_new)
     }
 

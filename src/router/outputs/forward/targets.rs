@@ -203,7 +203,7 @@ impl Targets {
         // Verdicts can arrive between these two calls. In this order, the mode is never older than the verdict that
         // ends the clients' wait.
         let is_conclusive = verdicts.are_conclusive(service, &listed);
-        let (view, mode) = verdicts.of(service, &listed, self.listed_in);
+        let (view, mode) = verdicts.update_mode(service, &listed, self.listed_in);
         self.has_had_verdict |= is_conclusive;
         if mode != self.mode
             && let Mode::Primary(Some(address)) = &mode

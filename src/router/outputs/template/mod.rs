@@ -119,7 +119,7 @@ impl Program {
                     // drain.
                     let destination = template.destination.clone();
                     let is_missing = blocking(move || matches!(destination.try_exists(), Ok(false))).await;
-                    reporter.report_idle(error, is_missing.then(|| held.list.clone()));
+                    reporter.report_failure(error, is_missing.then(|| held.list.clone()));
                 }
             }
         }

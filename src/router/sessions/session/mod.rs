@@ -133,7 +133,7 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
         view: live.has_verdicts.then(|| context.telemetry.verdicts.open()),
         live,
     };
-    if !session.is_foreign() {
+    if session.may_register_here() {
         let endpoint = session.live.reservation.endpoint().clone();
         session.registration = Box::pin(register(context.clone(), session.live.client.clone(), endpoint));
     }
@@ -159,7 +159,7 @@ impl Session {
         let mut new_events = self.context.event_reporter.events().newest();
         let mut outputs = self.context.telemetry.outputs.subscribe();
         // This changes with the number of sessions that send the forwarders' report, which each report states.
-        let mut copies = self.context.telemetry.verdicts.copies();
+        let mut copies = self.context.telemetry.verdicts.subscribe_to_session_count();
         self.reconsider();
         // `vetting` has read these messages before the session began.
         for message in std::mem::take(&mut self.live.unhandled) {
@@ -429,10 +429,9 @@ impl Session {
         self.handle_loss("the stream broke")
     }
 
-    /// Whether the router belongs to a cluster, and the controller names another cluster or none. The router does not
-    /// register there.
-    fn is_foreign(&self) -> bool {
+    /// A router that belongs to a cluster does not register at a controller that names another cluster, or none.
+    fn may_register_here(&self) -> bool {
         let ours = self.context.known().cluster;
-        ours.is_some_and(|ours| self.live.peer.cluster != Some(ours))
+        ours.is_none_or(|ours| self.live.peer.cluster == Some(ours))
     }
 }

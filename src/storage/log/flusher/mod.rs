@@ -10,8 +10,8 @@
 //!
 //! After syncs, the flusher also does two chores, at most once a second. A *checkpoint* moves writes from the journal
 //! to sled. A *mark* is a small file that records how far the log is synced, so that the next start detects a lost end.
-//! `IoMode::Threads` has three threads: one syncs, one does these chores, and one requests the chores and watches for
-//! a hung sync. `IoMode::Inline` does no chores.
+//! `IoMode::Threads` has three threads: one syncs, one does these chores, and one requests the chores and watches for a
+//! hung sync. `IoMode::Inline` does no chores.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -129,7 +129,7 @@ struct Health {
     /// Whether syncing has ended, after a failure or a call of `Flusher::stop`.
     stopped: AtomicBool,
     /// Whether the log was synced since its last [`Log::mark`], or waits for a [`Log::checkpoint`].
-    unmarked: AtomicBool,
+    needs_checkpoint_or_mark: AtomicBool,
     /// Measures how long the syncs take.
     watch: SyncWatch,
 }
@@ -149,7 +149,7 @@ impl Flusher {
         let health = Arc::new(Health {
             on_fatal,
             stopped: AtomicBool::new(false),
-            unmarked: AtomicBool::new(false),
+            needs_checkpoint_or_mark: AtomicBool::new(false),
             watch: SyncWatch::default(),
         });
         let syncer = Arc::new(Syncer {
@@ -263,7 +263,7 @@ impl Syncer {
             let builder = thread::Builder::new().name("log mark".into());
             let spawned = builder.spawn_scoped(scope, move || {
                 for () in mark_requests {
-                    self.mark();
+                    self.checkpoint_and_mark();
                 }
             });
             match spawned {
@@ -281,7 +281,7 @@ impl Syncer {
                 // If the channel is full, a mark is already requested, which is enough.
                 let _ = marks.try_send(());
             }
-            sort_requests(&mut group, &mut waiting);
+            collect_syncs_and_answer_pings(&mut group, &mut waiting);
             if waiting.is_empty() {
                 continue;
             }
@@ -310,7 +310,7 @@ impl Syncer {
                 && let Ok(request) = requests.try_recv()
             {
                 group.push(request);
-                sort_requests(&mut group, waiting);
+                collect_syncs_and_answer_pings(&mut group, waiting);
             }
             thread::sleep(QUEUE_POLL_INTERVAL);
         }
@@ -322,20 +322,20 @@ impl Syncer {
         }
         self.counts.syncs.fetch_add(1, Ordering::Relaxed);
         let result = self.health.watch.time(|| self.log.sync(), is_disk_full);
-        self.health.unmarked.store(true, Ordering::Release);
+        self.health.needs_checkpoint_or_mark.store(true, Ordering::Release);
         result
     }
 
-    /// Runs a checkpoint and writes the mark, if `unmarked` asks for that.
-    fn mark(&self) {
+    /// Runs a checkpoint and writes the mark, if `needs_checkpoint_or_mark` asks for that.
+    fn checkpoint_and_mark(&self) {
         // Marks are written by their paths, which may now belong to another log.
         if self.files.lost().is_some() {
             return;
         }
-        if !self.health.has_stopped() && self.health.unmarked.swap(false, Ordering::AcqRel) {
+        if !self.health.has_stopped() && self.health.needs_checkpoint_or_mark.swap(false, Ordering::AcqRel) {
             // `checkpoint` returns whether writes still wait for it. The watching thread then requests another round.
             if self.log.checkpoint() {
-                self.health.unmarked.store(true, Ordering::Release);
+                self.health.needs_checkpoint_or_mark.store(true, Ordering::Release);
             }
             self.log.mark();
         }
@@ -367,7 +367,7 @@ fn is_disk_full(result: &Result<(), LogError>) -> bool {
 
 /// Moves sync requests to `waiting` and responds to pings. It drops requests for a mark, which the watching thread
 /// repeats until the mark is written.
-fn sort_requests(group: &mut Vec<Request>, waiting: &mut Vec<SyncCallback>) {
+fn collect_syncs_and_answer_pings(group: &mut Vec<Request>, waiting: &mut Vec<SyncCallback>) {
     for request in group.drain(..) {
         match request {
             Request::Sync(callback) => waiting.push(callback),
@@ -403,7 +403,7 @@ impl Health {
         let mut checked_at = Instant::now();
         while stop.recv_timeout(interval) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
             if let Some(queue) = weak_queue.upgrade()
-                && self.unmarked.load(Ordering::Acquire)
+                && self.needs_checkpoint_or_mark.load(Ordering::Acquire)
             {
                 // If the queue is full, the next round requests it again.
                 drop(queue.try_send(Request::Mark));

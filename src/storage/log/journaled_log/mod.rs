@@ -1,5 +1,5 @@
-//! The log that a controller uses. It is a write-ahead journal and memtables in front of a store, which is sled.
-//! A *group* is the writes of one sync. The *active* memtable takes new writes, and is *frozen* to go to the store.
+//! The log that a controller uses. It is a write-ahead journal and memtables in front of a store, which is sled. A
+//! *group* is the writes of one sync. The *active* memtable takes new writes, and is *frozen* to go to the store.
 //!
 //! ```text
 //! append, save, truncate, purge ──> memtable ──(sync)──> journal: one write, one fdatasync, then acknowledged
@@ -195,12 +195,12 @@ impl JournaledLog {
         }
         drop(memory);
         self.sync_delay.wait();
-        journal.write(&writes).map_err(|error| self.shared.fail(error))?;
+        journal.write(&writes).map_err(|error| self.shared.close_with(error))?;
         // The frozen memtable includes this group, and the store must never be ahead of the journal. So the store gets
         // the memtable only now.
         if let Some(table) = frozen {
             self.flush(table, journal.last_group())
-                .map_err(|error| self.shared.fail(error))?;
+                .map_err(|error| self.shared.close_with(error))?;
         }
         Ok(())
     }
@@ -227,7 +227,7 @@ impl Shared {
     }
 
     /// Closes the log, so that later writes return `error` or an earlier one, and wakes the threads that wait.
-    fn fail(&self, error: LogError) -> LogError {
+    fn close_with(&self, error: LogError) -> LogError {
         self.lock().closed.get_or_insert_with(|| error.clone());
         self.changed.notify_all();
         error
@@ -444,7 +444,7 @@ impl Log for JournaledLog {
             Ok(writes_wait) => writes_wait,
             Err(error) => {
                 // The next write reports the error.
-                self.shared.fail(error);
+                self.shared.close_with(error);
                 false
             }
         }
@@ -476,7 +476,7 @@ impl Memory {
 impl Drop for JournaledLog {
     /// Closes the log, and waits only a limited time for the store, because the journal has all acknowledged writes.
     fn drop(&mut self) {
-        self.shared.fail(LogError::Stopped);
+        self.shared.close_with(LogError::Stopped);
         if let Some(thread) = self.store_thread.get_mut().take() {
             wait_for_thread(&thread, STORE_STOP_TIMEOUT);
         }

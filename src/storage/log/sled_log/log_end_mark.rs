@@ -95,7 +95,7 @@ impl LogEndMark {
 
     /// Counts a truncation, and lowers the mark to `last` if it is higher; `None` removes the file. Called before the
     /// entries after `last` are removed, so that the mark is never ahead.
-    pub(crate) fn lower(&self, last: Option<u64>) -> Result<(), LogError> {
+    pub(crate) fn prepare_truncation(&self, last: Option<u64>) -> Result<(), LogError> {
         let mut state = self.state.lock();
         state.truncations += 1;
         // `None` is less than any index.
@@ -147,9 +147,9 @@ mod tests {
             Err(LogError::Shortened { marked: 42, last: 41 })
         ));
         assert!(mark.check(None).is_err());
-        mark.lower(Some(7)).unwrap();
+        mark.prepare_truncation(Some(7)).unwrap();
         assert!(LogEndMark::open(folder.path()).unwrap().check(Some(7)).is_ok());
-        mark.lower(None).unwrap();
+        mark.prepare_truncation(None).unwrap();
         assert!(LogEndMark::open(folder.path()).unwrap().check(None).is_ok());
     }
 
@@ -158,7 +158,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mark = LogEndMark::open(folder.path()).unwrap();
         let before = mark.truncations();
-        mark.lower(Some(50)).unwrap();
+        mark.prepare_truncation(Some(50)).unwrap();
         mark.synced(100, before);
         assert!(LogEndMark::open(folder.path()).unwrap().check(Some(50)).is_ok());
     }

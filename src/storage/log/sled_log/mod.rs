@@ -297,7 +297,7 @@ impl Log for SledLog {
         // Locked during the removal, so that no reader gets a mixture of old and new entries.
         let mut extent = self.extent.write();
         let next = extent.after_truncation(index);
-        self.end_mark.lower(next.end())?;
+        self.end_mark.prepare_truncation(next.end())?;
         let removed_from = next.last.map_or(next.first(), |last| last.saturating_add(1));
         self.remove(entry_key(removed_from, 0).., true)?;
         *extent = next;

@@ -8,8 +8,8 @@
 //! that the cluster has reached, and some stages *bar* a founder from starting without data. It also lists the
 //! invitations that have restored a snapshot here. It does not block a recovery or a new invitation.
 //!
-//! `controller run` calls `check_first_start` while it unpacks a founder's invitation, `check_later_start` before each
-//! later start, and `keep_record` while the controller runs.
+//! `controller run` calls `check_and_record_first_start` while it unpacks a founder's invitation,
+//! `check_and_record_later_start` before each later start, and `keep_record` while the controller runs.
 
 mod hints;
 mod record;
@@ -126,7 +126,7 @@ impl Home {
     /// Fails if the record bars a founding, or if the cluster of a founder's invitation already exists. It asks the
     /// founders, and saves the result in the record. This controller's own address is asked too, because the same
     /// controller may still run under another user.
-    pub(super) async fn check_first_start(&self, console: Console) -> Result<(), Failure> {
+    pub(super) async fn check_and_record_first_start(&self, console: Console) -> Result<(), Failure> {
         self.forget_another_founding()?;
         self.check_record()?;
         if !self.would_found() {
@@ -188,7 +188,7 @@ impl Home {
     }
 
     /// Fails if a controller that has lost its data must not start, and warns if it may.
-    pub(super) async fn check_later_start(&self) -> Result<(), Failure> {
+    pub(super) async fn check_and_record_later_start(&self) -> Result<(), Failure> {
         self.check_record()?;
         if !starts_blank(&self.config.data_dir) {
             return Ok(());
@@ -236,7 +236,8 @@ impl Home {
         loop {
             if let Some(stage) = self.stage_of(&node, is_removed()) {
                 // A new stage is saved, with a warning if that fails. Later rounds retry a failed save silently.
-                if previous.replace(stage) != Some(stage) {
+                if previous != Some(stage) {
+                    previous = Some(stage);
                     is_saved = self.save_or_warn(stage).await;
                     if stage == Stage::Removed {
                         tracing::warn!(hint = self.how_to_join(), "a removed controller serves no routers");

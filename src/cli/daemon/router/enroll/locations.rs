@@ -98,7 +98,11 @@ pub(crate) fn last_lock_holder(data_dir: &Path) -> Option<u32> {
 
 /// Checks an enrollment into a directory without a certificate. Fails if the operator probably means another directory:
 /// with `--again`, or if a router with the identity `router` already runs on this host.
-pub(super) fn check_first(asked: &RouterEnroll, paths: &RouterPaths, router: &Principal) -> Result<(), Failure> {
+pub(super) fn refuse_wrong_directory(
+    asked: &RouterEnroll,
+    paths: &RouterPaths,
+    router: &Principal,
+) -> Result<(), Failure> {
     let tls_dir = paths.tls_dir.display();
     if asked.again {
         return Err(Failure::new(format!("{tls_dir} has no certificate to replace")).hint(NAME_THE_ROUTER));

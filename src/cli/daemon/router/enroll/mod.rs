@@ -1,9 +1,9 @@
 //! `router enroll`: exchanges a join token for a certificate, writes a configuration and fetches the first list, using
 //! `router::enrolling`.
 //!
-//! `router run --token-file` shares `write_files` and `enrolled_before`, through `settings::before_run`. A token is
-//! either for one router id, or for several routers: then `is_prefix` is set, and `token.router` is the prefix of their
-//! ids until `token_for` replaces it with this router's id.
+//! `router run --token-file` shares `write_files` and `keep_or_renew_certificate`, through `settings::before_run`. A
+//! token is either for one router id, or for several routers: then `is_prefix` is set, and `token.router` is the prefix
+//! of their ids until `token_for` replaces it with this router's id.
 
 mod again;
 mod first_cluster;
@@ -51,7 +51,7 @@ pub(crate) const FROM_AN_ENROLLMENT: &str = "# Written by `pilothouse router enr
 pub(crate) async fn enroll(mut asked: RouterEnroll, console: Console) -> Result<ExitStatus, Failure> {
     locations::locate(&mut asked)?;
     let asked = &asked;
-    if asked.if_needed && enrolled_before(asked, console).await? {
+    if asked.if_needed && keep_or_renew_certificate(asked, console).await? {
         return Ok(ExitStatus::Done);
     }
     let (token, places, config) = write_files(asked, Start::Command, console).await?;
@@ -92,7 +92,7 @@ async fn write_files(
     let mut token = token_for(asked, owner.clone().flatten())?;
     let principal = principal(&token).map_err(Failure::of)?;
     if owner.is_none() {
-        locations::check_first(asked, &places, &principal)?;
+        locations::refuse_wrong_directory(asked, &places, &principal)?;
     }
     check_not_taken(
         asked,
@@ -135,7 +135,7 @@ async fn write_files(
             token = used;
             seeds
         }
-        Enrolment::Complete if asked.again || until(&identity::certificate(&places.tls_dir))? <= now() => {
+        Enrolment::Complete if asked.again || certificate_expiry(&identity::certificate(&places.tls_dir))? <= now() => {
             let enrolled = again::replace(&token, &places.tls_dir, asked.again, within, console).await?;
             first_cluster.save(enrolled.cluster, console);
             enrolled.credentials.controllers
@@ -214,7 +214,7 @@ fn token_for(asked: &RouterEnroll, enrolled: Option<Principal>) -> Result<JoinTo
 
 /// Returns whether the router has a certificate, and tries for a few seconds to replace an expired one with the token.
 /// An expired certificate counts even if that fails, because the router can still start from its saved list.
-async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool, Failure> {
+async fn keep_or_renew_certificate(asked: &RouterEnroll, console: Console) -> Result<bool, Failure> {
     let RouterPaths { tls_dir, config, .. } = places(asked)?;
     let path = identity::certificate(&tls_dir);
     let owner = match identity::certificate_owner(&tls_dir).map_err(Failure::of)? {
@@ -233,7 +233,7 @@ async fn enrolled_before(asked: &RouterEnroll, console: Console) -> Result<bool,
     {
         return Err(taken_directory(asked, &tls_dir, taken, id));
     }
-    let until = until(&path)?;
+    let until = certificate_expiry(&path)?;
     if until > now() {
         let until = instant(until);
         console.note(&format!(
@@ -386,7 +386,7 @@ fn text(file: &RouterFile, more: &str) -> String {
 }
 
 /// The time at which the certificate in this file expires.
-fn until(certificate: &Path) -> Result<time::OffsetDateTime, Failure> {
+fn certificate_expiry(certificate: &Path) -> Result<time::OffsetDateTime, Failure> {
     let text = read_certificates(certificate).map_err(Failure::of)?;
     let leaf = describe(&text).map_err(Failure::of)?.into_iter().next();
     leaf.map(|leaf| leaf.not_after)

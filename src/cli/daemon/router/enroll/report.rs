@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
+use super::certificate_expiry;
 use super::locations::RouterPaths;
-use super::until;
 use crate::shell::flags::Output;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
@@ -43,7 +43,7 @@ pub(super) fn report(
     let enrolled = EnrolmentReport {
         router: token.router.to_string(),
         identity: principal.to_string(),
-        until: instant(until(&identity::certificate(&places.tls_dir))?),
+        until: instant(certificate_expiry(&identity::certificate(&places.tls_dir))?),
         list_version: held.version_text,
         controllers: held.controllers.iter().map(|id| id.get()).collect(),
         tls_dir: places.tls_dir,

@@ -97,11 +97,13 @@ impl CheckAggregator {
             .map(|(name, _)| name)
             .chain(self.decisions.keys());
         // This view names no server and has no verdicts.
-        let flag = ServiceView {
+        let primary_without_verdicts = ServiceView {
             primary: true,
             ..ServiceView::default()
         };
-        let view: View = names.map(|name| (name.clone(), flag.clone())).collect();
+        let view: View = names
+            .map(|name| (name.clone(), primary_without_verdicts.clone()))
+            .collect();
         if view.is_empty() { None } else { Some(view) }
     }
 

@@ -345,11 +345,11 @@ fn risk_of_taking(taken: &Server, before: &Situation, after: &Situation) -> Opti
     }
     let address = taken.address.clone();
     let is_served = after.is_served_by(after.in_service());
-    let is_fallback = taken.facts.is_primary_elsewhere && taken.may_be_reached() && before.may_be_served();
+    let may_serve_as_fallback = taken.facts.is_primary_elsewhere && taken.may_be_reached() && before.may_be_served();
     // Routers still try a failing server when no other works, so a server that merely connects may have clients.
     let is_last_reached =
         taken.may_be_reached() && !after.in_service().any(Server::is_reached) && !after.listed().any(Server::works);
-    let has_served = taken.has_worked() || is_fallback;
+    let has_served = taken.has_worked() || may_serve_as_fallback;
     if before.has_primary && strands_writers(taken, after, is_served) {
         Some(Risk::TakesPrimary(address))
     } else if (has_served && !is_served) || is_last_reached {

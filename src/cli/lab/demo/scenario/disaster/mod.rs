@@ -149,7 +149,7 @@ impl Scenario<'_> {
         let unit = Unit::Controller(number);
         let said = self.demo.children.run_command(&self.demo.layout, unit, command).await?;
         self.report(&format!("pilothouse controller {}: {said}", command[0]))?;
-        self.demo.start_again(unit)?;
+        self.demo.start_configured(unit)?;
         // The demo may send its admin requests to this controller from now on.
         self.demo.asked.insert(number);
         let leads = async || checks::formed(&self.demo.cluster().await?, 1).map(drop);
@@ -159,8 +159,9 @@ impl Scenario<'_> {
     /// Starts a new controller, adds it and promotes it to a voter.
     async fn join(&mut self, number: u16) -> anyhow::Result<()> {
         self.prepare(number)?;
-        // This is its first start. Unlike `start_controller`, `start_again` keeps the configuration from `prepare`.
-        self.demo.start_again(Unit::Controller(number))?;
+        // This is its first start. Unlike `start_controller`, `start_configured` keeps the configuration from
+        // `prepare`.
+        self.demo.start_configured(Unit::Controller(number))?;
         let id = self.demo.admit(number).await?;
         self.demo.change(Change::Promote(id)).await.map(drop)
     }

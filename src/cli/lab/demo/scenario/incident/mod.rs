@@ -113,10 +113,10 @@ impl Scenario<'_> {
 
         self.announce("4/4  both routers are restarted")?;
         drop(their_router);
-        let theirs_restarted = self.start_theirs(&configuration)?;
+        let theirs_restarted = self.expect_theirs_to_refuse_start(&configuration)?;
         let ours_restarted = self.restart_ours(&reactions.ours, &upgrade).await?;
         let (after, ours_at_end) = self.repair_cluster(&baseline, upgrade).await?;
-        let theirs_at_end = self.start_theirs(&configuration)?;
+        let theirs_at_end = self.expect_theirs_to_refuse_start(&configuration)?;
         Ok(Observations {
             before: baseline.view,
             upgraded,
@@ -235,7 +235,7 @@ impl Scenario<'_> {
 
     /// Tries to start the other router with the same configuration and its saved list. Fails unless the router refuses
     /// to start because that list is empty.
-    fn start_theirs(&mut self, configuration: &Configuration) -> anyhow::Result<Start> {
+    fn expect_theirs_to_refuse_start(&mut self, configuration: &Configuration) -> anyhow::Result<Start> {
         let start = match UnguardedRouter::start(configuration) {
             Ok(_) => Start::Runs,
             Err(why) => Start::Refused(why),

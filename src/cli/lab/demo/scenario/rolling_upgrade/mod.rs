@@ -121,7 +121,7 @@ impl Scenario<'_> {
         let began = Instant::now();
         self.demo.stop(unit).await?;
         self.demo.children.will_run_the_usual(unit);
-        self.demo.start_again(unit)?;
+        self.demo.start_configured(unit)?;
         if let Unit::Controller(number) = unit {
             self.demo.answers(number).await?;
         }
