@@ -105,7 +105,7 @@ pub fn acknowledgement(update: &ListUpdate) -> Ack {
         nonce: update.nonce,
         version: list.and_then(|list| list.version),
         digest: update.digest.clone(),
-        // The rank says who has signed the list, and 0 leaves that unstated.
+        // The rank says how well the list is signed, and 0 leaves that unstated.
         rank: 0,
     }
 }

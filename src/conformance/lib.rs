@@ -1,7 +1,7 @@
 //! Conformance tests for routers, also for those of other vendors: fake controllers misbehave in ways that a router
-//! must survive, and report what the router did. `pilothouse demo` and the tests share the fake controller;
-//! `pilothouse bench` and the tests share the fake router. The routers that must not change with this build have their
-//! own code: frozen older routers, and the lean routers that put load on a controller.
+//! must survive, and report what the router did. `pilothouse demo` and the tests share the fake controller; `pilothouse
+//! bench` and the tests share the fake router. The routers that must not change with this build have their own code:
+//! frozen older routers, and the lean routers that put load on a controller.
 //!
 //! A *case* is one kind of misbehaviour. The *good list* is the valid list that the router should hold, and each case
 //! starts with a new one. The first fake controller is the router's *seed*, the address in its configuration.
@@ -210,7 +210,7 @@ fn identify_router(harness: &mut Harness, first: u64) -> Result<Report, RunError
 async fn prepare(harness: &mut Harness, case: Case) -> Result<(), CaseFailure> {
     harness.behaviour = harness::Behaviour::Proper;
     harness.answers.clear();
-    // From here on good lists are signed, for the rest of the run.
+    // These cases need signed good lists. Good lists then stay signed for the rest of the run.
     if case.is_about_signatures() || (case == Case::DistantEpoch && harness.settings.identities.is_some()) {
         harness.add_cosigner()?;
     }

@@ -34,7 +34,7 @@ const UNKNOWN_FIELD_KEY: [u8; 2] = [0xc2, 0x3e];
 pub(super) struct Draft {
     pub(super) cluster: [u8; 16],
     pub(super) epoch: u32,
-    /// The second number of the version. A router takes 0 for a list without a version.
+    /// The second number of the version. To a router, 0 means that the list has no version.
     pub(super) index: u64,
     pub(super) term: u64,
     /// The id and the endpoints of each controller.

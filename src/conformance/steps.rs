@@ -2,8 +2,8 @@
 //! reconnects.
 //!
 //! The *good list* is the valid list that the router should hold, and a *hostile* list is one that it must refuse.
-//! `Dialect::Structured` is protocol 2. A router of protocol 1 need not answer an offer and does not report which list
-//! it holds, so the steps check less for it.
+//! `Dialect::Structured` is protocol 2. The steps check less for a router of protocol 1: it need not answer a hostile
+//! list, and the list that it holds is not checked. With `Watch`, it cannot acknowledge a good list either.
 
 use std::time::Duration;
 

@@ -82,7 +82,8 @@ type Connection = Option<(Target, Wire<Channel>)>;
 pub struct AdminClient {
     targets: Vec<Target>,
     connection: Arc<Mutex<Connection>>,
-    /// How often the request has been forwarded; 0 for an operator's own client. `ask` briefly sets `NO_HOPS_LEFT`.
+    /// How often the request has been forwarded; 0 for an operator's own client. `connect_to_best_controller` briefly
+    /// sets it to `NO_HOPS_LEFT`.
     hops: u32,
     /// The time limit for each response.
     patience: Duration,
@@ -357,8 +358,8 @@ impl AdminClient {
     }
 
     /// Prepares another connection after a failed request, or returns the error if no other connection can help.
-    /// `may_reconnect` is true until this request has replaced a lost connection. A controller whose refusal another
-    /// controller might not share is removed from `targets` for good.
+    /// `may_reconnect` is true until this request has replaced a lost connection. If a controller refuses what another
+    /// might accept, it is removed from `targets` for good, unless it is the last target.
     async fn prepare_repeat(
         &mut self,
         at: Target,

@@ -1,9 +1,9 @@
 //! Decides whether a server is ready, by giving `domain::services::readiness` the facts in a status and in fresh
 //! trials. Nothing here does I/O.
 //!
-//! A *trial* is one run of a server's health check, made for this question. The leader decides when a command waits for
-//! a server, as `undrain --wait` does. The command line decides by itself only for a leader before 0.11, which sends no
-//! answer.
+//! A *trial* is one run of a server's health check, made for this question. A command that waits for a server, such as
+//! `undrain --wait`, asks the leader whether it is ready. The command line decides by itself only for a leader before
+//! 0.11, which sends no answer.
 
 use std::collections::BTreeSet;
 

@@ -129,8 +129,8 @@ pub enum Farewell {
         /// Period over which the sessions are closed.
         spread: Duration,
     },
-    /// The controller keeps serving, but the router should open a new session, for example because an operator moves
-    /// the session or has forgotten the router.
+    /// The controller keeps running, but the router should open a new session, for example because an operator has
+    /// drained the controller, moves the session, or has forgotten the router.
     Move {
         /// The session ends at a random time within this period.
         spread: Duration,

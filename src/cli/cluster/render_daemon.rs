@@ -245,8 +245,8 @@ fn without_address(output: &Value, primaries: &[&Value]) -> Option<String> {
     is_down.then(|| format!("{target} has no working address (hint: see `pilothouse cluster services`)"))
 }
 
-/// Whether the router has fewer usable sessions than it wants, and than its list has controllers. Its failed attempts
-/// to connect matter only then. An open session is not usable if its endpoint is in `failures`.
+/// Whether the router wants more usable sessions than it has, and its list has enough controllers for another. Its
+/// failed attempts to connect matter only then. An open session is not usable if its endpoint is in `failures`.
 fn lacks_session(router: &Value) -> bool {
     let sessions = router["sessions"].as_array().into_iter().flatten();
     let open = sessions

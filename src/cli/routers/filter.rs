@@ -24,7 +24,8 @@ pub struct Filter {
     pub state: Option<String>,
     /// The version of the list that it holds, as `EPOCH.INDEX`.
     pub held: Option<String>,
-    /// The origin of its list: `newest`, unless it had to fall back, as to its `previous` list or to its `seeds`.
+    /// The origin of its list: `newest`, `previous` if the newest saved list was unusable, or `seeds` if it holds no
+    /// list and knows only the addresses in its configuration.
     pub source: Option<String>,
     /// The version of the software that it runs.
     pub software: Option<String>,

@@ -80,8 +80,8 @@ fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: St
 }
 
 /// A router's own report, for `routers show --live`. Its candidates are the addresses at which it may find a
-/// controller. Its resolutions say where the names of servers lead that are down, or that accept connections but send
-/// nothing.
+/// controller. Its resolutions concern servers that are down, or that accept connections but send nothing. Each says
+/// what the name of such a server resolves to.
 #[must_use]
 pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
     let mut table = Table::new(&["CANDIDATE", "CONTROLLER", "KNOWN FROM", "SESSION", "LAST FAILURE"]);

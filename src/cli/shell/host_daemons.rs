@@ -16,7 +16,7 @@ pub(crate) const SYSTEM_SETTINGS: &str = "/etc/pilothouse";
 
 const SUDO: &str = "repeat the command with `sudo`";
 
-/// A message and a hint that replace those of a failure, which are written for a host without daemons.
+/// A message and a hint that replace a failure's own, because those assume a host without daemons.
 pub(crate) struct Advice {
     pub(crate) problem: String,
     pub(crate) hint: String,

@@ -5,8 +5,8 @@
 //! directories, or a router's socket, for which the configuration names another path. If that path has no files, a
 //! router uses those in its home, and a controller refuses to start. If it has files, the daemon uses them and warns.
 //!
-//! The same comparison notices that an operator has given a router a new `data_dir`. The router then copies its saved
-//! state there when it starts.
+//! The same comparison notices that an operator has given a router a new `data_dir`. If that directory exists and has
+//! no list, the router copies its saved state there when it starts.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};

@@ -88,8 +88,8 @@ pub(crate) async fn connect(reach: &Reach) -> Result<AdminClient, Failure> {
     if HAS_WAITED.swap(true, Relaxed) {
         return Ok(bind_to_saved_cluster(dial().await?, reach).await);
     }
-    // `is_prepared` says that the addresses come from a file that `with_usual_file` has found, usually that of `cluster
-    // init`. Controllers that `cluster init` has prepared need longer to listen, because they first unpack their files.
+    // If the addresses come from a file that `with_usual_file` has found, the controllers were usually prepared by
+    // `cluster init`. They then need longer to listen, because they first unpack their files.
     let is_prepared = reach.endpoints.is_empty() && with_usual_file(reach).config != reach.config;
     let began = Instant::now();
     let patience = FORMS_WITHIN.min(reach.deadline_or(ANSWER_MAX) / 2);

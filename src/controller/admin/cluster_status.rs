@@ -248,7 +248,7 @@ fn renew_conditions(
     overview: &Overview,
     now_ms: u64,
 ) {
-    // The conditions of services are taken from all members, and the current ones are listed under this controller.
+    // The conditions of services are removed from all members, and the current ones are listed under this controller.
     let mut raised = Vec::new();
     for health in healths.values_mut() {
         raised.extend(

@@ -68,7 +68,7 @@ impl Sessions {
         let node = self.serving.node();
         let publisher = &self.publisher;
         let disk = node.sync_times();
-        // A controller that should not lead now reports no priority.
+        // A controller reports no priority while it should not lead.
         let may_lead = self.serving.check().is_ok() && !disk.is_hung() && !disk.disk_full && !self.serving.has_moved();
         let own = SessionsResponse {
             // The index comes from the state, because Raft's status is published a moment later. A leader must report

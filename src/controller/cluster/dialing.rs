@@ -78,8 +78,8 @@ async fn dial(node: &Node, to: ControllerId, addresses: &[Endpoint]) -> Failures
     failures
 }
 
-/// Checks that member `from` connects to member `to` on at least one address of each group. A group has the addresses
-/// of one of `to`'s ports. The check passes if the build of `from` is too old to be asked.
+/// Checks that member `from` connects to member `to` on at least one address of each group. A group usually has the
+/// addresses of one of `to`'s ports. The check passes if the build of `from` is too old to be asked.
 pub(crate) async fn check(
     node: &Node,
     from: ControllerId,

@@ -133,8 +133,8 @@ fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Foun
     }
 }
 
-/// Reads the state in a data directory, and writes nothing to it. Its controller must not run. Also returns that
-/// controller's id, or `None` if none is assigned yet.
+/// Reads the state in a data directory from a temporary copy, and leaves the data unchanged. Its controller must not
+/// run. Also returns that controller's id, or `None` if none is assigned yet.
 pub fn survey(data_dir: &Path) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
     survey_with(data_dir, Accepted::default())
 }

@@ -214,7 +214,8 @@ impl Controller {
         controller
     }
 
-    /// `reported` has the events about members that this controller had reported as down or behind before its start.
+    /// `reported` has the conditions about members and routers that were active when the last process of this
+    /// controller ended.
     fn start_tasks(&self, arrivals: Arrivals, reported: Vec<EventRecord>, patience: Patience) {
         // The task "other epochs" stores here which controllers run this cluster in another epoch, as after a recovery.
         let other_epochs = OtherEpochs::default();

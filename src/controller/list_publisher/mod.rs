@@ -43,8 +43,8 @@ pub const LEAVING_PER_ROUTER_MAX: usize = 2;
 const LEAVING_RETRY_MS: u64 = 1_000;
 /// Most sessions and watchers of one controller: below the usual limit of 20,000 file descriptors.
 pub const SESSIONS_MAX: usize = 16_000;
-/// When many sessions must end, their ends are spread over this time for each session, so that the routers do not all
-/// reconnect at once.
+/// When many sessions must end, their ends are spread over this time multiplied by the number of sessions, so that the
+/// routers do not all reconnect at once.
 pub(crate) const FAREWELL_SPREAD_PER_SESSION: Duration = Duration::from_micros(500);
 /// Default for the longest spread of farewells; with it, a stop takes at most 8 s.
 pub const FAREWELL_SPREAD: Duration = Duration::from_millis(1_500);

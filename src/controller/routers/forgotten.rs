@@ -29,8 +29,8 @@ pub(crate) async fn end_forgotten_sessions(node: Node, publisher: Arc<ListPublis
             Err(RecvError::Closed) => return,
         };
         if let Some(session) = session {
-            // One command can forget a whole fleet, which must not reconnect at once. So each session lengthens the
-            // period within which it ends. `to: None` lets the router choose its next controller.
+            // One command can forget a whole fleet, which must not reconnect at once. So each further session gets a
+            // longer period within which to end. `to: None` lets the router choose its next controller.
             let now = Instant::now();
             spread_until = spread_until.max(now) + FAREWELL_SPREAD_PER_SESSION;
             session.end(Farewell::Move {

@@ -230,7 +230,7 @@ impl Overview {
         }
     }
 
-    /// Marks a check as ineffective if a stored service with a primary relies on files that no longer have it.
+    /// Adds to `ineffective` each stored service with a primary that has no check, stored or in a configuration file.
     fn add_lost_checks(&mut self, definitions: &Definitions) {
         for service in self.services.iter().filter(|service| service.checked_by.is_empty()) {
             let stored = definitions.services.get(&service.name);

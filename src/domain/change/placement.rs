@@ -18,9 +18,9 @@ const NEAR_PERCENT: u64 = 80;
 /// The report stays until the number falls below this percentage, so that a fluctuating number raises only one alert.
 const NEAR_UNTIL_PERCENT: u64 = 75;
 
-/// Whether a router would be stranded, which is left without a controller, if `leaving` went away. `reached` are the
-/// controllers that the router is known to reach. Only the `serving` controllers count as a way out, which are the
-/// members that are up and not drained.
+/// Whether a router would be stranded (left without a controller) if `leaving` went away. `reached` are the controllers
+/// that the router is known to reach. Another controller helps the router only if it is among `serving`, the members
+/// that are up and not drained.
 #[must_use]
 pub fn strands(reached: &BTreeSet<ControllerId>, leaving: ControllerId, serving: &BTreeSet<ControllerId>) -> bool {
     reached.contains(&leaving) && reached.intersection(serving).all(|id| *id == leaving)

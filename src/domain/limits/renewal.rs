@@ -70,7 +70,7 @@ pub const fn passes_trial(accepted: usize, rejected: usize, one_suffices: bool) 
 ///
 /// The result is `None` unless two controllers agree, and 0 if the router's clock is right. With `one_suffices`, a lone
 /// answer counts too. The router sets that flag if the cluster has one voter, or if the router's certificate is not
-/// valid by its own clock.
+/// valid by the time that the router assumes so far.
 #[must_use]
 pub fn clock_correction(ahead_s: &[i64], one_suffices: bool) -> Option<i64> {
     let mut sorted = ahead_s.to_vec();

@@ -104,8 +104,8 @@ impl Default for Outbox {
 }
 
 impl Outbox {
-    /// Adds the alert of an event. Returns how many alerts were dropped: if the outbox is full, that of the oldest
-    /// event goes, or else the new one.
+    /// Adds the alert of an event, and returns how many alerts were dropped. A full outbox drops the alert of its
+    /// oldest event. If it holds only conditions, it drops the new alert.
     pub(super) fn push_event(&mut self, alert: Alert, now_ms: u64) -> u64 {
         let known = self.entries.contains_key(&alert.labels);
         let mut dropped = 0;

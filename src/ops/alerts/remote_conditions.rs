@@ -84,8 +84,8 @@ pub(super) struct RemoteConditions {
 }
 
 impl RemoteConditions {
-    /// Handles the start of a condition that arrives as an event. Its alert ends after `EVENT_FIRES_FOR`, unless
-    /// `replace` has the condition as active. Returns how many conditions were dropped to make room.
+    /// Handles the start of a condition that arrives as an event. Its alert ends after `EVENT_FIRES_FOR`, unless the
+    /// router also lists it among its active conditions. Returns how many conditions were dropped to make room.
     pub(super) fn started(&mut self, record: EventRecord, now_ms: u64) -> u64 {
         let is_active = self
             .kept

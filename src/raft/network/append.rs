@@ -208,7 +208,7 @@ where
                         return Some((Ok(result), session));
                     }
                     Err(status) => {
-                        let reason = self.channel.reconnect_and_describe(&status);
+                        let reason = self.channel.describe_and_maybe_reconnect(&status);
                         self.channel.backoff.failed(&reason);
                         *self.stream = None;
                         return Some((Err(convert::unreachable(reason).into()), None));

@@ -100,7 +100,7 @@ impl Client {
                     Ok(answer)
                 }
                 Err(status) => {
-                    let reason = channel.reconnect_and_describe(&status);
+                    let reason = channel.describe_and_maybe_reconnect(&status);
                     attempt.failed(&reason);
                     Err(convert::unreachable(reason).into())
                 }
@@ -256,7 +256,7 @@ async fn send_snapshot(
             Ok(response)
         }
         Err(status) => {
-            let reason = channel.reconnect_and_describe(&status);
+            let reason = channel.describe_and_maybe_reconnect(&status);
             attempt.failed(&reason);
             Err(convert::unreachable(format!("the snapshot was not installed: {reason}")).into())
         }

@@ -60,8 +60,8 @@ impl Node {
 
     async fn execute(&self, step: &Step, last: LogPosition) -> Result<LogPosition, ChangeError> {
         // openraft's record of a member includes that member's services, which are taken from the applied membership.
-        // If they are outdated, so is `last`, and the change fails, because the steps of one plan do not change the
-        // services between them.
+        // The steps of one plan do not change the services between them. So if those services are outdated, `last` is
+        // outdated too, and the change fails.
         let current = self
             .read(|state| state.membership.clone())
             .map(|applied| applied.membership);
@@ -244,8 +244,7 @@ async fn await_applied(node: &Node, id: ControllerId, entry: LogPosition) {
 }
 
 /// Waits until the member responds at each of its peer addresses, and accepts a connection at each address in
-/// `services`. Those are its addresses for routers and operators, not the servers of an application. Each address is
-/// tried at least once.
+/// `router_and_admin`. Each address is tried at least once.
 async fn confirm_addresses(
     node: &Node,
     id: ControllerId,

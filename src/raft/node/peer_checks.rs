@@ -103,7 +103,7 @@ impl Node {
         Err(rejection.into())
     }
 
-    /// Called after `admit` has rejected a message with log entries. If the sender was rejected as an older copy and
+    /// Called after `admit` has rejected log entries or a heartbeat. If the sender was rejected as an older copy and
     /// leads all the same, a majority has lost the same entries. `conflicting_leader` then returns the sender.
     pub(crate) fn note_rejected_leader(&self, message: &AppendRequest) {
         let sender = message

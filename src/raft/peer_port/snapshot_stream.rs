@@ -1,5 +1,5 @@
 //! Receives a snapshot as a stream of chunks, which is how builds before 0.3 send it. Newer builds send pieces, which
-//! `snapshot_pieces` receives. Both modules end with `install`.
+//! `snapshot_pieces` receives. Both modules pass the complete snapshot to `install`.
 
 use crate::network::snapshot_stream::{CHUNK_MS_MAX, blocking, internal};
 use std::convert::Infallible;

@@ -5,7 +5,7 @@
 //! - A *blank* controller belongs to no cluster yet.
 //! - The *epoch* of a cluster changes when an operator recovers the cluster after a disaster.
 //! - A *start* is one run of a controller on its directory. It has a number and a random *boot id*. A `Lineage` is a
-//!   start with the boot ids of the starts before it.
+//!   start with the boot ids of up to `EARLIER_BOOTS_MAX` starts before it.
 //!
 //! These are pure functions. This controller's own membership can only *reject* a sender, because the sender was
 //! removed or has another incarnation. In general it cannot require that the sender is known, because a controller that

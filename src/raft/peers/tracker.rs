@@ -2,8 +2,8 @@
 //! which start of each member is the valid one, and which entries each member has acknowledged.
 //!
 //! A *start* is one run of a controller on its directory, with a number and a random id. A `Lineage` is a start with
-//! the ids of the starts before it. It *continues* a start if it is that start or descends from it. A copy that was
-//! made before the valid start does not continue that start.
+//! the ids of the most recent starts before it. It *continues* a start if it is that start or descends from it. A copy
+//! that was made before the valid start does not continue that start.
 //!
 //! The valid start of a member is learned only from the process at its member address, or from the log. If requests
 //! counted, an older copy that is heard first could lock out the original.
@@ -42,8 +42,7 @@ struct Peer {
     acknowledged: AcknowledgedLog,
     /// Whether the member lacks entries that it had acknowledged.
     has_lost: bool,
-    /// When the first and the last message of the latest series of rejections were rejected. A pause of `REJECTED_FOR`
-    /// ends a series.
+    /// The times of the first and the last rejection in the latest series. A pause of `REJECTED_FOR` ends a series.
     rejected: Option<(Instant, Instant)>,
 }
 

@@ -61,8 +61,8 @@ impl Node {
         Ok(node)
     }
 
-    /// Why this initial member has no cluster yet; `None` once it is enlisted or has formed the cluster, and until an
-    /// attempt has failed.
+    /// Why this initial member has no cluster yet. It is `None` before the first failed attempt, and after this
+    /// controller has been enlisted or has formed the cluster.
     #[doc(hidden)]
     #[must_use]
     pub fn founding_obstacle(&self) -> Option<Obstacle> {
@@ -155,7 +155,8 @@ fn awaited_controller(obstacle: &Obstacle) -> Option<ControllerId> {
     }
 }
 
-/// Makes one attempt at the steps in the header. `own` is this controller. `Ok` means that Raft is initialized.
+/// Makes one attempt at the founder's steps, which the top of this file lists. `own` is this controller. `Ok` means
+/// that Raft is initialized.
 async fn form_cluster(node: &Node, own: ControllerId, members: &[InitialMember]) -> Result<(), Obstacle> {
     if let Ok(raft) = node.running()
         && raft.is_initialized().await.unwrap_or(false)

@@ -27,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A log with more bytes behind its newest snapshot gets a new one, however few entries these are.
 const SNAPSHOT_EVERY_BYTES: u64 = 256 * 1024 * 1024;
 /// A state is small if its newest snapshot has fewer bytes. A small state that has changed gets a new snapshot at each
-/// orderly stop, and at the following interval.
+/// orderly stop, and every `SMALL_STATE_SNAPSHOT_EVERY`.
 const SMALL_STATE_BYTES: u64 = 10_000_000;
 const SMALL_STATE_SNAPSHOT_EVERY: Duration = Duration::from_secs(3_600);
 /// Size up to which the log is kept for slow members. Beyond it, they need another snapshot.

@@ -130,7 +130,7 @@ pub struct Agent {
     registry: Arc<Registry>,
     pub(super) side_tasks: SideTasks,
     pub(super) forwarders: Forwarders,
-    /// The lock that the outputs hold while they apply a list. A reload or an upgrade waits for it.
+    /// The lock that the outputs, except forwarders, hold while they apply a list. A reload or an upgrade waits for it.
     #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only a daemon hands over"))]
     pub(super) applying: Applying,
     /// The task that restarts the keeper and the sessions; `None` once it has been awaited, or taken for a stop.

@@ -101,8 +101,9 @@ impl AgentRuntime {
             log_throttle: KeyedLogThrottle::new(),
             stop: self.stop.clone(),
         });
-        // Each `slot` keeps one session open. The two tasks after them report a router that depends on addresses which
-        // have left its list, and ask further controllers for their lists in case the sessions miss a newer one.
+        // Each `slot` keeps one session open. `watch_listed_addresses` raises a condition if this router depends on
+        // addresses that have left its list. `second_opinions` asks other controllers for their lists, in case the
+        // sessions miss a newer one.
         for _ in 0..self.config.sessions {
             tasks.spawn(slot(Arc::clone(&context)));
         }

@@ -274,7 +274,8 @@ async fn start(config: &RouterConfig) -> Result<Agent, AgentError> {
     Agent::start_without_forwarders(config.clone(), AgentParts::default()).await
 }
 
-/// Like `start`, but retries while another process, such as a successor that was just killed, has the data directory.
+/// Like `start`, but makes up to `START_ATTEMPTS_MAX` attempts, because another process may still have the data
+/// directory, such as a successor that was just killed.
 async fn start_again(config: &RouterConfig) -> Result<Agent, AgentError> {
     for _ in 1..START_ATTEMPTS_MAX {
         match start(config).await {

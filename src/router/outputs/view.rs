@@ -64,12 +64,12 @@ pub struct AddressView {
     pub port: u16,
     /// Whether this router has better addresses: in its own zone, or not drained. At least one address is no backup.
     pub backup: bool,
-    /// What the controllers' health checks say. It is `None` in the JSON file and in templates, because their programs
+    /// What the controllers' health checks say. The JSON file and templates lack this field, because their programs
     /// would be reloaded at every change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
-    /// Whether the controllers have named it as the primary, also while it fails. It is false in the JSON file and in
-    /// templates.
+    /// Whether the controllers have named it as the primary, also while it fails. The JSON file and templates lack this
+    /// field too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub primary: bool,
 }

@@ -204,7 +204,8 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
         };
         let mut shortest_pause = context.timing.retry.base / 4;
         let has_failed = live.is_err();
-        // The error of `find` is the least pause before the next search. Not even a waiting client shortens that pause.
+        // The error of `find` is the pause that the controllers' refusals call for. New candidates or a new certificate
+        // can end that pause early, but a waiting client cannot.
         let earliest = Instant::now() + live.as_ref().err().copied().unwrap_or_default();
         let pause = match live {
             Err(requested) => {

@@ -81,8 +81,8 @@ pub(super) async fn find_better(
     None
 }
 
-/// Runs one round, and returns the best acceptable session. Otherwise the error is the least pause before the next
-/// round, which is zero unless controllers have asked for a pause or have barred the router.
+/// Runs one round, and returns the best acceptable session. Otherwise the error is the pause that the failures call
+/// for, which is zero unless controllers have asked for a pause or have barred the router.
 pub(super) async fn find(context: &Arc<Context>, wanted: Requirement) -> Result<OpenSession, Duration> {
     find_from(context, wanted, CurrentSession::default()).await
 }

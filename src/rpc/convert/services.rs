@@ -14,8 +14,8 @@ use pilothouse_proto::router::{Conditions, Outputs, Providers, ReportedEvent, Se
 
 use crate::list_codec::list_version_to_wire;
 
-/// Most sets of providers in a report, and most ids in each. A router with more providers than that does not depend on
-/// a single one of them.
+/// Most sets of providers in a report, and most ids in each. A larger set may be cut off, because a service with that
+/// many providers does not depend on a single member.
 const PROVIDER_SETS_MAX: usize = 8;
 const PROVIDERS_MAX: usize = 16;
 /// Most conditions that a session remembers, and the length of their codes.

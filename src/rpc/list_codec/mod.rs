@@ -167,7 +167,7 @@ impl Publication {
     /// Adds the bridge, if this list needs one. `last` is the previously published list, if there is one.
     #[must_use]
     pub fn after(self, last: Option<&Arc<Self>>) -> Self {
-        // Only the list of a sole voter owes the highest rank to an earlier list.
+        // A list needs a bridge if it has the highest rank only because of an earlier list. It then has a single voter.
         let needs_bridge = !self.stands_alone() && self.held.rank == Rank::Majority;
         let Some(last) = last.filter(|_| needs_bridge) else {
             return self;

@@ -1,5 +1,5 @@
 //! Whether the controllers have the same data, and whether an upgrade is unfinished. It is unfinished while the
-//! controllers run different versions, or while the feature level is below the response's target.
+//! controllers run different versions, or while the feature level is below `UpgradeResponse::target`.
 
 use super::controllers::is_out;
 use super::{Findings, HASHES};

@@ -121,8 +121,8 @@ impl Drained {
 }
 
 impl Draining<'_> {
-    /// Waits for the routers, and repeats the safety check. Succeeds once it is safe to take the next step, or if the
-    /// operator has accepted the risk. Returns what was still open at the end of the wait.
+    /// Waits for the routers, and repeats the safety check. If the operator has accepted the risk, a failed safety
+    /// check is only a warning. Returns what was still open at the end of the wait.
     pub(super) async fn finish(&self) -> Result<RemainingTraffic, Failure> {
         let open = self.wait().await?;
         open.warn_of_away(self.console);

@@ -1,7 +1,7 @@
 //! What a drain has left open: connections to the drained servers, and routers that may still open new ones.
 //!
-//! A router has followed a drain once it has applied the list that contains the drain. Until then the command waits for
-//! it, and the router is called awaited. A `RouterGroup` is a number of routers with some of their ids as examples.
+//! A router has followed a drain once it has applied the list that contains the drain. Until then it is awaited, unless
+//! it has been silent for `AWAY_AFTER_MS`. A `RouterGroup` is a number of routers with some of their ids as examples.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! Stops a replacement that would move a service with backups, and prints the commands that move it by hand.
 //!
-//! A backup is a server that becomes the primary only while no regular server passes the health check. In such a
-//! service every running server passes the check, so the check cannot show whether a new server has the data.
+//! A backup is a server that becomes the primary only if each regular server fails the health check or is drained. In
+//! such a service every running server passes the check, so the check cannot show whether a new server has the data.
 
 use std::collections::BTreeSet;
 

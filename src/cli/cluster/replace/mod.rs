@@ -88,7 +88,7 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
     for (at, step) in plan.steps.iter().enumerate() {
         console.note(&plan.describe(step));
         let wait = Wait::new(replacement.asked.change.reach.deadline_or(OPERATOR_TIMEOUT), console);
-        // The steps that are done and left are printed once: when this wait begins, or else when the step fails.
+        // The steps that are done and left are printed when this step first has to wait, or else if it fails.
         let mut wait = wait.with_context(plan.progress(at));
         if let Err(failure) = replacement.take_step(step, &plan, &mut wait).await {
             console.note("the replacement has stopped");

@@ -67,7 +67,7 @@ fn with_timeouts(mut config: MergedConfig<ControllerFile>) -> Vec<Setting> {
 }
 
 /// Detects which daemon a configuration file is for: the daemon that knows more of the file's top-level keys. A tie is
-/// an error, as it is for a missing or unreadable file.
+/// an error. A missing or unreadable file counts as empty, and so gives that error too.
 pub(crate) fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
     let text = file.and_then(|path| crate::shell::input::decoded(&std::fs::read(path).ok()?));
     // An enrolled router's file may have the key `http` twice, which would not parse.

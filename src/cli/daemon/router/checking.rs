@@ -62,7 +62,7 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
     } else {
         findings.creatable("data directory", &config.data_dir);
     }
-    // If the router runs, this is its process, which may hold the ports. That process may also have ended.
+    // This is the process that last ran the router. If it still runs, the ports that it holds are no problem.
     let process = last_lock_holder(&config.data_dir);
     if let Some(HttpListen::Tcp(address)) = config.http {
         findings.port("http port", address, process);

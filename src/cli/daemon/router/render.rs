@@ -3,7 +3,7 @@
 //! The output has these terms:
 //!
 //! - *endorsed*: how the list in use is signed by controllers.
-//! - *floor*: the version below which the router refuses lists.
+//! - *floor*: the version of the last accepted list. The router refuses a lower one, unless it is better endorsed.
 //! - *set aside*: files that were renamed, because they were unusable or replaced.
 //! - *kept*: a service that the list lacks without having retired it, so the router keeps its last servers.
 //! - *reserve*: the file with former controllers that the router can fall back to.

@@ -1,7 +1,7 @@
 //! What each client of a measurement does until the end.
 //!
-//! A client is a task that acts as a simulated router. It runs one method: `write` for `bench register` and
-//! `bench failover`, `read` for `bench read`, `storm` for `bench storm`, and `stay` for `bench fanout`.
+//! A client is a task that acts as a simulated router. It runs one method: `write` for `bench register` and `bench
+//! failover`, `read` for `bench read`, `storm` for `bench storm`, and `stay` for `bench fanout`.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -146,7 +146,7 @@ impl Clients {
         tokio::spawn(async move { opened.wait().await });
         while let Some(next) = self.load.stop.run_until_cancelled(session.next()).await {
             match next {
-                // `next` has answered a message, and returns whether that message was a different list.
+                // `Session::next` returns whether the message was a list that differs from the held one.
                 Ok(false) => {}
                 Ok(true) => {
                     let first = *seen

@@ -3,8 +3,8 @@
 //! A certificate is valid for one router only, so each router has its own connection.
 //!
 //! A client of the measurement gets a router with `take`. If it works through many routers, it returns each with
-//! `give_back`. A controller limits how often one router may register, so a router that has used up that limit *rests*,
-//! and `take` creates a new router if none is available.
+//! `give_back`. Each controller limits how often one router may register, so a router *rests* after it has had a turn
+//! at every controller. `take` creates a new router if none is available.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -197,7 +197,7 @@ impl RunningDemo {
             .collect()
     }
 
-    /// Starts a child that has ended, with its existing configuration.
+    /// Starts a child that is not running, with its existing configuration.
     pub(crate) fn start_configured(&mut self, unit: Unit) -> anyhow::Result<()> {
         self.children.start(&self.layout, unit)
     }

@@ -176,7 +176,7 @@ impl Rotation<'_> {
         let applies = match &host.way {
             Way::Direct(_) => true,
             Way::Local(store) => {
-                // The first operator's directory is beside that of the CA.
+                // The first operator's certificate is in the directory `tls` beside the CA's directory.
                 let is_beside = store
                     .files()
                     .certificate

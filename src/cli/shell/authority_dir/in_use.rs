@@ -14,8 +14,8 @@ use pilothouse_tls::authority::{describe, read_certificates};
 const NAME_THE_CA: &str = "name the CA directory of the cluster that you mean with --dir";
 
 /// The CA for a command without `--dir`: the directory `ca` beside `config`, or else the operator's default CA.
-/// `config` is the file of `--config` or `PILOTHOUSE_CONFIG`. It is an error if that file trusts another CA than the
-/// default.
+/// `config` is the file of `--config` or `PILOTHOUSE_CONFIG`. It is an error if that file has no `ca` beside it, and
+/// trusts none of the default CA's issuers of controllers.
 pub(crate) fn authority_for(config: Option<&Path>) -> Result<PathBuf, Failure> {
     let default = homes::authority();
     let Some(config) = config else {

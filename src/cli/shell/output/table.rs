@@ -75,7 +75,7 @@ impl Table {
     }
 
     /// One line for each row. If the lines would be too long for the terminal, each row becomes a block with one line
-    /// for each column, as `facts` formats it.
+    /// for each cell that is not empty, as `facts` formats it.
     #[must_use]
     pub fn render(&self, style: Style) -> String {
         if !self.rows.is_empty() && !self.fits(style) {

@@ -1,5 +1,5 @@
-//! Temporary copies of the replicated state, which operators are downloading as snapshots. A copy stays for a minute
-//! after its stream has ended, so that a client that lost its connection can resume instead of starting again.
+//! Temporary copies of the replicated state, which operators are downloading as snapshots. A copy stays for up to a
+//! minute after its stream has ended, so that a client that lost its connection can resume instead of starting again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -73,8 +73,8 @@ impl MembershipChanges {
         origin: Origin,
         report: Report,
     ) -> Result<(), AdminError> {
-        // The term is read before the wait for the turn, because its holder may hand leadership over meanwhile. This
-        // change then goes to the leader of a later term.
+        // The term is read before the wait for the turn, because the change that holds the turn may hand leadership
+        // over meanwhile. This change then goes to the leader of a later term.
         let term = self.leader.node().status().term;
         let Ok(turn) = self.turns.take().await else {
             // The refusal is recorded in the audit trail too.

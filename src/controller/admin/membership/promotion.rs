@@ -2,8 +2,8 @@
 //! runs on the leader.
 //!
 //! An *invited learner* has joined with an invitation that asks for its promotion. It is *fit* if it is not drained,
-//! has enough free disk space, and can connect to the live voters and they to it. Learners are promoted so that the
-//! number of voters becomes odd: one learner if it is even, and two together if it is odd.
+//! has enough free disk space, and can connect to the live voters and they to it. A promotion leaves an odd number of
+//! voters: one learner is added to an even number of voters, and two together to an odd number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

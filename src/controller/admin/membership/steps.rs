@@ -1,5 +1,6 @@
-//! Runs the steps of a planned change of membership, one after the other, on the leader. A list is *endorsed* once the
-//! controllers have signed it. A member that leaves cannot sign afterwards, so some steps first wait for that.
+//! Runs the steps of a planned change of membership, one after the other, on the leader. A list is *endorsed* once
+//! enough controllers have signed it. A member cannot sign after it has left, so some steps first wait until the
+//! current list is endorsed.
 
 use std::time::Duration;
 
@@ -27,8 +28,8 @@ const BOTH_MUST_SIGN: &str = "both voters must sign this change, and one does no
 impl MembershipChange<'_> {
     /// Runs the steps of a plan. If the first step hands leadership over, returns the new leader, which does the rest.
     pub(super) async fn run_steps(&self, plan: Plan) -> Result<Option<ControllerId>, AdminError> {
-        // This is the log position of the last membership entry. A step fails if there is a newer one, and returns the
-        // position for the next step.
+        // This is the log position of the last membership entry. A step that writes fails if there is a newer one. Each
+        // step returns the position for the next step.
         let mut precondition = plan.precondition;
         let absent = self.absent(&plan);
         for step in &plan.steps {

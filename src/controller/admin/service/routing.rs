@@ -179,7 +179,6 @@ impl AdminService {
         there: impl FnOnce(AdminClient) -> There,
         here: impl Future<Output = Result<T, AdminError>>,
     ) -> Result<Response<T>, Status> {
-        // `ServedBy::Other` stands for the named member here, which need not lead.
         let ServedBy::Other(id, client) = self.leader.place_at(controller, origin)? else {
             return Ok(Response::new(here.await?));
         };

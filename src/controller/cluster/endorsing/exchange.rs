@@ -202,8 +202,8 @@ impl ListSigner {
     }
 
     /// Handles the request of the controller `by`, and responds with the endorsements gathered here if both controllers
-    /// have derived the same list. It stores the endorsement in the request, even for a list that is not applied here
-    /// yet, and may publish the lists of the request's bridge.
+    /// have derived the same list. It keeps the endorsement that `by` has sent, even for a list that is not applied
+    /// here yet, and may publish the lists of the request's bridge.
     pub(crate) fn endorse(&self, by: ControllerId, request: EndorseRequest) -> EndorseResponse {
         let Some(store) = self.store.as_ref().filter(|_| self.endorses()) else {
             return EndorseResponse::default();

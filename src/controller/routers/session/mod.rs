@@ -287,8 +287,8 @@ impl Session {
         same && sent.rank >= newest.held().rank && sent.answer != Answer::Nack
     }
 
-    /// Sends the newest list, after those lists of its bridge that the router needs. A router whose own list seems to
-    /// be ahead gets no offer, unless it might adopt the list all the same, and has not just been sent it.
+    /// Sends the newest list, after those lists of its bridge that the router needs. If the router's own list seems to
+    /// be ahead, this sends only a list that the router might adopt all the same, and that was not the last offer.
     async fn offer(&mut self, newest: &Publication) -> Result<(), StreamEnded> {
         let held = self.live.held();
         if let Some(held) = held.filter(|held| held.is_ahead_of(&newest.held().held_version())) {
@@ -420,8 +420,8 @@ impl Session {
                 self.send(why).await?;
                 return Err(SessionEnded(None));
             }
-            // A newer router may send a message that this build does not know. `hear` only records that the router is
-            // not silent.
+            // A newer router may send a message that this build does not know. It shows only that the router is not
+            // silent.
             None => self.live.record_contact(),
         }
         // The message may have changed which list the router holds, and that list may be ahead of the published one.

@@ -20,8 +20,8 @@ use pilothouse_domain::services::checks::{CheckOutcome, CheckResult, History};
 use pilothouse_domain::timing::millis;
 use pilothouse_net::ServerName;
 
-/// An attempt that differs from the one before is repeated early, at the latest after the check's interval divided by
-/// this.
+/// An attempt that disagrees with the current result is repeated early, at the latest after the check's interval
+/// divided by this.
 const CONFIRMATION_DIVISOR: u32 = 4;
 /// Time between the first two attempts, whatever the interval.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);

@@ -272,8 +272,8 @@ impl<L: Listen, G: Gate<From = L::Io>> Incoming<L, G> {
                 }
                 io = accept(&self.listener, &self.connections), if self.waiting.is_none() => {
                     self.waiting = Some(io);
-                    // The port is full. If a connection is still silent or in its handshake, one is closed, and the
-                    // branch above gets its place.
+                    // If the port is full, one connection that is still silent or in its handshake is closed, if there
+                    // is any. The branch above then gets its place.
                     if self.connections.places.available_permits() == 0 {
                         self.connections.open.make_room();
                     }

@@ -5,7 +5,8 @@
 //! from the entries, limits are constants of the feature level, and the result does not depend on the order of a map.
 //!
 //! The methods whose names begin with `judge` check a command without changing the state. The leader can call them
-//! before it proposes an entry, and applying the entry checks again.
+//! before it proposes an entry, and applying the entry checks again. The exception is `judge_build`, which checks a
+//! controller before it joins, and is not repeated.
 //!
 //! The *feature level* is the version of the data formats that the cluster writes. An upgrade raises it. Builds of
 //! different versions must apply an entry in the same way, so a new behaviour begins only at the level that introduces

@@ -105,8 +105,8 @@ impl ClusterState {
         self.level >= Some(FeatureLevel::SEVEN) && self.tokens.values().any(|token| token.key_of(router).is_some())
     }
 
-    /// Lets a shared token enroll the id of a forgotten router again, which is a router whose registration was deleted.
-    /// It also deletes the used tokens that were for this router alone. Older builds do neither, so it needs level 7.
+    /// Lets a shared token enroll a router's id again, once that router is forgotten (its registration is deleted). It
+    /// also deletes the used tokens that were for this router alone. Older builds do neither, so it needs level 7.
     ///
     /// From level 9 on, a shared token still lists the id, with `FORGOTTEN_KEY` in place of its key, because the
     /// router's certificate stays valid.

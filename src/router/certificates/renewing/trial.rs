@@ -44,9 +44,9 @@ fn list_attempts(attempts: &[Attempt]) -> String {
 }
 
 /// Replaces the certificate in memory; the caller saves it. With `issuer_after_s`, the new certificate's issuer must
-/// have become valid after that Unix time. `has_lapsed` says that the present certificate is outside its period of
-/// validity, by this router's time or by a controller's. Then one controller that accepts the new certificate may be
-/// enough.
+/// have become valid after that Unix time. `has_lapsed` says that the present certificate is not valid by this router's
+/// time, or that a controller has refused it because it has expired or its CA was replaced. Then one controller that
+/// accepts the new certificate may be enough.
 pub(super) async fn renew(
     store: &CredentialStore,
     controllers: &Controllers,

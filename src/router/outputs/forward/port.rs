@@ -1,5 +1,6 @@
 //! The port on which a forwarder listens. If a server of the forwarder's service is on the same host and has the same
-//! port number, the forwarder leaves the port to that application, which could not start otherwise.
+//! port number, the forwarder leaves the port to that application, which could not start otherwise. It does listen if
+//! the two addresses do not overlap, once it has seen the application running.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;

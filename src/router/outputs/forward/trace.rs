@@ -19,7 +19,7 @@ use pilothouse_domain::services::silence::{Path, TRACE_TIMEOUT};
 /// Time between two probes of the server. The other servers are probed only after the first interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Another server must accept a connection within this time. It is shorter than `TRACE_TIMEOUT`, so that the silent
-/// server is probed again after a link that has only just returned.
+/// server still gets further probes if the router's link has only just returned.
 const ALTERNATIVE_TIMEOUT: Duration = Duration::from_millis(4_500);
 
 /// Returns `Path::Open` as soon as the host of `server` answers, if only with a refusal. Otherwise it returns after

@@ -285,7 +285,8 @@ impl Session {
         self.update_search();
         self.adjust_intervals(heartbeat);
         if let Some(view) = &self.view {
-            // `Verdicts::of` needs this: a service stops having a primary only if a controller publishes the held list.
+            // `Verdicts::update_mode` needs this: a service stops having a primary only if a controller publishes the
+            // held list.
             view.publishes(digest_in(heartbeat));
         }
         // If an update was lost, the router's heartbeat states the held version, so the controller sends the list

@@ -4,8 +4,8 @@
 //! part and everything after it, acknowledged entries included. With this file, the next start rejects a log that
 //! became shorter.
 //!
-//! The *mark* is the index in that file. `SledLog` raises it after a sync, at most once per [`MARK_EVERY`], and when it
-//! is dropped. So the mark may be behind the log, but is never ahead of it.
+//! The *mark* is the index in the file `tail`. It is raised after a sync, at most once per [`MARK_EVERY`], and when the
+//! `SledLog` is dropped. So the mark may be behind the log, but is never ahead of it.
 
 use std::fs;
 use std::io::ErrorKind;

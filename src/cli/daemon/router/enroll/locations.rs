@@ -97,7 +97,8 @@ pub(crate) fn last_lock_holder(data_dir: &Path) -> Option<u32> {
 }
 
 /// Checks an enrollment into a directory without a certificate. Fails if the operator probably means another directory:
-/// with `--again`, or if a router with the identity `router` already runs on this host.
+/// with `--again`, or if `--tls-dir` is not given and a router with the identity `router` already runs on this host.
+/// With a data directory other than the default, only a router that runs in that directory counts.
 pub(super) fn refuse_wrong_directory(
     asked: &RouterEnroll,
     paths: &RouterPaths,

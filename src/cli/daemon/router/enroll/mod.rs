@@ -1,7 +1,7 @@
 //! `router enroll`: exchanges a join token for a certificate, writes a configuration and fetches the first list, using
 //! `router::enrolling`.
 //!
-//! `router run --token-file` shares `write_files` and `keep_or_renew_certificate`, through `settings::before_run`. A
+//! `router run --token-file` shares `write_files` and `keep_or_replace_certificate`, through `settings::before_run`. A
 //! token is either for one router id, or for several routers: then `is_prefix` is set, and `token.router` is the prefix
 //! of their ids until `token_for` replaces it with this router's id.
 
@@ -51,7 +51,7 @@ pub(crate) const FROM_AN_ENROLLMENT: &str = "# Written by `pilothouse router enr
 pub(crate) async fn enroll(mut asked: RouterEnroll, console: Console) -> Result<ExitStatus, Failure> {
     locations::locate(&mut asked)?;
     let asked = &asked;
-    if asked.if_needed && keep_or_renew_certificate(asked, console).await? {
+    if asked.if_needed && keep_or_replace_certificate(asked, console).await? {
         return Ok(ExitStatus::Done);
     }
     let (token, places, config) = write_files(asked, Start::Command, console).await?;
@@ -169,7 +169,8 @@ fn attempt_of(asked: &RouterEnroll) -> Attempt<'_> {
 }
 
 /// Fails with a hint for a second router if the directory has the certificate of `owner`, but the token is used for
-/// another id. In the cases that this skips, `identity::prepare` refuses that certificate.
+/// another id. This check is skipped with `--again`, and if `tls_dir` is set without `home`. `identity::prepare` then
+/// refuses that certificate.
 fn check_not_taken(
     asked: &RouterEnroll,
     places: &RouterPaths,
@@ -214,7 +215,7 @@ fn token_for(asked: &RouterEnroll, enrolled: Option<Principal>) -> Result<JoinTo
 
 /// Returns whether the router has a certificate, and tries for a few seconds to replace an expired one with the token.
 /// An expired certificate counts even if that fails, because the router can still start from its saved list.
-async fn keep_or_renew_certificate(asked: &RouterEnroll, console: Console) -> Result<bool, Failure> {
+async fn keep_or_replace_certificate(asked: &RouterEnroll, console: Console) -> Result<bool, Failure> {
     let RouterPaths { tls_dir, config, .. } = places(asked)?;
     let path = identity::certificate(&tls_dir);
     let owner = match identity::certificate_owner(&tls_dir).map_err(Failure::of)? {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::{Start, keep_or_renew_certificate, token, write_files};
+use super::{Start, keep_or_replace_certificate, token, write_files};
 use crate::cluster::setup::arguments::RouterPurpose;
 use crate::daemon::arguments::RouterFlags;
 use crate::daemon::enrolment_arguments::{RouterEnroll, STEP_SECONDS};
@@ -52,7 +52,7 @@ pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<
             junit: false,
         },
     };
-    if !config.exists() || !keep_or_renew_certificate(&asked, console).await? {
+    if !config.exists() || !keep_or_replace_certificate(&asked, console).await? {
         check(flags.values())?;
         write_files(&asked, Start::Daemon(flags), console).await?;
     }

@@ -37,7 +37,7 @@ pub enum Drain {
 }
 
 /// What most controllers have last found at the port that clients use. A firewall may always keep a controller out, so
-/// only the controllers count that have reached the port before.
+/// a controller counts only if it has reached the port before.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Port {
     Open,

@@ -8,8 +8,8 @@ use crate::shell::output::failure::Failure;
 /// Path of the newest older binary that `.ci/compat.sh` built, relative to the target directory.
 const NEWEST: &str = "compat/newest/pilothouse";
 
-/// Returns the binary that `--older` has `named`, or else the one that was built in this checkout. `own` is the path of
-/// this program, whose grandparent is taken as the target directory.
+/// Returns `named`, the value of `--older`, or else the older binary that was built in this checkout. `own` is the path
+/// of this program. Cargo's target directory is taken to be two levels above it.
 ///
 /// # Errors
 /// If the binary is missing. The error has a hint on how to get one.
