@@ -261,3 +261,42 @@ fn restrict_if_empty(dir: &Path) -> io::Result<bool> {
     }
     Ok(is_empty)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, SystemTime};
+
+    use pilothouse_tls::authority::leaf_issued_by;
+
+    use super::*;
+    use crate::shell::lifetimes::issuer_lifetime;
+
+    /// The days for which a new operator's certificate in `out` lasts, if the cluster's certificates last 1,000 days.
+    fn days_of_operator_in(out: &str) -> u64 {
+        let folder = tempfile::tempdir().unwrap();
+        let ca = folder.path().join("ca");
+        let authority = AuthorityDir(&ca);
+        let now = SystemTime::now();
+        let valid = ValidityPeriod::starting(now, issuer_lifetime(None));
+        authority
+            .found(&TrustDomain::new("example.org").unwrap(), valid)
+            .unwrap();
+        authority.remember_days(1_000).unwrap();
+
+        let name = "operator".parse().unwrap();
+        let (_, signed) = authority.add_operator(&name, &folder.path().join(out), None).unwrap();
+        let leaf = leaf_issued_by(&signed.chain, &authority.current(RoleKind::Admin).unwrap()).unwrap();
+        let lifetime = SystemTime::from(leaf.not_after).duration_since(now).unwrap() + Duration::from_secs(60);
+        lifetime.as_secs() / 86_400
+    }
+
+    #[test]
+    fn operator_in_a_new_folder_beside_the_ca_gets_the_clusters_lifetime() {
+        assert_eq!(days_of_operator_in("tls"), 1_000);
+    }
+
+    #[test]
+    fn operator_elsewhere_gets_the_short_lifetime() {
+        assert_eq!(days_of_operator_in("other/tls"), 90);
+    }
+}

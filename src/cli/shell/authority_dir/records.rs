@@ -67,10 +67,9 @@ impl AuthorityDir<'_> {
     }
 
     /// Whether `tls` is the directory with the certificate of this authority's own operator, which is named `tls` and
-    /// lies beside the authority. That directory must already exist.
+    /// lies beside the authority. That directory need not exist yet.
     pub(crate) fn is_beside(&self, tls: &Path) -> bool {
-        let parent = |path: &Path| Some(path.canonicalize().ok()?.parent()?.to_owned());
-        tls.ends_with("tls") && parent(tls) == parent(self.0)
+        tls.ends_with("tls") && real_parent(tls) == real_parent(self.0)
     }
 
     /// Keeps the newest certificate of an operator, so that a replacement of their issuer can name them. It does
@@ -135,4 +134,12 @@ impl AuthorityDir<'_> {
 fn entries_of(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten();
     entries.flatten().map(|entry| entry.path()).collect()
+}
+
+/// The directory that holds `path`, or would hold it, without symbolic links.
+fn real_parent(path: &Path) -> Option<PathBuf> {
+    match path.canonicalize() {
+        Ok(real) => real.parent().map(Path::to_owned),
+        Err(_) => std::path::absolute(path).ok()?.parent()?.canonicalize().ok(),
+    }
 }
