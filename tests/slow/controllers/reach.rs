@@ -1,10 +1,13 @@
 //! Members that cannot all dial each other.
 
+use std::time::{Duration, Instant};
+
 use pilothouse::domain::command::Change;
 use pilothouse::domain::ids::{ControllerId, TokenId};
 use pilothouse::domain::invitation::{Invitation, Opener};
 use pilothouse::domain::membership_change::Step;
 use pilothouse::domain::token::Redemption;
+use pilothouse::proto::admin::{ChangeRequest, Readdress, change_request};
 
 use support::controllers::cluster::{Cluster, endpoint, eventually};
 
@@ -102,6 +105,33 @@ async fn a_leader_does_not_confirm_its_own_address() {
     cluster.network.separate(peer_port(&cluster, follower), port);
     let line = format!("cluster set-address {} --router http://localhost:{port}", leader + 1);
     cluster.run(leader, &line).await.is(1, "cannot connect there");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_pauses_between_its_attempts_to_have_its_address_confirmed() {
+    let cluster = Cluster::of(2).await;
+    let leader = cluster.leader().await;
+    let follower = cluster.follower().await;
+    let port = cluster.controllers[leader].router.port();
+    cluster.network.separate(peer_port(&cluster, follower), port);
+    let readdress = Readdress {
+        id: leader as u64 + 1,
+        router: vec![format!("http://localhost:{port}")],
+        ..Default::default()
+    };
+    let request = ChangeRequest {
+        change: Some(change_request::Change::Readdress(readdress)),
+        wait: true,
+        ..Default::default()
+    };
+
+    let began = Instant::now();
+    let mut progress = cluster.admin_of(leader).await.change(request).await.unwrap();
+    for _ in 0..3 {
+        while !progress.next().await.unwrap().unwrap().message.contains("to listen at") {}
+    }
+    // Three attempts have two pauses between them. A slow machine cannot make this lower bound fail.
+    assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,6 +17,8 @@ use pilothouse_domain::state::LogPosition;
 use pilothouse_raft::ChangeError;
 use pilothouse_rpc::errors::AdminError;
 
+/// The pause between two attempts to confirm new addresses.
+const CONFIRM_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// Longest wait for a restart at new addresses, if the operator asked to wait. No other change runs meanwhile.
 const MOVED_WITHIN: Duration = Duration::from_secs(300);
 /// Longest wait for the signatures of the current list before a member leaves.
@@ -94,8 +96,6 @@ impl MembershipChange<'_> {
     async fn execute(&self, step: &Step, precondition: LogPosition) -> Result<LogPosition, ChangeError> {
         let deadline = Instant::now() + MOVED_WITHIN;
         loop {
-            // The loop has no pause of its own. The step itself retries for a while if the leader cannot reach an
-            // address, but not if only the other members cannot reach the leader's.
             let result = new_addresses::execute(self.node(), step, precondition).await;
             // The channel of the reporter is closed once the operator has disconnected.
             let operator_waits = self.wait && !self.reporter.0.is_closed() && Instant::now() < deadline;
@@ -104,6 +104,8 @@ impl MembershipChange<'_> {
                     self.reporter
                         .report(format!("waiting for controller {id} to listen at {at}: {reason}"))
                         .await;
+                    // The step fails at once if only the other members cannot reach the leader's new address.
+                    tokio::time::sleep(CONFIRM_AGAIN_AFTER).await;
                 }
                 done => return done,
             }
