@@ -307,9 +307,17 @@ async fn empty_list(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     let nack = answer
         .context("no router responded to the empty list")?
         .context("the imposter ended")?;
-    let after = tour.router(VICTIM).await?;
+    // The NACK may be another router's, so the victim may not have counted its own refusal yet.
+    let saw = until(async || {
+        checks::refused_empty(&RefusalObservations {
+            before: before.clone(),
+            after: tour.router(VICTIM).await?,
+            nack: nack.clone(),
+        })
+    })
+    .await;
     imposter.stop().await;
-    let saw = checks::refused_empty(&RefusalObservations { before, after, nack })?;
+    let saw = saw?;
     let entry = if number <= tour.demo.layout.controllers {
         Entry::Founds
     } else {
