@@ -158,6 +158,8 @@ async fn trust_reset(
     let asking = async {
         let mut client = connect(reach).await?;
         let mut ids: Vec<_> = ids.iter().map(RouterId::to_string).collect();
+        ids.sort();
+        ids.dedup();
         if !selector.is_empty() {
             ids = ids_with_labels(selector, reach).await?;
         }

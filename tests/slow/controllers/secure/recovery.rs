@@ -244,3 +244,23 @@ async fn trust_reset_needs_permission_in_the_routers_configuration() {
     assert_eq!(held(&router), [3], "also after a restart");
     router.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trust_reset_counts_a_repeated_id_once() {
+    let cluster = Cluster::secure(3).await;
+    let data = TempDir::new().unwrap();
+    let router = agent(&cluster, &data, &[0, 1, 2]).await;
+    eventually("the cluster knows that the router holds its list", async || {
+        let answer = cluster.run(0, "routers trust-reset edge-1").await;
+        (answer.code == 0).then_some(())
+    })
+    .await;
+
+    cluster
+        .run(0, "routers trust-reset edge-1 edge-1")
+        .await
+        .is(0, "edge-1");
+    let with_unknown = cluster.run(0, "routers trust-reset edge-1 unknown edge-1").await;
+    with_unknown.is(1, "1 of 2 routers");
+    router.stop().await;
+}
