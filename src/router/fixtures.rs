@@ -38,7 +38,8 @@ pub(super) fn draft(voters: &[u64]) -> Draft {
     .cluster(CLUSTER)
 }
 
-/// The list of these controllers at this log index. All lower ids that are not listed are retired.
+/// The list of these controllers at this log index. All ids up to the highest count as used, so those that are not
+/// listed are retired.
 pub(super) fn list_of(cluster: u128, log_index: u64, members: &[u64]) -> ControllerList {
     let retired = (1..=*members.iter().max().unwrap()).collect();
     Draft {

@@ -42,9 +42,11 @@ pub enum DebugCommand {
     },
     /// Change the log filter of controllers until they restart or reload
     LogLevel {
-        /// A level, also by subject or module, as in info,session=debug; `pilothouse help troubleshooting` lists the subjects
+        /// A level, also by subject or module, as in info,session=debug; `pilothouse help troubleshooting` lists the
+        /// subjects
         filter: String,
         /// Only on the controller with this id, name or host [default: on all]
+        // If the user gives a name or a host, `cluster::naming` asks the cluster for its id.
         #[arg(long, value_name = "ID")]
         controller: Option<ControllerId>,
         /// How to reach the cluster.

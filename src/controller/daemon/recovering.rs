@@ -122,7 +122,9 @@ fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Foun
         Err(damage) if accepted.loss && damage.is_damage() => {
             let salvaged = directory.salvage(|remains| salvaged_state(&remains).map(|state| (remains.marker, state)));
             let (marker, state) = salvaged??;
-            state.identity.ok_or(NotRecoverable::NotFounded)?;
+            if state.identity.is_none() {
+                return Err(NotRecoverable::NotFounded.into());
+            }
             Ok(Found {
                 marker,
                 state,
@@ -272,6 +274,7 @@ fn continued(
     let configured = [(survivor.member.id, config.services.clone())].into();
     let mut state = recovered_state(state, survivor)?;
     let services = crate::admin::membership::services::wanted(&state, &configured);
+    // Below level 7, a membership has no services.
     if state.level >= Some(FeatureLevel::SEVEN)
         && let Some(applied) = &mut state.membership
     {

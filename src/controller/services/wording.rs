@@ -146,6 +146,7 @@ impl Service {
         } else if !in_use.iter().any(|listed| listed.facts.passes()) {
             format!("is unchecked: routers last reached {serving}")
         } else if self.health.serving == 0 {
+            // Some server passes, but `serving` does not count those that are drained.
             "works only on a drained host".to_owned()
         } else {
             format!("works on {serving}")

@@ -17,7 +17,8 @@ pub(super) fn diagnosis(context: &Context) -> Diagnosis {
 }
 
 fn candidates(context: &Context, status: &AgentStatus) -> Vec<Candidate> {
-    // Unlike a search, this also lists the controllers that sessions use, and breaks no ties at random.
+    // A search for a new session skips the controllers that sessions use, and breaks ties at random. This list must do
+    // neither, so it names no sessions, and its random numbers are 0.
     let circumstances = Circumstances {
         failures: context.registry.circumstances().failures,
         near: context.near(),
@@ -42,7 +43,8 @@ fn candidates(context: &Context, status: &AgentStatus) -> Vec<Candidate> {
     candidates
 }
 
-/// Each faulty server that has a host name, with a text that says where the name leads.
+/// Each server for which a forwarder reports where its host name leads, with that text. Forwarders do so for faulty
+/// servers.
 fn resolutions(status: &AgentStatus) -> impl Iterator<Item = (String, String)> {
     let servers = status.outputs.iter().flat_map(|output| &output.addresses);
     servers.filter_map(|server| Some((server.address.to_string(), server.resolution.clone()?)))

@@ -15,7 +15,7 @@ pub(crate) struct Extent {
     pub(crate) purged: Option<LogPosition>,
     /// Index of the last entry; `None` if the log has no entries.
     pub(crate) last: Option<u64>,
-    /// The index of the first entry that was ever appended. It is 0 or follows a purge, except in test suites.
+    /// The index at which the log begins, as long as it was never purged. That is 0, except in test suites.
     pub(crate) begin: u64,
     /// Lowest index that may still be stored. Purged entries below [`Extent::first`] are hidden until they are removed.
     pub(crate) stored_from: u64,
@@ -60,7 +60,7 @@ impl Extent {
         Ok(next)
     }
 
-    /// The extent after all entries behind `index` are removed. `None` removes all entries.
+    /// The extent after all entries with an index above `index` are removed. `None` removes all entries.
     pub(crate) fn after_truncation(self, index: Option<u64>) -> Self {
         let kept = index.filter(|index| *index >= self.first());
         Self {

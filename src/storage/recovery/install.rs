@@ -69,7 +69,8 @@ fn install_staged(path: &Path) -> io::Result<Option<PathBuf>> {
     let staged = path.join(UNFINISHED);
     // The staged data has a lock file of its own, but the directory keeps the lock that this process holds.
     fs::remove_file(staged.join(LOCK_FILE))?;
-    // `finish` collects the old files in this folder, and takes its presence to mean that no new file has moved in.
+    // `finish` moves the old files into the folder `OLD`, and moves that folder away before the first new file moves
+    // in. After a crash, the folder therefore shows how far `finish` has come.
     fs::create_dir(staged.join(OLD))?;
     // An operator may recover as root, while the controller runs as the directory's owner.
     if geteuid().is_root() {

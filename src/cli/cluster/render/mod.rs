@@ -116,10 +116,12 @@ pub fn write_blocker(answer: &StatusResponse) -> String {
 fn progress(member: &MemberStatus) -> (Option<u64>, Option<u64>) {
     // A member that rejects the responding controller is up, but reports nothing.
     let refuses = MemberState::of(member) == MemberState::Unknown && member.applied_index == 0;
-    let silent = refuses || MemberState::of(member).is_silent();
-    let applied = Some(member.applied_index).filter(|index| !silent || *index > 0);
-    // The log keeps growing while the member does not respond, so any lag would be outdated.
-    (applied, Some(member.lag_entries).filter(|_| !silent))
+    if refuses || MemberState::of(member).is_silent() {
+        // The log keeps growing while the member does not respond, so any lag would be outdated.
+        let last_known = Some(member.applied_index).filter(|index| *index > 0);
+        return (last_known, None);
+    }
+    (Some(member.applied_index), Some(member.lag_entries))
 }
 
 fn state(member: &MemberStatus) -> String {
@@ -271,6 +273,7 @@ fn tolerance(answer: &StatusResponse) -> String {
         0 if voters(answer).is_empty() => "0".to_owned(),
         0 if view.is_outside() => "unknown to this controller".to_owned(),
         0 if answer.leader == 0 => format!("0 (no leader, {}; routers keep their lists)", write_blocker(answer)),
+        // An older build does not state whether it leads, so its view never counts as current.
         0 if !view.current && view.respondent != Respondent::Unstated.as_str() => {
             "unknown: the leader did not respond".to_owned()
         }

@@ -141,7 +141,7 @@ impl AuthorityDir<'_> {
     }
 
     /// Creates the directory of an identity with its CA files, the issuer of routers if wanted, and its certificate.
-    /// The certificate is written last, so the directory is complete if it exists.
+    /// The certificate is written last, so a directory that has one is complete.
     pub(crate) fn fill(
         &self,
         out: &Path,

@@ -19,15 +19,16 @@ use pilothouse_raft::Node;
 const REPORT_INTERVAL: Duration = Duration::from_millis(800);
 /// Shortest time between two reports.
 const REPORT_PAUSE: Duration = Duration::from_millis(20);
-/// A request can overtake a response, so a report with a lower sequence number is ignored. If the number is further
-/// behind than this, the report is from another start of its sender, and counts.
+/// A request can overtake a response, so a report with a lower sequence number is ignored. If the number is behind by
+/// this much or more, the report is from another start of its sender, and counts.
 const OVERTAKEN_MAX: u64 = 1_000;
 
 impl Checker {
     /// Takes a member's report, and returns this controller's.
     pub(crate) fn exchange(&self, from: ControllerId, report: &CheckReport) -> Result<CheckReport, Status> {
         self.receive(from, report);
-        // An empty report would say that this controller has no checks.
+        // The report with the number 0 is the empty one from the start. It would say that this controller has no
+        // checks.
         let report = self.report.borrow().clone();
         if report.sequence == 0 {
             return Err(Status::unavailable("this controller has no list yet"));
@@ -41,7 +42,8 @@ impl Checker {
         let behind = sequences
             .get(&from)
             .map_or(0, |last| last.wrapping_sub(report.sequence));
-        if !(1..OVERTAKEN_MAX).contains(&behind) {
+        let was_overtaken = (1..OVERTAKEN_MAX).contains(&behind);
+        if !was_overtaken {
             sequences.insert(from, report.sequence);
             self.aggregator
                 .lock()

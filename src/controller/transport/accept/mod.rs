@@ -13,8 +13,9 @@
 //!
 //! In a flood of connections that send nothing, each new one displaces a silent connection, never an active one: the
 //! oldest from the source address that has the most is closed. A real client sends its first bytes within milliseconds,
-//! and a flood would have to renew itself faster than that to keep clients out. Unfinished handshakes are limited
-//! likewise, but displace only each other.
+//! and a flood would have to renew itself faster than that to keep clients out. Unfinished handshakes have a limit of
+//! the same kind, at which they displace each other. If the whole port is full, a new connection also displaces one
+//! that is silent or in its handshake.
 
 pub mod admission;
 mod connection;
@@ -254,8 +255,9 @@ struct Incoming<L: Listen, G: Gate> {
 impl<L: Listen, G: Gate<From = L::Io>> Incoming<L, G> {
     async fn next(&mut self) -> Connection<G::Io> {
         loop {
-            // Only accepting counts against this task's share of a busy runtime. Otherwise clients would wait in the
-            // backlog, where admission cannot see how long.
+            // Tokio makes a busy task yield after a number of operations. `unconstrained` exempts the other branches,
+            // so that the whole budget goes to accepting. Otherwise clients would wait in the backlog, where admission
+            // cannot see how long.
             tokio::select! {
                 Some(opened) = unconstrained(self.opening.join_next()) => {
                     if let Ok(Some(connection)) = opened {
@@ -344,10 +346,10 @@ impl Connections {
                 // This waits if the identity connects more often than `Limits::pace` allows. The connection is delayed
                 // rather than closed: a client that floods would come back at once, and handshakes are the expensive
                 // part.
-                let turn = tokio::time::timeout(TURN_WITHIN, self.open.wait_for_connection_rate(&caller));
+                let rate_allows = tokio::time::timeout(TURN_WITHIN, self.open.wait_for_connection_rate(&caller));
                 tokio::select! {
                     () = closed.cancelled() => None,
-                    turn = turn => match turn {
+                    allowed = rate_allows => match allowed {
                         Ok(()) => Some(Connection::new(io, caller, entry, &self.limits)),
                         Err(_) => {
                             self.rejections.log("often", source, &format_args!("{caller} connects too often"));

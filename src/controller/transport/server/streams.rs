@@ -46,8 +46,11 @@ impl OnlyMessage {
     fn fits(&mut self, data: Option<&Bytes>) -> bool {
         let Some(data) = data else { return self.received > 0 };
         let missing = self.prefix.iter_mut().skip(self.received);
-        missing.zip(data).for_each(|(place, byte)| *place = *byte);
+        for (place, byte) in missing.zip(data) {
+            *place = *byte;
+        }
         self.received += data.len();
+        // The length is wrong until the prefix is complete, but so few bytes fit any length.
         let [_, length @ ..] = self.prefix;
         self.received <= PREFIX_BYTES + u32::from_be_bytes(length) as usize
     }
@@ -201,12 +204,12 @@ pub(super) async fn copy(
     deadline: Option<Instant>,
 ) -> Result<(), StreamEnded> {
     loop {
-        let next = poll_fn(|cx| match stream.poll_reset(cx) {
+        let frame_or_reset = poll_fn(|cx| match stream.poll_reset(cx) {
             Poll::Ready(_) => Poll::Ready(Some(Err(StreamEnded))),
             Poll::Pending => Pin::new(&mut body).poll_frame(cx).map_err(|_| StreamEnded),
         });
         let next = tokio::select! {
-            next = next => next,
+            next = frame_or_reset => next,
             () = until_deadline(deadline) => {
                 let mut trailers = HeaderMap::new();
                 _ = too_late().add_header(&mut trailers);
@@ -218,7 +221,8 @@ pub(super) async fn copy(
                 until_room(&mut stream).await?;
                 stream.send_data(data, false)?;
             }
-            Some(Err(other)) => return Ok(stream.send_trailers(other.into_trailers().unwrap_or_default())?),
+            // A frame without data holds the trailers, which end the response.
+            Some(Err(frame)) => return Ok(stream.send_trailers(frame.into_trailers().unwrap_or_default())?),
             None => return Ok(stream.send_data(Bytes::new(), true)?),
         }
     }

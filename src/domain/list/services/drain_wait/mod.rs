@@ -150,7 +150,8 @@ impl DrainWait {
         self.await_connections(seen, now)
     }
 
-    /// For a host, the risk that an operator accepts includes routers that never follow.
+    /// Whether the command waits until the routers have followed the drain. It does not if the operator has accepted
+    /// the risk for a whole host, because that risk includes routers that never follow.
     const fn waits_for_routers(&self) -> bool {
         !self.accepts_risk || matches!(self.purpose, Purpose::Server | Purpose::IdleServer)
     }
@@ -189,6 +190,7 @@ impl DrainWait {
         if let Purpose::Replacement { grace } = self.purpose
             && let Some(followed_at) = self.followed_at
         {
+            // The grace begins at `followed_at`. The time stands still there, and goes on when the grace is over.
             waited = now.saturating_sub(grace).max(followed_at);
         }
         waited >= self.timeout.unwrap_or(default)

@@ -227,23 +227,26 @@ impl ServerFacts {
 #[must_use]
 pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     let primary = if has_primary { primary_of(all) } else { None };
-    // Where there is a backup, every healthy server passes.
+    // A service with a backup has no roles to check, because each of its healthy servers passes.
     let has_backup = all.iter().any(|server| server.is_backup);
     let checks_roles = primary.is_some() && !has_backup;
     let servers: Vec<_> = all.iter().map(|server| server.state(checks_roles)).collect();
-    // These are the indexes of the servers to which routers may send a new client.
+    // These are the indexes of the servers to which routers may send a new client. If a service should have a primary
+    // but has none, each server counts. In other services, a server that is drained by its address is left out.
     let usable: Vec<_> = match primary {
         Some(primary) => vec![primary],
         None => (0..all.len())
             .filter(|index| has_primary || all[*index].drain != Some(Drain::Address))
             .collect(),
     };
-    let outage = fallback(all)
+    // This is `Down`, or `OnlyPrimary` if the clients are served by another service's primary. The second is no outage.
+    let notice = fallback(all)
         .map(Problem::OnlyPrimary)
         .or_else(|| outage(all, &servers, &usable, has_primary));
-    let is_down = matches!(outage, Some(Problem::Down { .. }));
+    let is_down = matches!(notice, Some(Problem::Down { .. }));
 
-    let mut problems = Vec::from_iter(outage);
+    let mut problems = Vec::from_iter(notice);
+    // With a backup, a drained server has been relieved, so it does not compete for the role.
     let possible_primaries = all
         .iter()
         .filter(|server| server.passes() && !server.is_backup && !(has_backup && server.drain.is_some()));
@@ -267,9 +270,10 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
         .any(|index| servers[*index] == ServerState::Mute && all[*index].drain.is_none())
     {
         ServiceState::Degraded
-    } else if outage.is_none() && working.is_empty() {
+    } else if notice.is_none() && working.is_empty() {
         ServiceState::Unknown
     } else if problems.iter().all(|problem| *problem == Problem::SeveralPrimaries) {
+        // There is no problem, or only that of several primaries, in which clients are still served by one of them.
         ServiceState::Working
     } else {
         ServiceState::Degraded
@@ -333,6 +337,7 @@ fn outage(all: &[ServerFacts], states: &[ServerState], usable: &[usize], has_pri
         .iter()
         .copied()
         .min_by_key(|index| (!states[*index].is_faulty(), all[*index].drain.is_some()))?;
+    // Every usable server is lost at this point, so a server that is not lost must be drained.
     let spare = all.iter().position(|server| !has_primary && !server.is_lost());
     Some(Problem::Down { blamed, spare })
 }
