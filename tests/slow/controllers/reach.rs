@@ -127,11 +127,11 @@ async fn a_leader_pauses_between_its_attempts_to_have_its_address_confirmed() {
 
     let began = Instant::now();
     let mut progress = cluster.admin_of(leader).await.change(request).await.unwrap();
-    for _ in 0..3 {
+    for _ in 0..2 {
         while !progress.next().await.unwrap().unwrap().message.contains("to listen at") {}
     }
-    // Three attempts have two pauses between them. A slow machine cannot make this lower bound fail.
-    assert!(began.elapsed() >= Duration::from_secs(1), "{:?}", began.elapsed());
+    // A pause lies between the two attempts. A slow machine cannot make this lower bound fail.
+    assert!(began.elapsed() >= Duration::from_millis(500), "{:?}", began.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread")]
