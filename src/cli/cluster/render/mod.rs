@@ -273,7 +273,7 @@ fn tolerance(answer: &StatusResponse) -> String {
         0 if voters(answer).is_empty() => "0".to_owned(),
         0 if view.is_outside() => "unknown to this controller".to_owned(),
         0 if answer.leader == 0 => format!("0 (no leader, {}; routers keep their lists)", write_blocker(answer)),
-        // An older build does not state whether it leads, so its view never counts as current.
+        // A follower of an older build does not state its role, so nothing shows that its leader has not responded.
         0 if !view.current && view.respondent != Respondent::Unstated.as_str() => {
             "unknown: the leader did not respond".to_owned()
         }

@@ -246,7 +246,7 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     let is_down = matches!(notice, Some(Problem::Down { .. }));
 
     let mut problems = Vec::from_iter(notice);
-    // With a backup, a drained server has been relieved, so it does not compete for the role.
+    // In a service with a backup, a drained server is the last resort, and does not count as a second primary.
     let possible_primaries = all
         .iter()
         .filter(|server| server.passes() && !server.is_backup && !(has_backup && server.drain.is_some()));
@@ -337,7 +337,7 @@ fn outage(all: &[ServerFacts], states: &[ServerState], usable: &[usize], has_pri
         .iter()
         .copied()
         .min_by_key(|index| (!states[*index].is_faulty(), all[*index].drain.is_some()))?;
-    // Every usable server is lost at this point, so a server that is not lost must be drained.
+    // Every usable server is lost at this point. So without a primary, a server that is not lost must be drained.
     let spare = all.iter().position(|server| !has_primary && !server.is_lost());
     Some(Problem::Down { blamed, spare })
 }
