@@ -262,9 +262,10 @@ def outlasts_silence_behind_a_nat(network):
     network.forgets_after_s = 30
     server, _ = serve(network, True, count=1)
     idle = server.pairs()
+    seen = len(server.accepted)
     time.sleep(SILENCE_S)
     assert_works(idle)
-    assert len(server.accepted) == 2, "the server saw a probe"
+    assert len(server.accepted) == seen, "the server saw a probe"
 
 
 def outlasts_peers_that_do_not_read(network):
@@ -306,9 +307,11 @@ def does_not_connect_for_clients_that_have_left(network):
     for _ in range(9):
         socket.create_connection(FORWARDER).close()
     time.sleep(2)
+    # The server may have seen a health check while all cases started at once. No client has reached it so far.
+    seen = len(server.accepted)
     network.lost.clear()
     time.sleep(4)
-    assert answer() == ONE and len(server.accepted) == 1
+    assert answer() == ONE and len(server.accepted) == seen + 1
 
 
 def follows_a_name_that_moves(network):
@@ -335,7 +338,8 @@ def dials_neither_itself_nor_too_few(network):
     server = Server(network, ONE)
     hosts.controller({"db": [f"alias.test:{PORT}", f"{ONE}:{PORT}"], "other": [f"{TWO}:80"]})
     hosts.router(f'output.forward = [{{ service = "db", listen = "{PORT}" }}, {{ service = "other", listen = "0.0.0.0:80" }}]')
-    assert [answer() for _ in range(4)] == [ONE] * 4 and len(server.accepted) == 4
+    seen = len(server.accepted)
+    assert [answer() for _ in range(4)] == [ONE] * 4 and len(server.accepted) == seen + 4
     until("the failure", lambda: healths() == ["down", "up"])
     assert status()["outputs"][1]["error"] is None, "the other host is not this one"
 
