@@ -19,6 +19,7 @@ import urllib.request
 from harness import HERE, free_ports, running, wait_for
 
 SHIPPED = HERE.parent.parent / "docker" / "observability"
+MONITOR = SHIPPED.parent / "kubernetes/overlays/monitored/monitoring.yaml"
 
 
 def get(url, accept="*/*", context=None):
@@ -59,6 +60,29 @@ def check_queries(folder, controllers, ca):
     print(f"each of {len(queries)} queries of the dashboard returns a series")
 
 
+def check_operator(folder, controllers, ca):
+    """Scrapes as the Prometheus Operator does for the overlay `monitored`. The control does not honor our labels."""
+    honors = "\n      honorLabels: true\n" in MONITOR.read_text()
+    job = {
+        "scheme": "https",
+        "tls_config": {"ca_file": str(ca), "server_name": "localhost"},
+        "static_configs": [{"targets": controllers, "labels": {"service": "pilothouse-peers"}}],
+    }
+    jobs = [job | {"job_name": "overlay", "honor_labels": honors}, job | {"job_name": "control"}]
+    (folder / "operator.yaml").write_text(json.dumps({"global": {"scrape_interval": "1s"}, "scrape_configs": jobs}))
+    address = f"127.0.0.1:{free_ports(1, first=21_000)[0]}"
+
+    def services(job_name):
+        query = urllib.parse.urlencode({"query": f'pilothouse_service_down{{job="{job_name}"}}'})
+        _, body = get(f"http://{address}/api/v1/query?{query}")
+        return body and {one["metric"]["service"] for one in json.loads(body)["data"]["result"]}, body
+
+    flags = [f"--config.file={folder}/operator.yaml", f"--storage.tsdb.path={folder}/operator-series"]
+    with running("prometheus", *flags, f"--web.listen-address={address}"):
+        assert wait_for("the control's series", lambda: services("control")) == {"pilothouse-peers"}
+        assert wait_for("the overlay's series", lambda: services("overlay")) == {"web"}
+
+
 def main(binary, folder):
     subprocess.run(["promtool", "test", "rules", SHIPPED / "rules.test.yaml"], check=True)
     subprocess.run(["amtool", "check-config", SHIPPED / "alertmanager.yaml"], check=True, stdout=subprocess.DEVNULL)
@@ -73,6 +97,7 @@ def main(binary, folder):
         wait_for("a router is ready", lambda: get(f"http://{router}/readyz"))
         controllers, ca = [address(f"controller-{number}") for number in (1, 2, 3)], next(demo.rglob("ca-controllers.pem"))
         check_queries(folder, controllers, ca)
+        check_operator(folder, controllers, ca)
         trust = ssl.create_default_context(cafile=ca)
         texts = [check_formats(f"https://{at}/metrics", trust) for at in controllers]
         exported = set(re.findall(r"^pilothouse_\w+", "".join(texts) + check_formats(f"http://{router}/metrics"), re.M))

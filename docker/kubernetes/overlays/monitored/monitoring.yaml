@@ -18,6 +18,8 @@ spec:
       scheme: https
       interval: 30s
       scrapeTimeout: 10s
+      # Otherwise the Operator's own label `service` would replace ours, by which the alerts name your services.
+      honorLabels: true
       tlsConfig:
         # The issuer of controllers, created by `pilothouse pki`. It is public.
         ca:
