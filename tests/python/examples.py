@@ -247,8 +247,21 @@ def check_complete_router(demo):
     assert router.process.returncode == 0
 
 
+def check_go_build_beside_other_plugins():
+    """With Debian's libraries, the build must not use the user's own plugins. These stand-ins fail if it does."""
+    with tempfile.TemporaryDirectory(suffix=" clone") as temporary:
+        clone = pathlib.Path(temporary)
+        shutil.copytree(ROOT / "proto", clone / "proto")
+        for plugin in "protoc-gen-go", "protoc-gen-go-grpc":
+            (clone / plugin).symlink_to("/bin/false")
+        variables = os.environ | {"PATH": f"{clone}:{os.environ['PATH']}"}
+        subprocess.run([clone / "proto/examples/go/build"], env=variables, check=True, timeout=FIRST_START_S)
+
+
 assert blocks("proto/README.md") == blocks(PAGES["python"])
 for example in sys.argv[2:] or [*PAGES, "complete"]:
+    if example == "go" and shutil.which("dpkg"):
+        check_go_build_beside_other_plugins()
     with running_demo() as running:
         if example == "complete":
             check_complete_router(running)

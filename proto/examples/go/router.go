@@ -15,11 +15,12 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"log"
-	"math/rand"
+	"math/big"
 	"os"
 	"strings"
 	"sync"
@@ -52,8 +53,9 @@ func main() {
 	if err := r.settings.read(os.Args[1]); err != nil {
 		log.Fatalf("cannot start with %s: %v", os.Args[1], err)
 	}
-	rand.Seed(time.Now().UnixNano()) // Before version 1.20, Go draws the same numbers at each start.
-	rand.Read(r.bootID)
+	if _, err := rand.Read(r.bootID); err != nil {
+		log.Fatalf("cannot draw a boot id: %v", err)
+	}
 	refusal := "missing"
 	if saved, err := os.ReadFile(r.listPath); err == nil {
 		refusal = r.adopt(saved)
@@ -75,6 +77,7 @@ func (r *router) tryControllers(failure string, attempt func(RouterControlClient
 		addresses := append(append([]string{}, r.endpoints...), r.Seeds...)
 		r.lock.Unlock()
 		for _, address := range addresses {
+			// From gRPC 1.63 on, use grpc.NewClient. The gRPC of Debian 12 has only Dial.
 			connection, err := grpc.Dial(strings.TrimPrefix(address, "https://"), r.mutualTLS, grpc.WithNoProxy())
 			if err == nil {
 				err = attempt(NewRouterControlClient(connection))
@@ -84,10 +87,18 @@ func (r *router) tryControllers(failure string, attempt func(RouterControlClient
 				return
 			}
 			fmt.Printf("%s %s: %v\n", failure, address, err)
-			// The routers of a fleet must not all return at once.
-			time.Sleep(time.Duration(200+rand.Intn(800)) * time.Millisecond)
+			pause()
 		}
 	}
+}
+
+// pause waits for a random time, because the routers of a fleet must not all return at once.
+func pause() {
+	jitter, err := rand.Int(rand.Reader, big.NewInt(800))
+	if err != nil {
+		log.Fatalf("cannot draw a pause: %v", err)
+	}
+	time.Sleep(time.Duration(200+jitter.Int64()) * time.Millisecond)
 }
 
 func (r *router) register(controller RouterControlClient) error {
