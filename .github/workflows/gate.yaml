@@ -18,16 +18,29 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The last release is built from the history.
           fetch-depth: 0
           persist-credentials: false
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      # Cargo compiles this repository's crates again in any case, because the checkout gives their files a new time.
+      - uses: actions/cache@v6
+        with:
+          path: |
+            ~/.cargo/registry
+            target/cargo-deny
+            target/compat
+            target/debug/.fingerprint
+            target/debug/build
+            target/debug/deps
+          key: gate-1.95-${{ hashFiles('Cargo.toml', 'Cargo.lock', '.ci/deny.sh', 'tests/compat/builds.txt') }}
       # In a user namespace, root cannot enter a folder that is closed to others.
       - run: chmod o+x "$HOME"
       # The tests of the forwarder need root for their network namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+      # The cache is saved without root.
+      - run: sudo chown --recursive "$USER" ~/.cargo target
 
   # The README's Docker commands. They pull the build image, which .ci/docker.sh avoids.
   compose:
@@ -38,7 +51,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: docker compose -f docker/compose.yaml up --build --detach

@@ -22,7 +22,7 @@ jobs:
     outputs:
       parts: ${{ steps.list.outputs.parts }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: list
@@ -43,17 +43,26 @@ jobs:
     env:
       MUST_RUN: ${{ inputs.parts == 'release' }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # Older releases are built from the history.
           fetch-depth: 0
           persist-credentials: false
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      # The compiled dependencies of all parts would not fit into a repository's cache, but the older releases do.
+      - uses: actions/cache@v6
+        with:
+          path: |
+            ~/.cargo/registry
+            target/compat
+          key: long-${{ matrix.part }}-${{ hashFiles('Cargo.lock', 'tests/compat/builds.txt') }}
       # Kubernetes and some servers come from conda-forge.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       # In a user namespace, root cannot enter a folder that is closed to others.
       - run: chmod o+x "$HOME"
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/tools.sh
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/long ${{ matrix.part }}
+      # The cache is saved without root.
+      - run: sudo chown --recursive "$USER" ~/.cargo .

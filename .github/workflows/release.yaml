@@ -27,7 +27,7 @@ jobs:
     env:
       PILOTHOUSE_IMAGE: pilothouse:${{ matrix.arch }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
@@ -49,7 +49,7 @@ jobs:
           docker save --output target/packages/${{ matrix.arch }}.image "$PILOTHOUSE_IMAGE"
       - name: Test the image
         run: docker/demos/three-node
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.arch }}
           path: target/packages
@@ -64,10 +64,10 @@ jobs:
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           path: packages
           merge-multiple: true
