@@ -27,5 +27,5 @@ fi
 room=$PWD/target/older
 cargo fetch --quiet --locked --manifest-path "$source/Cargo.toml"
 source docker/packages/flags.sh
-cargo build --quiet --locked --release --bin pilothouse --manifest-path "$source/Cargo.toml" --target-dir "$room"
+cargo build --quiet --locked --release --package pilothouse --manifest-path "$source/Cargo.toml" --target-dir "$room"
 BINARY=$room/$CARGO_BUILD_TARGET/release/pilothouse REVISION=$commit docker/build.sh "$tag"

@@ -33,6 +33,6 @@ done
 # The encoded form supports folders with spaces in their names.
 CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && printf '%s' "${_flags[*]}")
 export CARGO_BUILD_TARGET CARGO_ENCODED_RUSTFLAGS
-# Optimizing the whole program as one unit keeps the image below its limit. It is too slow for `cargo run --release`.
+# Optimizing the whole program as one unit keeps the image below its limit. It is too slow for the usual release profile.
 export CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
 unset _flags _folder
