@@ -11,7 +11,7 @@ import subprocess
 import sys
 import tempfile
 
-GUIDE = pathlib.Path(__file__).parents[2] / "src/guide/lab.md"
+GUIDE = pathlib.Path(__file__).parents[2] / "proto/README.md"
 
 
 def run(demo):
@@ -43,7 +43,7 @@ def run(demo):
 def run_guide(folder):
     """The guide uses the default ports, so its cluster gets a loopback address of its own."""
     host = f"127.76.{random.randrange(256)}.1"
-    section = GUIDE.read_text().split("## Register a router over gRPC")[1]
+    section = GUIDE.read_text().split("## Register with grpcurl")[1]
     commands = section.split("```sh\n")[1].split("```")[0].replace("10.0.0.1", host)
     os.symlink(os.path.abspath(sys.argv[1]), f"{folder}/pilothouse")
     variables = os.environ | {"XDG_CONFIG_HOME": f"{folder}/config", "PATH": f"{folder}:{os.environ['PATH']}"}

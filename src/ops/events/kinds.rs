@@ -227,8 +227,9 @@ kinds! {
         "The list does not follow `[services]` of the controllers: a service would lose its last address, or the \
          feature level is below 7. Ends when it does.";
     ServiceDown: Cluster, Measured, Error,
-        "Each server that a new client could get fails its check, or accepts no connections. Ends when clients are \
-         served.";
+        "No server is fit for a new client: each is drained, fails its check, or accepts no connections. If the \
+         service has a primary, only the primary counts. If the check itself is broken, clients may still be served. \
+         Ends when a server is fit again.";
     RoutersCutOff: Cluster, Measured, Warning,
         "A service is not down, but all its healthy servers are unreachable or mute for some routers. Ends when each \
          of those routers can use a server.";
@@ -239,10 +240,11 @@ kinds! {
         "A controller has failed to resolve the host name of a server for 10 s. Ends when the name resolves, or the \
          server is taken out of service.";
     NoReplica: Cluster, Lasting, Warning,
-        "The clients of a port for replicas reach nothing but the primary. Ends when a replica works.";
+        "A service should send readers to a database's replicas, but no replica works, so the readers reach the \
+         primary. Ends when a replica works.";
     AddressFailing: Cluster, Measured, Warning,
-        "An address in service fails its check, is mute, or is down for a tenth of the routers that have tried it. Ends when it \
-         works, or is taken out of service.";
+        "A server that is not drained fails its check, is mute, or is down for a tenth of the routers that have tried \
+         it, and `service_down` does not already cover it. Ends when it works, or is taken out of service.";
     SeveralPrimaries: Cluster, Lasting, Error,
         "More than one address of a service with `primary = true` passes its check. Ends when at most one does.";
     PrimaryIgnored: Cluster, Measured, Warning,

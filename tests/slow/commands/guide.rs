@@ -243,6 +243,7 @@ fn lives_of_controllers_and_routers() -> String {
     let start = |n: u8| format!("pilothouse controller run --invitation 10.0.0.{n}.invitation");
     let until_up = |id: u8| format!("until pilothouse cluster status | grep '^{id} .* up '; do sleep 0.2; done");
     let move_port = "sed -i s/14:7001/14:7005/ c4/controller.toml; kill $fourth; wait $fourth; start 4";
+    let set_address = "pilothouse cluster set-address 4 --peer https://10.0.0.4:7005 --wait";
     let controllers = edited(
         controllers,
         &[
@@ -252,8 +253,8 @@ fn lives_of_controllers_and_routers() -> String {
             (&start(5), &format!("start 5; {}", until_up(5))),
             ("cluster replace 1", "cluster replace 1 --yes"),
             (
-                "pilothouse cluster set-address",
-                &format!("pilothouse cluster transfer --to 2; {move_port}\npilothouse cluster set-address"),
+                set_address,
+                &format!("pilothouse cluster transfer --to 2\n{set_address} &\nchange=$!; {move_port}; wait $change"),
             ),
         ],
     );
