@@ -227,14 +227,14 @@ inside getent passwd pilothouse-controller >/dev/null \
     || fail "the purge deleted the users, so their ids could be reused"
 say "a purge leaves only the users"
 
-# The lines of docker/README.md, on one host whose controller is at 127.0.0.1.
+# The lines of docker/packages/README.md, on one host whose controller is at 127.0.0.1.
 inside mkdir /root/readme
 inside bash -e -c "
     cd /root/readme
     cp ../debs/*-1_*.deb .
-    $(grep '^dpkg --install' docker/README.md | sed "s/_amd64/_$architecture/")
+    $(grep '^dpkg --install' docker/packages/README.md | sed "s/_amd64/_$architecture/")
     pilothouse cluster init 127.0.0.1
-    $(grep -A 2 '^install -o pilothouse-controller' docker/README.md | sed 's/10\.0\.0\.1/127.0.0.1/')
+    $(grep -A 2 '^install -o pilothouse-controller' docker/packages/README.md | sed 's/10\.0\.0\.1/127.0.0.1/')
 " >"$work/readme.log" 2>&1 || { cat "$work/readme.log"; fail "the README's controller does not start"; }
 until_so "the invited controller leads" status_is controller 'leader, *'
 inside bash -e -c "
@@ -242,7 +242,7 @@ inside bash -e -c "
     pilothouse cluster services set api 127.0.0.1:7004
     pilothouse token create --role router --prefix edge- --uses 300 >token
     rm -r /root/.config/pilothouse
-    $(sed -n '/^<!-- ci: router-package -->$/,/^```$/p' docker/README.md | sed '1,2d; $d')
+    $(sed -n '/^<!-- ci: router-package -->$/,/^```$/p' docker/packages/README.md | sed '1,2d; $d')
 " >"$work/readme.log" 2>&1 || { cat "$work/readme.log"; fail "the README's router does not start"; }
 both_work() {
     until_so "the forwarder leads to the controller's HTTP port" inside bash -c '[[ $(pilothouse router list) == *127.0.0.1:7004* ]] && : </dev/tcp/127.0.0.1/6443'

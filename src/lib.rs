@@ -108,7 +108,7 @@
 //! | [`guide`] | pages for operators: `pilothouse help TOPIC` prints them |
 //! | [`proto`] | generated messages, and the codec that bounds what decoding them may allocate |
 //!
-//! [`guide::architecture`] follows a list through these crates, and says where a change goes.
+//! `architecture.md` beside this file follows a list through these crates, and says where a change goes.
 
 pub use pilothouse_cli as cli;
 #[cfg(feature = "lab")]

@@ -83,4 +83,4 @@ jobs:
           done
           docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
           sha256sum -- *.tar.gz *.deb >SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --draft --notes-file ../src/guide/release.md ./*.tar.gz ./*.deb SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --draft --notes-file ../src/guide/upgrades.md ./*.tar.gz ./*.deb SHA256SUMS

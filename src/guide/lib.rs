@@ -12,29 +12,44 @@ pub struct Page {
     pub text: &'static str,
 }
 
-/// Defines a module for each page, whose documentation is that page, and the lists of pages. The input has groups of
-/// rows of the form `module: topic, file, summary;`.
+/// Defines a module whose documentation is a page.
+macro_rules! page {
+    ($module:ident: $topic:literal, $file:literal, $about:literal) => {
+        #[doc = $about]
+        #[doc = ""]
+        #[doc = include_str!($file)]
+        pub mod $module {
+            pub(crate) const PAGE: crate::Page = crate::Page {
+                topic: $topic,
+                about: $about,
+                text: include_str!($file),
+            };
+        }
+    };
+}
+
+/// Defines a module for each page, and the lists of pages. The input has groups of rows of the form
+/// `module: topic, file, summary;`. `pilothouse help` does not list the pages of the last group, but prints them on
+/// request.
 macro_rules! pages {
-    ($($group:literal { $($module:ident: $topic:literal, $file:literal, $about:literal;)+ })+) => {
-        $($(
-            #[doc = $about]
-            #[doc = ""]
-            #[doc = include_str!($file)]
-            pub mod $module {
-                pub(crate) const PAGE: crate::Page = crate::Page { topic: $topic, about: $about, text: include_str!($file) };
-            }
-        )+)+
+    (
+        $($group:literal { $($module:ident: $topic:literal, $file:literal, $about:literal;)+ })+
+        unlisted { $($unlisted:ident: $unlisted_topic:literal, $unlisted_file:literal, $unlisted_about:literal;)+ }
+    ) => {
+        $($(page!($module: $topic, $file, $about);)+)+
+        $(page!($unlisted: $unlisted_topic, $unlisted_file, $unlisted_about);)+
 
-        /// All pages, in the order in which `pilothouse help` lists them. The last two repeat a page under its former
-        /// topics.
-        pub const PAGES: &[Page] = &[$($($module::PAGE,)+)+ setup::PAGE, operations::PAGE];
+        /// All pages. Those that `pilothouse help` lists come first, in its order. The last three repeat a page under a
+        /// former topic.
+        pub const PAGES: &[Page] =
+            &[$($($module::PAGE,)+)+ $($unlisted::PAGE,)+ release::PAGE, setup::PAGE, operations::PAGE];
 
-        /// Each page once, below the heading of its group. `README.md` beside this file groups the pages in the same way.
+        /// Each listed page, below the heading of its group. `README.md` beside this file groups the pages in the same way.
         #[doc(hidden)]
         pub const GROUPS: &[(&str, &[Page])] = &[$(($group, &[$($module::PAGE),+])),+];
 
         /// The file and the topic of each page.
-        const FILES: &[(&str, &str)] = &[$($(($file, $topic),)+)+];
+        const FILES: &[(&str, &str)] = &[$($(($file, $topic),)+)+ $(($unlisted_file, $unlisted_topic),)+];
     };
 }
 
@@ -44,7 +59,6 @@ pages! {
         concepts: "concepts", "concepts.md", "How it works, and the words that the other pages use";
         promises: "promises", "promises.md", "What is guaranteed";
         lab: "lab", "lab.md", "Demos, and how to benchmark a cluster";
-        release: "release", "release.md", "What is new in this version";
     }
     "Do" {
         controllers: "controllers", "controllers.md", "Set up a cluster, replace or drain a host, and take backups";
@@ -55,7 +69,7 @@ pages! {
         monitoring: "monitoring", "monitoring.md", "Status commands, dashboard, metrics, logs and traces";
         troubleshooting: "troubleshooting", "troubleshooting.md", "Symptoms, causes and fixes";
         changes: "changes", "changes.md", "Reload a daemon, and upgrade a router with zero downtime";
-        upgrades: "upgrades", "upgrades.md", "Rolling upgrades, and rollback";
+        upgrades: "upgrades", "upgrades.md", "Rolling upgrades, rollback, and what is new";
         recovery: "recovery", "recovery.md", "Disaster recovery after the loss of controllers";
     }
     "Look up" {
@@ -69,19 +83,27 @@ pages! {
         configuration: "configuration", "configuration.md", "Where settings come from, scripts, and services in files";
         network: "network", "network.md", "Slow links and disks, wrong clocks, and DNS";
         by_hand: "by-hand", "by-hand.md", "A cluster from certificates and files of your own";
-        versions: "versions", "versions.md", "The upgrade steps for each older version, and feature levels";
         capacity: "capacity", "capacity.md", "Sizing, and benchmarks against etcd and HAProxy";
         embedding: "embedding", "embedding.md", "The Rust API, and a router inside your program";
-        commands: "commands", "commands.md", "All commands";
         settings: "settings", "settings.md", "Ports, and all keys of the configurations";
         metrics: "metrics", "metrics.md", "All metrics";
         event_kinds: "event-kinds", "event-kinds.md", "What each event means";
         limits: "limits", "limits.md", "Size limits, timeouts and rate limits";
     }
-    "Contribute" {
+    unlisted {
+        versions: "versions", "versions.md", "The upgrade steps for 0.9 and older";
+        commands: "commands", "commands.md", "All commands";
         architecture: "architecture", "architecture.md", "Where things are in the code, and why";
         robustness: "robustness", "robustness.md", "How the promises are tested with faults";
     }
+}
+
+/// This page is now part of [`upgrades`].
+pub mod release {
+    pub(crate) const PAGE: crate::Page = crate::Page {
+        topic: "release",
+        ..crate::upgrades::PAGE
+    };
 }
 
 /// This page is now part of [`controllers`] and [`fleet`].

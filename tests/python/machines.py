@@ -129,7 +129,7 @@ def traffic():
 
 def waiting_unit():
     """The page's unit for an application. Ours asks the router once, and fails if that does not work."""
-    page = (PROJECT / "docker/README.md").read_text()
+    page = (PROJECT / "docker/packages/README.md").read_text()
     unit = re.search(r"<!-- ci: waiting-unit -->\n```ini\n(.*?)```", page, re.DOTALL)[1]
     request = f"/bin/bash -c 'exec 3<>/dev/tcp/127.0.0.1/{PORT}; printf \"GET / HTTP/1.0\\\\r\\\\n\\\\r\\\\n\" >&3; grep -q 200 <&3'"
     return unit.replace("/usr/local/bin/my-application", f"{request}\nType=oneshot\nRemainAfterExit=yes")

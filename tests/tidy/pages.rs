@@ -8,19 +8,22 @@ use pilothouse::guide::{GROUPS, PAGES, find};
 
 use super::source::document;
 
-const OTHER_PAGES: [&str; 13] = [
+const OTHER_PAGES: [&str; 16] = [
     "README.md",
     ".github/CONTRIBUTING.md",
     ".github/SECURITY.md",
     "docker/README.md",
     "docker/kubernetes/README.md",
+    "docker/packages/README.md",
     "proto/README.md",
     "proto/examples/go/README.md",
     "proto/examples/python/README.md",
     "src/README.md",
+    "src/architecture.md",
     "tests/README.md",
     "tests/fuzz/README.md",
     "tests/guards/README.md",
+    "tests/robustness.md",
     "tests/sim/README.md",
 ];
 

@@ -1,5 +1,5 @@
 ---
-# Forms a cluster, enrolls its routers, and upgrades both. docker/README.md explains how to use it:
+# Forms a cluster, enrolls its routers, and upgrades both. docker/packages/README.md explains how to use it:
 #   ansible-playbook -i inventory.ini site.yml -e pilothouse_package="$PWD/pilothouse_0.11.0-1_amd64.deb"
 
 - name: Install the package, which starts and restarts nothing

@@ -78,7 +78,9 @@ fn plain(line: &str) -> String {
     let mut line = line.replace("**", "");
     while let Some((before, words, target, after)) = link(&line) {
         let file = target.split('#').next().unwrap_or(target);
-        line = match pilothouse_guide::find(file) {
+        // A file in another folder is no page of the guide, even if it has the name of one.
+        let page = pilothouse_guide::find(file).filter(|_| !file.contains('/'));
+        line = match page {
             Some(page) => format!("{before}{words} (`pilothouse help {}`){after}", page.topic),
             None if target.starts_with('#') => format!("{before}{words}{after}"),
             None => format!("{before}{words} ({}){after}", target.trim_start_matches("../")),

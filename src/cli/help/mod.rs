@@ -1,5 +1,6 @@
 //! `help`: the pages of the guide, and clap's help of each command.
 
+mod commands;
 pub(crate) mod groups;
 pub(crate) mod man;
 mod markdown;
@@ -18,6 +19,7 @@ use pilothouse_guide::{GROUPS, Page};
 pub(crate) fn print(topic: &[String], console: Console) -> Result<ExitStatus, Failure> {
     let text = match topic {
         [] => groups::program(console.style()).render_help().to_string() + &pages(console.style()),
+        [name] if name == "commands" => commands::table(console.style()),
         [name] => match page(name) {
             Some(page) => markdown::readable(page.text, console.style()),
             None => help_of(topic)? + &namesake(name),
@@ -51,7 +53,7 @@ fn pages(style: Style) -> String {
             text.push('\n');
         }
     }
-    text
+    text + "\n`pilothouse help commands` lists all commands with their subcommands.\n"
 }
 
 fn help_of(path: &[String]) -> Result<String, Failure> {
@@ -102,7 +104,16 @@ mod tests {
         for topic in ["setup", "operations"] {
             assert!(page(topic).unwrap().text.starts_with("# Run the controllers"));
         }
+        assert!(page("release").unwrap().text.starts_with("# Upgrade Pilothouse"));
         assert!(page("fleet").unwrap().text.starts_with("# Run the routers"));
+    }
+
+    #[test]
+    fn unlisted_pages_are_still_printed() {
+        for topic in ["versions", "architecture", "robustness"] {
+            assert!(!pages(Style::PLAIN).contains(&format!("\n  {topic} ")));
+            assert_eq!(page(topic).unwrap().topic, topic);
+        }
     }
 
     #[test]

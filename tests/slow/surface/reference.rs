@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use clap::CommandFactory as _;
-use pilothouse::cli::arguments::Arguments;
 use pilothouse::ops::table::Declared;
 use pilothouse::{controller, ops, router, tls};
 
@@ -20,32 +18,6 @@ fn is_page(name: &str, introduction: &str, body: &str) {
     assert!(
         std::fs::read_to_string(path).unwrap() == page,
         "run this test with BLESS=1"
-    );
-}
-
-fn command_rows(path: &str, command: &clap::Command) -> String {
-    let row = |below: &clap::Command| {
-        let name = format!("{path}{}", below.get_name());
-        let is_runnable = !below.has_subcommands() || below.get_arguments().next().is_some();
-        let own = is_runnable.then(|| format!("| `{name}` | {} |\n", below.get_about().unwrap()));
-        own.unwrap_or_default() + &command_rows(&format!("{name} "), below)
-    };
-    command
-        .get_subcommands()
-        .filter(|below| !below.is_hide_set())
-        .map(row)
-        .collect()
-}
-
-#[test]
-fn has_every_command() {
-    is_page(
-        "commands.md",
-        "# Commands\n\n`pilothouse help COMMAND` shows a command's flags.",
-        &format!(
-            "\n| command | what it does |\n|---|---|\n{}",
-            command_rows("", &Arguments::command())
-        ),
     );
 }
 
