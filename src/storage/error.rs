@@ -16,6 +16,7 @@ use crate::files::disk;
 use crate::files::free_space::DISK_RESERVE_BYTES;
 use crate::files::stored_vote::StoredVote;
 use pilothouse_domain::ids::{ClusterId, ControllerId, Incarnation};
+use pilothouse_domain::text::shell_word;
 
 /// What to do with a damaged directory.
 const REMEDY: &str = "keep this directory; if the other controllers have a leader, remove this controller from the cluster \
@@ -167,7 +168,7 @@ pub(super) fn explain_denied_access(directory: &Path, error: OpenError) -> OpenE
     let path = directory.to_path_buf();
     let reason = format!(
         "{file} belongs to user {owner}, and this is user {user}; see `chown -R {user} {}`",
-        path.display()
+        shell_word(path.display())
     );
     let source = io::Error::new(io::ErrorKind::PermissionDenied, reason);
     OpenError::ReadOnly { path, source }

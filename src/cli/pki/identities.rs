@@ -13,6 +13,7 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::instant;
 use pilothouse_domain::principal::{Principal, Role, RoleKind};
+use pilothouse_domain::text::shell_word;
 use pilothouse_tls::authority::{
     CertificateInfo, Issuer, LeafSpec, Request, describe, leaf_issued_by, plural, read_certificates,
 };
@@ -180,7 +181,7 @@ fn read_request(path: &Path, principal: &Principal) -> Result<Request, Failure> 
 /// Prints the next step if an issuer is being replaced.
 fn note_rollover(authority: &AuthorityDir<'_>, kind: RoleKind, console: Console) -> Result<(), Failure> {
     if describe(&authority.anchors(kind)?).map_err(Failure::of)?.len() > 1 {
-        let dir = authority.0.display();
+        let dir = shell_word(authority.0.display());
         let roles = plural(kind);
         console.note(&format!(
             "the issuer of {roles} is being replaced; when all certificates of {roles} are renewed and in use, run:\n  \

@@ -23,6 +23,7 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::instant;
 use crate::shell::process::runtime::wait_for;
+use pilothouse_domain::text::shell_word;
 use pilothouse_tls::authority::ValidityPeriod;
 
 pub(crate) fn dispatch(command: PkiCommand, console: Console) -> Result<ExitStatus, Failure> {
@@ -57,7 +58,7 @@ fn init(asked: &PkiInit, console: Console) -> Result<ExitStatus, Failure> {
         ));
     }
     console.data(&done)?;
-    let dir = asked.dir.display();
+    let dir = shell_word(asked.dir.display());
     console.note(&format!(
         "keep {dir} on a separate host and a backup elsewhere; next, for each controller and each admin:\n  \
          pilothouse pki issue --dir {dir} controller 1 --dns HOST --ip ADDRESS --with-router-issuer\n  \

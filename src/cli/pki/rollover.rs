@@ -15,12 +15,13 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::instant;
 use pilothouse_domain::principal::RoleKind;
+use pilothouse_domain::text::shell_word;
 use pilothouse_tls::authority::plural;
 
 /// Step 1. Step 2 is `pki renew --in`, in `identities.rs`.
 pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
-    let dir = asked.dir.display();
+    let dir = shell_word(asked.dir.display());
     let roles = plural(kind);
     if !authority.predecessors(kind)?.is_empty() {
         return Err(Failure::new(format!("the issuer of {roles} is already being replaced")).hint(format!(
@@ -58,7 +59,7 @@ pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resul
 /// Step 3.
 pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
-    let dir = asked.dir.display();
+    let dir = shell_word(asked.dir.display());
     let current = authority.issuer(kind)?;
     // These identities still have a certificate from the old issuer, as far as the CA's directory shows.
     let left = authority.operators_of(&authority.predecessors(kind)?);

@@ -3,6 +3,7 @@
 //!
 //! A parameter `role` is `CONTROLLER` or `ROUTER`.
 
+use pilothouse_domain::text::shell_word;
 use std::env::var_os;
 use std::path::{Path, PathBuf};
 
@@ -11,7 +12,6 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use nix::unistd::{AccessFlags, access};
 
 use super::host_daemons::{SYSTEM_SETTINGS, SYSTEM_STATE};
-use super::output::text::shell_word;
 use super::{first_process, user_home};
 
 pub(crate) const CONTROLLER: &str = "controller";
@@ -120,9 +120,12 @@ pub(crate) fn misplacement(role: &str, config: Option<PathBuf>) -> Option<String
     };
     let from = home.display();
     let to = usual.display();
+    let script = shell_word(format!(r"s,{from}/(data|tls)([^a-z._-]),{to}/\1\2,"));
+    let from = shell_word(from);
+    let to = shell_word(to);
     Some(format!(
         "the keys and data of this {role} are in {from}, which is meant for other files; stop it, and move them: \
-         cd {from} && mv {role}.toml data tls {to}{forget} && sed -Ei 's,{from}/(data|tls)([^a-z._-]),{to}/\\1\\2,' {to}/{role}.toml"
+         cd {from} && mv {role}.toml data tls {to}{forget} && sed -Ei {script} {to}/{role}.toml"
     ))
 }
 
@@ -185,7 +188,7 @@ impl OtherDaemon {
         format!(
             "note: this host also has a {}, which the exit code does not cover; check it with `pilothouse {command} --config {}`",
             self.role,
-            shell_word(&self.config)
+            shell_word(self.config.display())
         )
     }
 }

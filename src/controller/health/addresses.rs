@@ -14,6 +14,7 @@ use tokio::sync::watch::error::RecvError;
 use crate::cluster::serving::{Serving, Stage};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::text::shell_word;
 use pilothouse_ops::events::Finding;
 use pilothouse_ops::join_all;
 use pilothouse_raft::Node;
@@ -206,7 +207,7 @@ fn set_address(me: ControllerId, ports: &[&PortAddresses]) -> String {
     let mut command = format!("pilothouse cluster set-address {me}");
     for port in ports {
         for address in &port.own {
-            command += &format!(" --{} {address}", port.name);
+            command += &format!(" --{} {}", port.name, shell_word(address));
         }
     }
     command

@@ -7,7 +7,7 @@
 use super::overview::{ListedServer, Service};
 use pilothouse_domain::services::judgement::{MajorityResult, Port, Problem, ServerState};
 use pilothouse_domain::services::verdicts::Verdict;
-use pilothouse_domain::text::{counted, time_span};
+use pilothouse_domain::text::{counted, shell_word, time_span};
 use pilothouse_ops::events::{Event, Phase};
 use pilothouse_proto::admin::{AddressStatus, ServiceStatus};
 use pilothouse_proto::router::{Fact, ReportedEvent};
@@ -98,13 +98,13 @@ impl Service {
             Problem::Down { spare: Some(index), .. } => {
                 format!(
                     "run `pilothouse cluster services undrain {}`",
-                    self.addresses[index].address
+                    shell_word(&self.addresses[index].address)
                 )
             }
             Problem::PrimaryReturning(index) => format!(
                 "no action needed if that server has the backup's writes; otherwise run `pilothouse cluster services \
                  drain {}` now",
-                self.addresses[index].address
+                shell_word(&self.addresses[index].address)
             ),
             _ => self.event(problem).hint().to_owned(),
         }

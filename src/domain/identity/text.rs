@@ -34,6 +34,19 @@ pub fn routers_that(count: impl ToString, examples: &str, singular: &str, plural
     )
 }
 
+/// A path, an address or another value as one word of a shell command. Hints are copied into shells, where a space would
+/// split a path, and the brackets of an IPv6 address would be a pattern.
+#[doc(hidden)]
+#[must_use]
+pub fn shell_word(value: impl ToString) -> String {
+    let text = value.to_string();
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:".contains(c));
+    if is_plain && !text.is_empty() {
+        return text;
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
 /// Whether a character controls a terminal, breaks a line, or changes the direction of the text around it.
 #[must_use]
 pub fn is_unprintable(c: char) -> bool {
@@ -75,6 +88,21 @@ pub fn time_span(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn quotes_only_the_words_that_a_shell_would_change() {
+        for (value, word) in [
+            ("/var/lib/pilothouse", "/var/lib/pilothouse"),
+            ("https://10.0.0.1:7001", "https://10.0.0.1:7001"),
+            ("/srv/data 2", "'/srv/data 2'"),
+            ("[::1]:80", "'[::1]:80'"),
+            ("~/$HOME*", "'~/$HOME*'"),
+            ("it's", r"'it'\''s'"),
+            ("", "''"),
+        ] {
+            assert_eq!(shell_word(value), word);
+        }
+    }
 
     #[test]
     fn excerpt_is_short_and_on_one_line() {

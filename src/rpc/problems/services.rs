@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::{Findings, severity_of};
 use pilothouse_domain::services::judgement::ServiceState;
-use pilothouse_domain::text::time_span;
+use pilothouse_domain::text::{shell_word, time_span};
 use pilothouse_ops::events::{Kind, Severity, Subject};
 use pilothouse_proto::admin::{ServiceStatus, StatusResponse};
 use pilothouse_proto::router::ReportedEvent;
@@ -93,7 +93,10 @@ fn add_drains(status: &StatusResponse, findings: &mut Findings) {
         findings.warn(
             "servers",
             format!("server {address} has been drained for {}", time_span(for_ms)),
-            format!("after the maintenance, run `pilothouse cluster services undrain {address}`"),
+            format!(
+                "after the maintenance, run `pilothouse cluster services undrain {}`",
+                shell_word(address)
+            ),
         );
     }
 }

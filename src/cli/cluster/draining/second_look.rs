@@ -10,6 +10,7 @@ use crate::cluster::services::define::call;
 use crate::cluster::status;
 use crate::cluster::waiting::{Wait, in_turn, patient};
 use crate::shell::output::failure::Failure;
+use pilothouse_domain::text::shell_word;
 use pilothouse_proto::admin::define_service_request::Change;
 use pilothouse_proto::admin::{DefineServiceRequest, DrainRequest, Recheck};
 
@@ -101,7 +102,7 @@ impl Draining<'_> {
             Drained::Servers(addresses) => {
                 let commands = addresses
                     .iter()
-                    .map(|address| format!("`pilothouse cluster services undrain {address}`"));
+                    .map(|address| format!("`pilothouse cluster services undrain {}`", shell_word(address)));
                 Vec::from_iter(commands).join(" and ")
             }
         }

@@ -12,6 +12,7 @@ use crate::shell::config_layers::value::toml_text;
 use crate::shell::config_layers::{lenient, parse_value};
 use crate::shell::output::failure::Failure;
 use pilothouse_controller::config::{CheckFile, STORED_CHECK_BYTES_MAX, UnstorableCheck};
+use pilothouse_domain::text::shell_word;
 use pilothouse_proto::admin::StoredCheck;
 use pilothouse_raft::codec::definitions::{decode_check, encode_check};
 use pilothouse_tls::check_tls::CheckTls;
@@ -102,5 +103,5 @@ pub(super) fn text(check: &StoredCheck) -> String {
     } else {
         toml_text(&Value::Object(given))
     };
-    format!("'{}'", text.replace('\'', "'\\''"))
+    shell_word(text)
 }

@@ -5,6 +5,7 @@
 
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::services::Address;
+use pilothouse_domain::text::shell_word;
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 
 /// The hosts that a member advertises: to routers, to peers and to operators.
@@ -58,7 +59,12 @@ pub(crate) fn unaffected(cluster: &StatusResponse, id: u64, lifts: bool) -> Vec<
             .collect();
         let still = own.iter().filter(|address| drained.contains(address));
         return still
-            .map(|at| format!("{at} stays drained until `pilothouse cluster services undrain {at}`"))
+            .map(|at| {
+                format!(
+                    "{at} stays drained until `pilothouse cluster services undrain {}`",
+                    shell_word(at)
+                )
+            })
             .collect();
     }
     let others = cluster

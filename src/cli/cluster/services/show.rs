@@ -13,6 +13,7 @@ use crate::shell::output::staleness;
 use crate::shell::output::text::json;
 use crate::shell::output::view::View;
 use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::text::shell_word;
 use pilothouse_proto::admin::{DefineServiceRequest, Definition};
 
 const COMMAND: &str = "pilothouse cluster services";
@@ -67,7 +68,10 @@ fn command_for(definition: &Definition, level: u32) -> String {
 }
 
 pub(crate) fn set_line(name: &str, addresses: &[impl ToString]) -> String {
-    let addresses: Vec<_> = addresses.iter().map(|address| quoted(&address.to_string())).collect();
+    let addresses: Vec<_> = addresses
+        .iter()
+        .map(|address| shell_word(address.to_string()))
+        .collect();
     format!("{COMMAND} set {name} {}", addresses.join(" "))
 }
 
@@ -75,28 +79,19 @@ pub(crate) fn set_line(name: &str, addresses: &[impl ToString]) -> String {
 pub(crate) fn backup_flags(backups: &[impl ToString]) -> String {
     backups
         .iter()
-        .map(|address| format!(" --backup {}", quoted(&address.to_string())))
+        .map(|address| format!(" --backup {}", shell_word(address.to_string())))
         .collect()
 }
 
 pub(crate) fn drain_line(address: &str) -> String {
-    format!("{COMMAND} drain {}", quoted(address))
+    format!("{COMMAND} drain {}", shell_word(address))
 }
 
 /// The command that waits until a server is ready.
 pub(crate) fn wait_line(address: &str) -> String {
-    format!("{COMMAND} undrain {} --wait", quoted(address))
+    format!("{COMMAND} undrain {} --wait", shell_word(address))
 }
 
 fn retire_line(name: &str) -> String {
     format!("{COMMAND} retire {name} --yes")
-}
-
-/// Quotes an IPv6 address, whose brackets a shell would take for a pattern.
-fn quoted(address: &str) -> String {
-    if address.starts_with('[') {
-        format!("'{address}'")
-    } else {
-        address.to_owned()
-    }
 }

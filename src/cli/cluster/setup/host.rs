@@ -4,13 +4,12 @@
 //! a row, beginning with the port of that address.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::path::Path;
 
 use rustix::net::sockopt::ipv6_v6only;
 
-use crate::shell::output::text::shell_word;
 use pilothouse_domain::endpoint::Endpoint;
 pub(crate) use pilothouse_domain::host_names::name;
+use pilothouse_domain::text::shell_word;
 
 /// A controller's ports. The discriminant of each is its distance from the peer port.
 #[derive(Clone, Copy, strum::VariantArray, strum::Display)]
@@ -25,7 +24,7 @@ pub(crate) enum Port {
 /// The address as an operator writes it in `cluster invite`, as one word of a shell command.
 pub(crate) fn argument(peer: &Endpoint) -> String {
     let authority = peer.authority();
-    shell_word(Path::new(authority.strip_suffix(":7001").unwrap_or(&authority)))
+    shell_word(authority.strip_suffix(":7001").unwrap_or(&authority))
 }
 
 pub(crate) fn url(peer: &Endpoint, port: Port) -> String {

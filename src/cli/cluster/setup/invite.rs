@@ -33,7 +33,7 @@ use crate::shell::output::confirm::confirm_on_a_terminal;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::{self, instant, shell_word};
+use crate::shell::output::text::{self, instant};
 use crate::shell::private_file::PrivateFile;
 use crate::shell::reach::{REBUILD, request, resolve_destination};
 use crate::shell::{homes, operator_home};
@@ -42,6 +42,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::host_names::name_with_id;
 use pilothouse_domain::invitation::shares_ports;
 use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
+use pilothouse_domain::text::shell_word;
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{CreateTokenRequest, InspectRequest, Invite, MemberStatus};
 use pilothouse_rpc::join_token::JoinToken;
@@ -139,11 +140,11 @@ fn how_to_start(hosts: &[Endpoint], files: &[PathBuf]) -> String {
     }
     let mut text = "each file is the key of a controller; start them on this machine with".to_owned();
     for file in files {
-        let home = shell_word(&file.with_extension("home"));
-        let log = shell_word(&file.with_extension("log"));
+        let home = shell_word(file.with_extension("home").display());
+        let log = shell_word(file.with_extension("log").display());
         text += &format!(
             "\n  pilothouse controller run --invitation {} --home {home} 2>{log} &",
-            shell_word(file)
+            shell_word(file.display())
         );
     }
     text

@@ -13,6 +13,7 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use pilothouse_controller::config::{ControllerConfig, ControllerFile, ListenFile};
 use pilothouse_domain::principal::{Principal, Role};
+use pilothouse_domain::text::shell_word;
 use pilothouse_tls::ControllerTlsFile;
 use pilothouse_tls::authority::write_certificates;
 use pilothouse_tls::config::file_names;
@@ -119,6 +120,7 @@ fn steps(asked: &ControllerJoin, config: &ControllerConfig, request: &Path, conf
         .peer
         .first()
         .map_or_else(|| format!("https://{}", config.listen.peer), |to| to.to_string());
+    let peer = shell_word(peer);
     let [certificate, controllers, routers, admins] = [
         file_names::CERTIFICATE,
         file_names::CA_CONTROLLERS,
@@ -139,7 +141,7 @@ fn steps(asked: &ControllerJoin, config: &ControllerConfig, request: &Path, conf
         dir.display(),
         file_names::ROUTER_ISSUER,
         file_names::ROUTER_ISSUER_KEY,
-        config_out.display()
+        shell_word(config_out.display())
     )
 }
 

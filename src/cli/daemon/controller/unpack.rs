@@ -31,10 +31,11 @@ use crate::shell::input::secret_files::read_invitation;
 use crate::shell::new_config::{absolute, refuse_existing, toml_lines, write_new};
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::{instant, shell_word};
+use crate::shell::output::text::instant;
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::{Principal, Role};
+use pilothouse_domain::text::shell_word;
 use pilothouse_ops::files::NewFile;
 use pilothouse_tls::authority::{describe, read_certificates};
 use pilothouse_tls::config::file_names as names;
@@ -95,7 +96,7 @@ fn check_same_controller(file: &InvitationFile, home: &Path) -> Result<(), Failu
     .hint(format!(
         "to start the controller that lives there, run `pilothouse controller run --home {home}`; to replace it, first move \
          its files aside with `pilothouse controller reset --home {home}`; for a further controller, choose another --home",
-        home = shell_word(home)
+        home = shell_word(home.display())
     )))
 }
 

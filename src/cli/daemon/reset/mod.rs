@@ -19,6 +19,7 @@ use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::{homes, host_daemons};
+use pilothouse_domain::text::shell_word;
 
 pub(crate) fn controller(asked: &ResetFlags, console: Console) -> Result<ExitStatus, Failure> {
     reset(Kind::Controller, asked, console)
@@ -129,7 +130,7 @@ fn next_steps(occupant: &Occupant) -> String {
             occupant
                 .named_seeds
                 .iter()
-                .map(|seed| format!(" --seed {seed}"))
+                .map(|seed| format!(" --seed {}", shell_word(seed)))
                 .collect::<String>()
         ),
     }

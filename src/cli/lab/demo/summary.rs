@@ -5,8 +5,7 @@ use super::layout::{Layout, Unit, names};
 use super::view::{ClusterView, Offers};
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::{Table, fold};
-use crate::shell::output::text::shell_word;
-use pilothouse_domain::text::counted;
+use pilothouse_domain::text::{counted, shell_word};
 
 /// Most names in one line of the screen. More would not fit 80 columns.
 const NAMES_SHOWN_MAX: usize = 3;
@@ -78,7 +77,7 @@ pub(super) fn screen(layout: &Layout, view: &ClusterView, dashboard: &str) -> St
     };
     let registered = view.routers.iter().filter(|(_, router)| router.registered);
     let routers = abridged(&Vec::from_iter(registered.map(|(id, _)| id.as_str())));
-    let folder = shell_word(&layout.folder.join(names::TRIALS));
+    let folder = shell_word(layout.folder.join(names::TRIALS).display());
     let suggestions = suggestions(layout, view);
     let ports = names::PORTS;
     let delay = RESTART_DELAY.as_secs();

@@ -11,6 +11,7 @@ use crate::shell::authority_dir::AuthorityDir;
 use crate::shell::reach::resolve_destination;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::RoleKind;
+use pilothouse_domain::text::shell_word;
 use pilothouse_proto::admin::MemberStatus;
 use pilothouse_tls::authority::plural;
 use pilothouse_tls::rotation::newest_s;
@@ -21,7 +22,7 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
         .await
         .map(|status| status.members)
         .unwrap_or_default();
-    let dir = shell_word(&asked.dir);
+    let dir = shell_word(asked.dir.display());
     let roles = plural(kind);
     // The name of the output directory contains the time at which the stolen issuer became valid. So it differs after
     // each theft, and the files from an earlier theft cannot bring a stolen issuer back.
@@ -44,7 +45,7 @@ pub(super) async fn instructions(asked: &PkiRotate, kind: RoleKind) -> String {
         .ok()
         .and_then(|(_, _, security)| security.store().cloned());
     let own = store.as_ref().and_then(|store| store.files().certificate.parent());
-    let own = shell_word(own.unwrap_or(Path::new("YOUR-TLS-DIR")));
+    let own = shell_word(own.unwrap_or(Path::new("YOUR-TLS-DIR")).display());
     let rest = match kind {
         RoleKind::Controller => {
             "Replace ca-controllers.pem on every router and for every operator by that of the CA. A host\n   \
@@ -87,15 +88,4 @@ fn name_flags(member: &MemberStatus) -> String {
         });
     }
     Vec::from_iter(flags).join(" ")
-}
-
-fn shell_word(path: &Path) -> String {
-    let text = path.display().to_string();
-    if text
-        .chars()
-        .all(|letter| letter.is_alphanumeric() || "/._-".contains(letter))
-    {
-        return text;
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }

@@ -84,17 +84,6 @@ pub fn listed<T: ToString>(items: &[T]) -> String {
     items.iter().map(T::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// A path as one word of a shell command.
-pub(crate) fn shell_word(path: &std::path::Path) -> String {
-    let text = path.display().to_string();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
-    if text.chars().all(plain) {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', "'\\''"))
-    }
-}
-
 /// Compares `shown` with the file `tests/data/cli/NAME`. `BLESS=1 cargo test` rewrites that file; review the
 /// difference.
 #[cfg(test)]

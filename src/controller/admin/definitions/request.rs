@@ -14,7 +14,7 @@ use crate::services::overview::Overview;
 use pilothouse_domain::services::definitions::{Definition, Definitions, StoredCheck};
 use pilothouse_domain::services::readiness::ReadinessPolicy;
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, InvalidService, ServiceName};
-use pilothouse_domain::text::excerpt;
+use pilothouse_domain::text::{excerpt, shell_word};
 use pilothouse_proto::admin::define_service_request::Change;
 use pilothouse_proto::admin::{DefineServiceRequest, Recheck, SetService};
 use pilothouse_raft::codec::definitions::decode_check;
@@ -307,7 +307,7 @@ fn require_definitions(address: &Address, definitions: &Definitions, overview: &
     {
         let addresses = overview.of_files(name).addresses;
         if addresses.contains(address) {
-            let addresses: Vec<_> = addresses.iter().map(Address::to_string).collect();
+            let addresses: Vec<_> = addresses.iter().map(shell_word).collect();
             let reason = format!(
                 "the service {name} comes from files; first run `pilothouse cluster services set {name} {}`",
                 addresses.join(" ")

@@ -26,6 +26,7 @@ use pilothouse_domain::rate_limit::{Bucket, Rate};
 use pilothouse_domain::services::definitions::Configured;
 use pilothouse_domain::services::{ServiceAddresses, ServiceName, Services};
 use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::text::shell_word;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 use pilothouse_proto::admin::RetireServiceResponse;
@@ -164,7 +165,12 @@ pub(super) async fn keep_drained(
         .keys()
         .filter(|address| !before.drained.contains_key(address));
     Ok(drained
-        .map(|address| format!("{address} stays drained until `pilothouse cluster services undrain {address}`"))
+        .map(|address| {
+            format!(
+                "{address} stays drained until `pilothouse cluster services undrain {}`",
+                shell_word(address)
+            )
+        })
         .collect())
 }
 

@@ -26,7 +26,6 @@ use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::shell_word;
 use crate::shell::private_file::PrivateFile;
 use crate::shell::set_aside;
 use crate::snapshot::{self, render};
@@ -35,6 +34,7 @@ use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::recovery::{NotRecoverable, id_for_restore};
 use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::text::shell_word;
 use pilothouse_proto::admin::InspectRequest;
 use pilothouse_raft::recovery::state_in;
 use pilothouse_rpc::client::{AdminClient, ClientError};
@@ -223,5 +223,5 @@ fn remaining_steps(asked: &ClusterRestore, out: &Path) -> String {
 }
 
 fn file_name(path: &Path) -> String {
-    shell_word(path.file_name().map_or(path, Path::new))
+    shell_word(path.file_name().map_or(path, Path::new).display())
 }

@@ -3,7 +3,7 @@
 use super::Home;
 use crate::cluster::setup::host;
 use crate::shell::homes::{self, CONTROLLER, HISTORY};
-use crate::shell::output::text::shell_word;
+use pilothouse_domain::text::shell_word;
 
 pub(super) const MOVED_DATA: &str = "if its data was only moved or is not mounted, put it back";
 /// For a founder, one of the controllers of `cluster init`, that has lost its data and is allowed to start.
@@ -22,7 +22,7 @@ impl Home {
              if most controllers have lost their data, recover or restore the cluster: `pilothouse help recovery`\n\
              only to give the cluster up and start an empty one, stop all its controllers, and run `rm {}`",
             self.steps_to_join().join("\n  "),
-            shell_word(&self.path.join(HISTORY))
+            shell_word(self.path.join(HISTORY).display())
         )
     }
 
@@ -36,10 +36,10 @@ impl Home {
 
     fn steps_to_join(&self) -> Vec<String> {
         let address = host::argument(&self.peer);
-        let home = shell_word(&self.path);
+        let home = shell_word(self.path.display());
         let id = self.id;
         // The operator may still have the first invitation, under the name of the host.
-        let invitation = format!("{}-after-{id}.invitation", host::name(&self.peer));
+        let invitation = shell_word(format!("{}-after-{id}.invitation", host::name(&self.peer)));
         let mut steps = vec![
             format!(
                 "on your machine, run `pilothouse cluster remove {id} --if-needed`, but keep this host's disk and address"

@@ -29,7 +29,7 @@ use crate::shell::config_layers::{FlagValue, quoted};
 use crate::shell::configured::layered;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::{listed, shell_word};
+use crate::shell::output::text::listed;
 use crate::snapshot::{self, render::age};
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_controller::recovering::plan_restore_of;
@@ -37,6 +37,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::text::shell_word;
 use pilothouse_raft::recovery::state_in;
 use pilothouse_storage::recovery::assignment_of;
 use pilothouse_tls::invitation::{InvitationFile, Restore};
@@ -86,7 +87,7 @@ impl Restoring<'_> {
             ))
             .hint(format!(
                 "to restore all the same, move that data aside with `pilothouse controller reset --home {}`",
-                shell_word(self.home)
+                shell_word(self.home.display())
             ))),
         }
     }
@@ -237,7 +238,7 @@ impl Restoring<'_> {
              then `pilothouse cluster invite {address} --out {invitation}`, and copy that file to this host\n  \
              here, run `pilothouse controller run --invitation {invitation} --home {}`, with your other flags, such as --check\n\
              if no controller has its data, run `pilothouse cluster restore` again, with your newest snapshot",
-            shell_word(self.home)
+            shell_word(self.home.display())
         )
     }
 }

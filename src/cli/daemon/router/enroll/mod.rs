@@ -34,6 +34,7 @@ use crate::shell::output::text::instant;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::principal::{Principal, RoleKind};
+use pilothouse_domain::text::shell_word;
 use pilothouse_router::agent::AgentError;
 use pilothouse_router::config::{RouterConfig, RouterFile, SEEDS_MAX};
 use pilothouse_router::enrolling::first_list::{FirstListError, first_list, saved_list};
@@ -57,7 +58,10 @@ pub(crate) async fn enroll(mut asked: RouterEnroll, console: Console) -> Result<
     let (token, places, config) = write_files(asked, Start::Command, console).await?;
     let within = Duration::from_secs(asked.timeout.get().into());
     let held = fetch_first_list(config, &places, within, console).await?;
-    let next_step = format!("next: pilothouse router run --config {}", places.config.display());
+    let next_step = format!(
+        "next: pilothouse router run --config {}",
+        shell_word(places.config.display())
+    );
     report(
         &token,
         &principal(&token).map_err(Failure::of)?,
@@ -309,7 +313,7 @@ async fn fetch_first_list(
             .hint(format!(
                 "repeat this command, which then only fetches the list; or start the router, which keeps trying: \
              pilothouse router run --config {}",
-                places.config.display()
+                shell_word(places.config.display())
             ))
     })
 }

@@ -6,8 +6,8 @@ use super::{refused, token};
 use crate::daemon::change::socket;
 use crate::shell::homes::{self, ROUTER};
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::shell_word;
 use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::text::shell_word;
 use pilothouse_domain::token::TokenRefusal;
 use pilothouse_router::enrolling::{EnrollError, principal};
 use pilothouse_rpc::join_token::JoinToken;
@@ -37,7 +37,7 @@ impl Attempt<'_> {
     /// id, `home` the directory to suggest, and `number` the suffix for a new id and a new token file.
     fn hint(&self, taken: &str, home: &Path, number: u32) -> String {
         let needs = format!("the id {taken} is taken, and a second router needs a directory and an --id of its own");
-        let home = shell_word(home);
+        let home = shell_word(home.display());
         let wanted = self.id.map(RouterId::as_str).filter(|id| *id != taken);
         let suggested = format!("{taken}-{number}");
         match self.token() {

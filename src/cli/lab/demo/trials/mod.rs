@@ -18,7 +18,7 @@ use super::{credentials, home, negotiation};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::shell_word;
+use pilothouse_domain::text::shell_word;
 use pilothouse_tls::config::file_names::{CA_CONTROLLERS, CERTIFICATE, KEY};
 
 /// The id under which `./register` registers a router.
@@ -87,8 +87,8 @@ pub(super) async fn write_negotiation(layout: &Layout) -> anyhow::Result<()> {
 }
 
 fn command_line(layout: &Layout, binary: &Path) -> String {
-    let config = shell_word(&layout.client_config_path());
-    let binary = shell_word(binary);
+    let config = shell_word(layout.client_config_path().display());
+    let binary = shell_word(binary.display());
     format!(
         "# Runs any command against the demo's cluster, as in `./pilothouse routers list`.\n\
          PILOTHOUSE_CONFIG={config} exec {binary} \"$@\"\n"
@@ -97,8 +97,8 @@ fn command_line(layout: &Layout, binary: &Path) -> String {
 
 /// A script that leaves its work to this binary, so that it needs no other program.
 fn built_in(layout: &Layout, binary: &Path, name: &str, comment: &str) -> String {
-    let folder = shell_word(&layout.folder);
-    let binary = shell_word(binary);
+    let folder = shell_word(layout.folder.display());
+    let binary = shell_word(binary.display());
     format!("# {comment}\nexec {binary} demo-trial {name} {folder}\n")
 }
 
@@ -106,8 +106,8 @@ fn enroll(layout: &Layout, binary: &Path) -> String {
     if !layout.secure {
         return "echo 'enrollment needs TLS: start a new demo without --insecure' >&2\nexit 1\n".to_owned();
     }
-    let folder = shell_word(&layout.folder.join(names::TRIALS));
-    let binary = shell_word(binary);
+    let folder = shell_word(layout.folder.join(names::TRIALS).display());
+    let binary = shell_word(binary.display());
     let lock = home::LOCK;
     format!(
         r#"# `./enroll ID` gets a certificate for a router of your own, and writes ID/router.toml beside this script.
@@ -155,7 +155,7 @@ fn find_controller(layout: &Layout) -> String {
         .to_owned();
     if layout.secure {
         let folder = credentials::folder_of_router(layout, MANUAL_ROUTER);
-        lines += &format!("cd {} || exit\n", shell_word(&folder));
+        lines += &format!("cd {} || exit\n", shell_word(folder.display()));
     }
     let ports = layout.founders().map(|number| layout.ports(number).router);
     let addresses = Vec::from_iter(ports.map(|port| format!("127.0.0.1:{port}"))).join(" ");

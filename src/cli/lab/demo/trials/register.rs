@@ -9,7 +9,7 @@ use crate::lab::demo::layout::{Layout, Unit};
 use crate::lab::demo::prober::channel;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::text::shell_word;
+use pilothouse_domain::text::shell_word;
 use pilothouse_proto::router::router_control_client::RouterControlClient;
 use pilothouse_proto::router::{RegisterRequest, RegisterResponse};
 
@@ -82,6 +82,6 @@ fn grpcurl_command(layout: &Layout, number: u16, json: &str) -> String {
     if !layout.secure {
         return command;
     }
-    let certificates = shell_word(&credentials::folder_of_router(layout, MANUAL_ROUTER));
+    let certificates = shell_word(credentials::folder_of_router(layout, MANUAL_ROUTER).display());
     format!("(cd {certificates} &&\n{command})")
 }
