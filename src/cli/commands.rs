@@ -2,9 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::CommandFactory;
-
-use super::arguments::{Arguments, ClusterCommand, Command, PkiCommand};
+use super::arguments::{ClusterCommand, Command, PkiCommand};
 use crate::cluster::{self, admins, status};
 use crate::daemon::{config, controller, health, router};
 use crate::diagnose::{self, check, dashboard, debug};
@@ -79,9 +77,7 @@ pub(crate) fn execute(command: Command, if_done: IfDone, console: Console) -> Re
         Command::DemoTrial(arguments) => wait_for(demo::trials::run(arguments, console)),
         Command::Help { topic } => help::print(&topic, console),
         Command::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Arguments::command(), "pilothouse", &mut script);
-            console.data(&String::from_utf8_lossy(&script))?;
+            console.data(&help::completions::script(shell))?;
             Ok(ExitStatus::Done)
         }
         Command::Man { dir, epoch } => man::write(&dir, epoch, console),

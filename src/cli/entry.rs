@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 
 use clap::FromArgMatches as _;
-use clap::error::{ContextKind, ContextValue};
 use clap::parser::ValueSource;
 use tracing::Level;
 
@@ -30,18 +29,14 @@ pub(crate) fn run(words: Vec<OsString>) -> ExitStatus {
     let parsed = matches.and_then(|matches| Ok((Arguments::from_arg_matches(&matches)?, matches)));
     let (arguments, matches) = match parsed {
         Ok(parsed) => parsed,
-        Err(error) => return print_usage(error, console),
+        Err(error) => return print_usage(error, &words, console),
     };
     execute(arguments.command, &matches, console).unwrap_or_else(|failure| report(&failure, console))
 }
 
 /// Prints the help, the version or a usage error. clap sends the first two to stdout, and errors to stderr.
-fn print_usage(mut error: clap::Error, console: Console) -> ExitStatus {
-    if let Some(ContextValue::String(guess)) = error.get(ContextKind::InvalidSubcommand)
-        && let Some(meant) = help::groups::meant_by(guess)
-    {
-        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(meant.to_owned()));
-    }
+fn print_usage(mut error: clap::Error, words: &[OsString], console: Console) -> ExitStatus {
+    help::guesses::add_tips(&mut error, words);
     let printed = error.print();
     if error.use_stderr() {
         return ExitStatus::Usage;

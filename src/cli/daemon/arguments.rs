@@ -173,7 +173,7 @@ pub struct CommonFlags {
     /// Log level: error, warn, info, debug or trace, also by module, as in info,pilothouse::raft=debug
     #[arg(long, value_name = "FILTER")]
     pub log_level: Option<String>,
-    /// Set any key of the configuration, as in raft.heartbeat_ms=150 (repeatable)
+    /// Set any key of the configuration, as in zone=north (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = key_value)]
     pub set: Vec<(String, Value)>,
     /// Shut down when standard input ends, so that the daemon does not outlive the process that started it

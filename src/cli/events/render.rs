@@ -161,7 +161,7 @@ pub fn table(events: &[Event], style: Style) -> String {
     for event in events {
         let record = &event.record;
         let cells = [
-            rfc3339(record.at_ms),
+            time_column(record.at_ms),
             record.severity.clone(),
             event.who(),
             event.what(),
@@ -173,11 +173,16 @@ pub fn table(events: &[Event], style: Style) -> String {
         return table.render(style);
     }
     // A table that does not fit would be printed as blocks, which take six lines for each event.
-    let folded = |event: &Event| fold(style, "", line(event, Style::PLAIN).trim_end());
     events
         .iter()
-        .map(|event| paint(style.colour, event.tone(), &folded(event)) + "\n")
+        .map(|event| paint(style.colour, event.tone(), &folded(event, style)) + "\n")
         .collect()
+}
+
+/// An event's line, wrapped so that only the time of each event stands at the left edge.
+fn folded(event: &Event, style: Style) -> String {
+    let indented = fold(style, "    ", line(event, Style::PLAIN).trim_end());
+    indented.trim_start().to_owned()
 }
 
 /// Formats one event of `--follow`. Its columns are not aligned, because later events are not known yet.
@@ -185,13 +190,25 @@ pub fn table(events: &[Event], style: Style) -> String {
 pub fn line(event: &Event, style: Style) -> String {
     let ReportedEvent { at_ms, severity, .. } = &event.record;
     let hint = event.hint();
-    let text = format!("{}  {severity:7}  {}  {}", rfc3339(*at_ms), event.who(), event.what());
+    let text = format!(
+        "{}  {severity:7}  {}  {}",
+        time_column(*at_ms),
+        event.who(),
+        event.what()
+    );
     let hint = if hint.is_empty() {
         String::new()
     } else {
         format!("  (hint: {hint})")
     };
     paint(style.colour, event.tone(), &(text + &hint).replace(is_unprintable, " ")) + "\n"
+}
+
+/// A time in RFC 3339 that always has three decimals, so that all times have one width.
+fn time_column(at_ms: u64) -> String {
+    let milliseconds = at_ms % 1_000;
+    let whole_seconds = rfc3339(at_ms - milliseconds);
+    whole_seconds.replace('Z', &format!(".{milliseconds:03}Z"))
 }
 
 pub(crate) fn rfc3339(at_ms: u64) -> String {
@@ -264,6 +281,28 @@ mod tests {
     }
 
     #[test]
+    fn narrow_terminal_shows_only_times_at_the_left_edge() {
+        let events =
+            [1_000, 1_500, 1_025].map(|at_ms| Event::of(event(at_ms, "error", "began", "router edge-1")).unwrap());
+        let style = Style {
+            colour: false,
+            columns: 80,
+        };
+        let shown = table(&events, style);
+        let unindented = shown.lines().filter(|line| !line.starts_with("    "));
+        let times = Vec::from_iter(unindented.filter_map(|line| line.split(' ').next()));
+        assert_eq!(
+            times,
+            [
+                "2023-11-14T22:13:21.000Z",
+                "2023-11-14T22:13:21.500Z",
+                "2023-11-14T22:13:21.025Z"
+            ]
+        );
+        assert!(shown.lines().all(|line| line.len() <= 80), "{shown}");
+    }
+
+    #[test]
     fn omits_events_below_the_requested_severity() {
         let sources = |least| {
             merge(responses(), least)
@@ -285,7 +324,7 @@ mod tests {
         }
         assert_eq!(
             line(&merged.events[0], Style::PLAIN),
-            "2023-11-14T22:13:21Z  error    router edge-1 (reported by 2)  adopted a list in memory only: the disk is \
+            "2023-11-14T22:13:21.000Z  error    router edge-1 (reported by 2)  adopted a list in memory only: the disk is \
              full  (hint: free space)\n"
         );
     }

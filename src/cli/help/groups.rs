@@ -39,17 +39,6 @@ const EVERYDAY: [(&str, &str); 8] = [
     ("check", "Find what needs repair in the cluster"),
 ];
 
-/// The command that a user probably wants with an unknown one. clap only knows similar spellings.
-pub(crate) fn meant_by(guess: &str) -> Option<&'static str> {
-    match guess {
-        "status" => Some("pilothouse status"),
-        "init" => Some("pilothouse cluster init"),
-        "service" | "services" => Some("pilothouse cluster services"),
-        "version" => Some("pilothouse --version"),
-        _ => None,
-    }
-}
-
 /// The command line, with a help text that fits a terminal of 80 by 24.
 pub(crate) fn program_with_summary(style: Style) -> Command {
     let program = Arguments::command();

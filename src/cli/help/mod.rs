@@ -1,7 +1,9 @@
 //! `help`: the pages of the guide, and clap's help of each command.
 
 mod commands;
+pub(crate) mod completions;
 pub(crate) mod groups;
+pub(crate) mod guesses;
 pub(crate) mod man;
 mod markdown;
 pub mod render;

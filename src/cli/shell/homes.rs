@@ -3,7 +3,6 @@
 //!
 //! A parameter `role` is `CONTROLLER` or `ROUTER`.
 
-use pilothouse_domain::text::shell_word;
 use std::env::var_os;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +12,7 @@ use nix::unistd::{AccessFlags, access};
 
 use super::host_daemons::{SYSTEM_SETTINGS, SYSTEM_STATE};
 use super::{first_process, user_home};
+use pilothouse_domain::text::shell_word;
 
 pub(crate) const CONTROLLER: &str = "controller";
 pub(crate) const ROUTER: &str = "router";

@@ -73,19 +73,19 @@ pub(crate) fn instead_of_run(role: &str, flag: &str) -> Option<Advice> {
     })
 }
 
-/// The advice for a command that knows no controller to ask.
-pub(crate) fn without_controller() -> Option<Advice> {
+/// The advice for a command that knows no controller to ask. `has_own_router` says that this user has a router's home.
+pub(crate) fn without_controller(has_own_router: bool) -> Option<Advice> {
     if let Some(advice) = without_settings(&["controller"]) {
         return Some(advice);
     }
-    let own_router = if !geteuid().is_root() {
-        "use `sudo` to ask this host's router, as in `sudo pilothouse status`"
-    } else if Path::new(SYSTEM_STATE).join("router/router.toml").exists() {
+    let own_router = if has_own_router {
         "`pilothouse status` and `pilothouse router check` show this host's router"
+    } else if !geteuid().is_root() {
+        "use `sudo` to ask this host's router, as in `sudo pilothouse status`"
     } else {
         "`systemctl status pilothouse-router` shows this host's router"
     };
-    system_has("router").then(|| Advice {
+    (has_own_router || system_has("router")).then(|| Advice {
         problem: "no controller is given, and this host has only a router".to_owned(),
         hint: format!(
             "{own_router}; run commands for the cluster on the operator's machine, or on a controller's host"

@@ -90,6 +90,28 @@ fn unreachable_endpoint_is_named_on_stderr_with_a_hint() {
 }
 
 #[test]
+fn unknown_command_gets_a_tip_from_another_group() {
+    let answer = pilothouse(&["drain", "2"]);
+    assert_eq!(answer.code, 2);
+    assert!(answer.err.contains("'pilothouse cluster drain'"), "{}", answer.err);
+}
+
+#[test]
+fn check_on_a_routers_host_suggests_status_and_no_new_cluster() {
+    let state = tempfile::tempdir().unwrap();
+    let variables = [("XDG_STATE_HOME", state.path().to_str().unwrap())];
+    let elsewhere = with_environment(&["check"], &variables);
+    assert!(elsewhere.out.contains("cluster init"), "{}", elsewhere.out);
+
+    std::fs::create_dir_all(state.path().join("pilothouse/router")).unwrap();
+    written(state.path(), "pilothouse/router/router.toml", "id = \"edge-1\"\n");
+    let answer = with_environment(&["check"], &variables);
+    assert_eq!(answer.code, 1, "{}", answer.err);
+    assert!(answer.out.contains("`pilothouse status`"), "{}", answer.out);
+    assert!(!answer.out.contains("cluster init"), "{}", answer.out);
+}
+
+#[test]
 fn rejects_insecure_with_a_tls_endpoint() {
     let answer = pilothouse(&["cluster", "status", "--insecure", "--endpoint", "https://127.0.0.1:1"]);
     assert_eq!(answer.code, 2, "{}", answer.err);

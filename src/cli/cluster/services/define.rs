@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{check_flag, primaries};
 use crate::cluster::arguments::{DefinitionFlags, SetService};
+use crate::cluster::setup::host::is_loopback;
 use crate::cluster::status;
 use crate::cluster::waiting::{Reply, in_turn};
 use crate::shell::flags::{Output, Reach};
@@ -18,6 +19,7 @@ use crate::shell::output::progress::announced;
 use crate::shell::output::text::json;
 use crate::shell::process::signals::explain_interruption;
 use crate::shell::reach::REPEAT_EVERY;
+use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::services::definitions::is_tcp;
 use pilothouse_domain::services::drain_wait::PRIMARY_TIMEOUT;
@@ -25,7 +27,7 @@ use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::define_service_request::Change;
-use pilothouse_proto::admin::{self, AddressStatus, DefineServiceRequest, DefineServiceResponse};
+use pilothouse_proto::admin::{self, AddressStatus, DefineServiceRequest, DefineServiceResponse, StatusResponse};
 use pilothouse_rpc::convert::verdicts;
 
 const INTERRUPTED: &str = "error: interrupted: the change may have been stored\n\
@@ -60,7 +62,12 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
         .iter()
         .flat_map(|all| &all.services)
         .find(|stored| stored.name == name);
-    let mut warnings: Vec<_> = addresses.filter_map(final_dot_warning).collect();
+    let mut warnings: Vec<_> = addresses.clone().filter_map(final_dot_warning).collect();
+    if let Some(address) = addresses.clone().find(|address| is_loopback(address.endpoint())) {
+        // The definition is stored, so a failed request is no reason to fail.
+        let cluster = status::ask(&asked.flags.reach).await.unwrap_or_default();
+        warnings.extend(loopback_warning(address, &cluster));
+    }
     let needs_primary = definition.is_some_and(|definition| definition.primary) && !asked.flags.dry_run;
     if needs_primary && !finds_primary(&name, &asked.flags.reach).await {
         warnings.push(format!(
@@ -98,6 +105,19 @@ fn final_dot_warning(address: &Address) -> Option<String> {
     name.ends_with('.').then(|| {
         format!("the list cannot carry the final dot of {name}, so search domains apply; if one could match, use an IP address")
     })
+}
+
+/// The warning for a server on loopback. There is none if the whole cluster is on loopback, as in a trial on one machine.
+fn loopback_warning(address: &Address, cluster: &StatusResponse) -> Option<String> {
+    let peers = cluster.members.iter().flat_map(|member| &member.peer);
+    let mut endpoints = peers.flat_map(|peer| peer.parse::<Endpoint>());
+    if endpoints.all(|endpoint| is_loopback(&endpoint)) {
+        return None;
+    }
+    Some(format!(
+        "{address} is a loopback address, so each router and each controller connects to its own host; unless the server \
+         runs on all of them, give an address that other hosts can reach"
+    ))
 }
 
 /// Returns whether the controllers find the primary of a service within [`PRIMARY_TIMEOUT`].
@@ -230,4 +250,28 @@ pub(super) fn print(
             .collect(),
     })?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster_at(peer: &str) -> StatusResponse {
+        let member = admin::MemberStatus {
+            peer: vec![peer.to_owned()],
+            ..admin::MemberStatus::default()
+        };
+        StatusResponse {
+            members: vec![member],
+            ..StatusResponse::default()
+        }
+    }
+
+    #[test]
+    fn warns_of_a_loopback_server_unless_the_cluster_is_on_loopback() {
+        let server = "127.0.0.1:8080".parse().unwrap();
+        assert!(loopback_warning(&server, &cluster_at("https://10.0.0.1:7001")).is_some());
+        assert_eq!(loopback_warning(&server, &cluster_at("https://127.0.0.2:7001")), None);
+        assert_eq!(loopback_warning(&server, &StatusResponse::default()), None);
+    }
 }

@@ -158,9 +158,7 @@ pub(crate) fn pair(text: &str) -> Result<(String, String), &'static str> {
 
 /// Parses the `KEY=VALUE` of a daemon's `--set`.
 pub(crate) fn key_value(pair: &str) -> Result<(String, Value), String> {
-    let (key, value) = pair
-        .split_once('=')
-        .ok_or("write it as KEY=VALUE, as in raft.heartbeat_ms=150")?;
+    let (key, value) = pair.split_once('=').ok_or("write it as KEY=VALUE, as in zone=north")?;
     let value = match parse_value(value) {
         // `10_20` and `0x1f` are numbers in TOML, but they may be meant as names. So they stay text until the key's
         // type decides.

@@ -6,6 +6,7 @@ use tonic::Code;
 
 use super::exit::ExitStatus;
 use crate::shell::config_layers::LoadError;
+use crate::shell::homes;
 use crate::shell::host_daemons::{self, Advice};
 use pilothouse_domain::access::Denial;
 use pilothouse_rpc::client::ClientError;
@@ -172,7 +173,7 @@ impl From<ClientError> for Failure {
             ClientError::NoTarget => Self::new("no controller is given").hint(
                 "give its admin port with --endpoint https://HOST:PORT or PILOTHOUSE_ENDPOINT, or a file with --config; \
                  if you have no cluster yet, try `pilothouse demo`, or create one with `pilothouse cluster init`",
-            ).or_advice(host_daemons::without_controller()),
+            ).or_advice(host_daemons::without_controller(homes::written_config(homes::ROUTER).is_some())),
             ClientError::Unreachable { tried } => {
                 let tried: Vec<_> = tried.iter().map(|(target, why)| format!("{target} ({why})")).collect();
                 Self::new(format!("no controller responded: {}", tried.join(", ")))
