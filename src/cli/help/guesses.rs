@@ -18,12 +18,21 @@ const TIP_COLUMNS: usize = 80;
 const TIP_LABEL: &str = "  tip: ";
 
 /// Guesses for which the same word elsewhere in the tree is missing or misleads, each with the right command.
-const SYNONYMS: [(&str, &str); 7] = [
+const SYNONYMS: [(&str, &str); 16] = [
     ("version", "--version"),
+    ("cordon", "cluster drain"),
+    ("uncordon", "cluster undrain"),
+    ("config validate", "controller check"),
+    ("snapshot status", "snapshot inspect"),
     ("cluster health", "check"),
+    ("cluster join", "cluster invite"),
+    ("cluster leader", "cluster status"),
+    ("cluster list", "cluster members"),
     ("cluster services add", "cluster services set"),
     ("cluster services create", "cluster services set"),
     ("cluster services delete", "cluster services remove"),
+    ("cluster services status", "cluster services list"),
+    ("router remove", "routers forget"),
     ("routers remove", "routers forget"),
     ("routers delete", "routers forget"),
 ];
@@ -116,6 +125,7 @@ mod tests {
             ("cluster services add web", "cluster services set"),
             ("cluster check", "check"),
             ("router ban edge-1", "routers ban"),
+            ("router remove edge-1", "routers forget"),
             ("router status", "status"),
             ("init", "cluster init"),
             ("service", "cluster services"),
