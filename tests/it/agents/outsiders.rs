@@ -288,21 +288,21 @@ async fn outsider_cannot_delay_the_search_for_a_member() {
         .unwrap();
     outside.hears("a heartbeat", is_heartbeat).await;
     let _member = Controller::start_at(listener, 1, Manner::Proper);
-    eventually(
-        "it moves to the member, whatever the outsider reports about its leader",
-        SOON,
-        || async {
-            for leader_contact_age_ms in [u64::MAX, 0] {
-                outside.says_once(Kind::Heartbeat(ControllerHeartbeat {
-                    leader_contact_age_ms,
-                    ..Default::default()
-                }));
-            }
-            let status = agent.status().borrow().clone();
-            expect(open(&status) == [1], || format!("{status:?}"))
-        },
-    )
-    .await;
+    // This has its own pace, because the pauses of `eventually` grow until the router's pause fits into them.
+    let wavers = async {
+        for leader_contact_age_ms in [u64::MAX, 0].into_iter().cycle() {
+            outside.says_once(Kind::Heartbeat(ControllerHeartbeat {
+                leader_contact_age_ms,
+                ..Default::default()
+            }));
+            tokio::time::sleep(pause / 20).await;
+        }
+    };
+    let what = "it moves to the member, whatever the outsider reports about its leader";
+    tokio::select! {
+        () = wavers => unreachable!("the cycle has no end"),
+        _ = becomes(&agent, what, |status| open(status) == [1]) => {}
+    }
 }
 
 #[tokio::test]

@@ -127,14 +127,25 @@ async fn joint_change_is_finished_if_the_lease_ends_between_its_entries() {
     let voters = BTreeSet::from([leader.id()]);
     let step = Step::SetVoters(voters.clone());
     node.read_barrier(SOON).await.unwrap();
-    follower.disk.hang();
+    // The leader's disk is the late one. A late answer of the follower would commit the entry, but also renew the lease.
+    leader.disk.hang();
     let syncs_late = async {
-        let written = async || expect(follower.node().sync_times().is_hung(), || "its disk is idle".to_owned());
-        eventually("the follower writes the joint entry", SOON, written).await;
-        // It responds to heartbeats even while its disk hangs.
+        eventually("only the leader's disk lacks the joint entry", SOON, async || {
+            let is_written = node.sync_times().is_hung();
+            let status = node.status();
+            let is_uncommitted = status.last_log > status.committed.map(|entry| entry.index);
+            let is_copied = status.lag_entries(follower.id()) == Some(0);
+            expect(is_written && is_uncommitted && is_copied, || format!("{status:?}"))
+        })
+        .await;
         nodes.cut(place);
         lease_ends(node).await;
-        follower.disk.release();
+        leader.disk.release();
+        eventually("the joint entry is committed", SOON, async || {
+            let applied = leader.applied_membership();
+            expect(applied > Some(last), || format!("{applied:?}"))
+        })
+        .await;
         nodes.heal(place);
     };
     let position = tokio::join!(node.execute_step(&step, last), syncs_late).0.unwrap();
