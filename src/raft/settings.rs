@@ -220,8 +220,8 @@ impl NodeSettings {
     ///
     /// Pre-vote is on, so that a controller that was away cannot depose a working leader.
     ///
-    /// Leader restore is off, because the log of a restarted leader may lack entries that the others committed in its
-    /// term. It would then assign the same term and index to other entries, which followers cannot tell apart.
+    /// Leader restore is off, because it makes a restarted leader start an election at once, without a pre-vote. That
+    /// would raise the term, and could depose a leader whom the others have elected in the meantime.
     pub(super) fn raft(&self, id: ControllerId) -> Config {
         let limits = Limits::of(self.timing());
         Config {
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_leader_does_not_resume_its_term() {
+    fn no_election_starts_without_a_pre_vote() {
         let config = config_of(1);
         assert_eq!(
             (config.enable_leader_restore, config.enable_pre_vote),
