@@ -15,6 +15,7 @@ use pilothouse::proto::router::controller_message::Kind;
 use pilothouse::proto::router::router_message::Kind as FromRouter;
 use pilothouse::router::config::RouterConfig;
 use pilothouse::router::list_store;
+use pilothouse::router::status::SessionState;
 use pilothouse::router::{Agent, AgentParts, ConnectError, Connected, Connector, TcpConnector, Timing};
 use tokio::net::TcpListener;
 
@@ -179,6 +180,20 @@ async fn awaited_member(dir: &Path) -> TcpListener {
     listener
 }
 
+/// Waits until the router has settled for a session without the controller at `awaited`, whose connections are closed
+/// meanwhile. A heartbeat would not show that, because the router sends one while it still waits for a better controller.
+async fn settles_without(awaited: &TcpListener, agent: &Agent) {
+    let closes_connections = async { while awaited.accept().await.is_ok() {} };
+    let settles = becomes(agent, "it has a session", |status| {
+        let mut sessions = status.sessions.iter();
+        sessions.any(|session| session.state != SessionState::Connecting)
+    });
+    tokio::select! {
+        () = closes_connections => panic!("the port accepts no connection"),
+        () = settles => {}
+    }
+}
+
 fn is_heartbeat(heard: &FromRouter) -> Option<()> {
     matches!(heard, FromRouter::Heartbeat(_)).then_some(())
 }
@@ -189,7 +204,7 @@ async fn leaves_an_anonymous_controller_for_a_member() {
     let listener = awaited_member(dir.path()).await;
     let old = Controller::start(0, Manner::Old).await;
     let agent = agent(dir.path(), &[&old.endpoint], 1).await;
-    old.hears("a heartbeat", is_heartbeat).await;
+    settles_without(&listener, &agent).await;
     let _member = Controller::start_at(listener, 1, Manner::Proper);
     // A router that stays gets there too, but only after about 20 s, which is within the usual deadline.
     let moved = becomes(&agent, "it moves to the member", |status| open(status) == [1]);
@@ -258,7 +273,7 @@ async fn leaves_an_outsider_for_a_member_when_neither_has_a_leader() {
     let outside = Controller::start(9, Manner::Proper).await;
     outside.loses_its_leader(0);
     let agent = agent(dir.path(), &[&outside.endpoint], 1).await;
-    outside.hears("a heartbeat", is_heartbeat).await;
+    settles_without(&listener, &agent).await;
     let member = Controller::start_at(listener, 1, Manner::Proper);
     member.loses_its_leader(0);
     becomes(&agent, "it moves to the member", |status| open(status) == [1]).await;
@@ -286,7 +301,7 @@ async fn outsider_cannot_delay_the_search_for_a_member() {
     let agent = Agent::start(config(dir.path(), &[&outside.endpoint], 1), parts)
         .await
         .unwrap();
-    outside.hears("a heartbeat", is_heartbeat).await;
+    settles_without(&listener, &agent).await;
     let _member = Controller::start_at(listener, 1, Manner::Proper);
     // This has its own pace, because the pauses of `eventually` grow until the router's pause fits into them.
     let wavers = async {
@@ -301,7 +316,7 @@ async fn outsider_cannot_delay_the_search_for_a_member() {
     let what = "it moves to the member, whatever the outsider reports about its leader";
     tokio::select! {
         () = wavers => unreachable!("the cycle has no end"),
-        _ = becomes(&agent, what, |status| open(status) == [1]) => {}
+        () = becomes(&agent, what, |status| open(status) == [1]) => {}
     }
 }
 
