@@ -18,8 +18,10 @@ const TIP_COLUMNS: usize = 80;
 const TIP_LABEL: &str = "  tip: ";
 
 /// Guesses for which the same word elsewhere in the tree is missing or misleads, each with the right command.
-const SYNONYMS: [(&str, &str); 16] = [
+const SYNONYMS: [(&str, &str); 21] = [
     ("version", "--version"),
+    ("backup", "snapshot save"),
+    ("logs", "events"),
     ("cordon", "cluster drain"),
     ("uncordon", "cluster undrain"),
     ("config validate", "controller check"),
@@ -32,6 +34,9 @@ const SYNONYMS: [(&str, &str); 16] = [
     ("cluster services create", "cluster services set"),
     ("cluster services delete", "cluster services remove"),
     ("cluster services status", "cluster services list"),
+    ("controller start", "controller run"),
+    ("router start", "router run"),
+    ("token delete", "token revoke"),
     ("router remove", "routers forget"),
     ("routers remove", "routers forget"),
     ("routers delete", "routers forget"),

@@ -221,7 +221,8 @@ async fn ban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatu
         Output::Json => json(&serde_json::json!({ "banned": id.to_string(), "was_registered": existed })),
         Output::Table => format!(
             "router {id} is banned: controllers in contact with the leader close its sessions and refuse it; \
-             to enroll it again use `pilothouse token create`; to lift the ban run `pilothouse routers unban {id}`\n"
+             to enroll it again use `pilothouse token create --id {id}`; \
+             to lift the ban run `pilothouse routers unban {id}`\n"
         ),
     })?;
     Ok(ExitStatus::Done)
