@@ -119,6 +119,9 @@ pub(super) fn listeners_at(port: u16) -> usize {
 
 /// Connects to an address. Unlike tokio's `connect`, this asks for the socket's error only if there is one, which saves
 /// a system call. The relay turns Nagle's algorithm off later.
+///
+/// Turning `TCP_QUICKACK` off would save two packets for each connection. But it would delay the first answer of a
+/// server that has Nagle's algorithm on, and the greeting of a server that speaks first.
 pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {
     let socket = socket(at)?;
     match rustix::net::connect(&socket, &at) {
