@@ -149,9 +149,12 @@ impl Pki {
         self.earlier.lock().unwrap().push((kind, earlier.certificate_pem()));
     }
 
-    /// Gives a controller an issuer for routers that no other controller trusts.
+    /// Gives a controller an issuer for routers that no other controller trusts. It is older than the cluster's issuer,
+    /// because routers would try to move to a newer one.
     pub fn use_untrusted_issuer(&self, controller: &str) {
-        let (stranger, directory) = (new_issuer(RoleKind::Router), self.directory(controller));
+        let valid = ValidityPeriod::starting(SystemTime::now() - DAY, 30 * DAY);
+        let stranger = Issuer::create(&TRUST_DOMAIN.parse().unwrap(), RoleKind::Router, valid).unwrap();
+        let directory = self.directory(controller);
         let trusted = self.trusted(RoleKind::Router) + &stranger.certificate_pem();
         write_certificates(&directory.join(file_names::CA_ROUTERS), &trusted).unwrap();
         write_key(&directory.join(file_names::ROUTER_ISSUER_KEY), &stranger.key_pem()).unwrap();
