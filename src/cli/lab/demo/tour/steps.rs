@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::future::LocalBoxFuture;
@@ -19,6 +20,7 @@ use crate::lab::demo::prober::Prober;
 use crate::lab::demo::view::ClusterView;
 use crate::lab::demo::wait::{STEP_DEADLINE, until};
 use crate::lab::demo::{credentials, negotiation, observe};
+use pilothouse_domain::services::checks::REPORT_LASTS_MS;
 
 /// The file that holds the newest list.
 const NEWEST_LIST: &str = "list.current";
@@ -26,6 +28,8 @@ const NEWEST_LIST: &str = "list.current";
 const VICTIM: u16 = 1;
 /// More sessions than there are controllers, so that the router connects to all of them, including the imposter.
 const SESSIONS: usize = 4;
+/// How long the check results of a silent controller count, and a second for the others to decide without them.
+const REPORT_EXPIRY: Duration = Duration::from_millis(REPORT_LASTS_MS + 1_000);
 
 type Step = for<'a> fn(&'a mut Tour<'_>) -> LocalBoxFuture<'a, anyhow::Result<String>>;
 
@@ -84,6 +88,9 @@ async fn avoid_unready(tour: &mut Tour<'_>) -> anyhow::Result<String> {
     let requests = 2 * tour.members.len();
     until(async || observe::verdict(&demo.layout, number, "passing").await).await?;
     demo.children.pause(unit, true)?;
+    // The follower's last report may still fail its own server, which was not ready at first. With one other vote that
+    // is a majority, but when the report expires, the tie passes again. Only a verdict without that report is final.
+    tokio::time::sleep(REPORT_EXPIRY).await;
     until(async || observe::verdict(&demo.layout, number, "failing").await).await?;
     for _ in 0..requests {
         let through = observe::through_router(&demo.layout, &demo.security).await;
