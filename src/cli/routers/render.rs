@@ -94,7 +94,7 @@ fn tone(router: &RouterStatus) -> Tone {
 
 const fn registered(router: &RouterStatus) -> &'static str {
     match (router.banned, router.registered) {
-        (true, _) => "no (banned: `pilothouse routers unban` lifts it)",
+        (true, _) => "no (banned: `pilothouse routers unban ID` lifts it)",
         (false, true) => "yes",
         (false, false) => "no (connected, but not registered)",
     }

@@ -268,10 +268,10 @@ impl Denial {
             Self::NotAMember => "an invited controller joins by itself; add any other with `pilothouse cluster add`",
             Self::Lapsed => "a router with renew_certificate = true renews it by itself; enroll any other again",
             Self::Banned => {
-                "another operator can lift the ban: `pilothouse routers unban` or `pilothouse admins unban`"
+                "another operator can lift the ban: `pilothouse routers unban ID` or `pilothouse admins unban ID`"
             }
             Self::Replaced => {
-                "if this is the right router, enroll it again with a new token: `pilothouse token create`"
+                "if this is the right router, create a new token, and run `pilothouse router enroll --again` on its host"
             }
         }
     }

@@ -221,7 +221,7 @@ impl TokenRefusal {
             Self::Full => {
                 "give fewer --uses, or end a token that `pilothouse token list` shows with `pilothouse token revoke`"
             }
-            Self::Banned => "lift the ban first: `pilothouse routers unban`",
+            Self::Banned => "lift the ban first: `pilothouse routers unban ID`",
             Self::Lifetime => "use a --ttl between 1m and 30d",
             Self::Exists => "repeat the command",
             Self::NotAllUpgraded => "upgrade every controller first: `pilothouse cluster status` shows their versions",

@@ -238,6 +238,8 @@ async fn lists_routers_of_all_pages_and_names_gaps() {
     let banned = controller.run(&["routers", "forget", "edge-9", "--ban"]).await;
     assert_eq!(banned.code, 0, "an unknown router can be banned");
     assert!(banned.out.contains("pilothouse routers unban edge-9"), "{}", banned.out);
+    // Without `--again`, the router would keep its banned certificate and ignore the new token.
+    assert!(banned.out.contains("router enroll --again"), "{}", banned.out);
     assert!(
         banned.err.contains("no router edge-9 is registered: check the id"),
         "{}",
