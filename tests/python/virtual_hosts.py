@@ -15,7 +15,9 @@ from harness import wait_for
 
 BRIDGE = "10.0.0.254"
 NUMBERS = (1, 2, 3, 4)
-HAS_KVM = os.access("/dev/kvm", os.R_OK | os.W_OK)
+# Some clouds offer a /dev/kvm that works without the processor's help. Debian's kernel stops there before it prints a line.
+PROCESSOR_VIRTUALIZES = not {"vmx", "svm"}.isdisjoint(pathlib.Path("/proc/cpuinfo").read_text().split())
+HAS_KVM = PROCESSOR_VIRTUALIZES and os.access("/dev/kvm", os.R_OK | os.W_OK)
 # The name of the image, and the label of its containers. .ci/hosts.sh removes both.
 IMAGE = os.environ["HOSTS_IMAGE"]
 BOOT_TIMEOUT_S = 600
