@@ -17,7 +17,6 @@ use crate::network::peer_channel::Traffic;
 use crate::node::Node;
 use crate::node::inner::RaftHandle;
 use crate::types::{LogId, NO_CANDIDATE, Vote};
-use pilothouse_proto::peer::IdentifyRequest;
 
 /// How often the disk and the quorum are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -105,12 +104,8 @@ async fn majority_is_timely(node: &Node, raft: &RaftHandle) -> bool {
         .nodes()
         .filter(|(id, _)| voters.contains(id))
         .map(async |(id, member)| {
-            if Some(member.id) != me {
-                let mut client = node.pool()?.channel(member, Traffic::Control).client();
-                let answer = timeout(limits.lease, client.identify(IdentifyRequest {})).await;
-                answer.ok()?.ok()?;
-            }
-            Some(*id)
+            let responds = Some(member.id) == me || node.pool()?.reaches(member, Traffic::Control, limits.lease).await;
+            responds.then_some(*id)
         });
     let answered: BTreeSet<u64> = join_all(probes).await.into_iter().flatten().collect();
     let voter_sets = membership.get_joint_config();

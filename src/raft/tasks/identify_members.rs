@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::timeout;
 
 use crate::network::peer_channel::{ChannelPool, Traffic};
 use crate::network::peer_record::PeerRecord;
@@ -17,7 +16,6 @@ use crate::state::machine::AppliedState;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::starts::Start;
-use pilothouse_proto::peer::IdentifyRequest;
 
 /// How often each member is identified. Shorter than the delay before an outdated copy is reported, because the report
 /// says whether the original still runs.
@@ -83,14 +81,13 @@ impl MemberChecks {
 
     /// Returns the member's process, or `None` if the member does not respond at its address.
     async fn identify(&self, member: &Member) -> Option<Process> {
-        let record = self.ask(member, Traffic::Relay).await;
+        let record = self.pool.identify(member, Traffic::Relay, IDENTIFY_TIMEOUT).await;
         let stranger = record.as_ref().and_then(|record| self.stranger_in(record));
         self.links.record_stranger(member.id, stranger);
         let record = record?;
-        // `check_record` rejects another controller, a replaced data directory and an older copy of it. If it accepts
+        // `confirm` rejects another controller, a replaced data directory and an older copy of it. If it accepts
         // the record, it also notes the member's run as the valid one.
-        if self.pool.check_record(member, &record).is_err() {
-            self.pool.reconnect(member.id);
+        if !self.pool.confirm(member, &record) {
             return None;
         }
         Some(Process {
@@ -119,13 +116,8 @@ impl MemberChecks {
         let kinds = [Traffic::Control, Traffic::Heartbeat, Traffic::Replication];
         // Each kind of traffic has a channel of its own, which connects on first use. The requests are sent for that
         // effect.
-        let answers = join_all(kinds.map(|traffic| self.ask(member, traffic))).await;
-        answers.iter().all(Option::is_some)
-    }
-
-    async fn ask(&self, member: &Member, traffic: Traffic) -> Option<PeerRecord> {
-        let mut client = self.pool.channel(member, traffic).client();
-        let answer = timeout(IDENTIFY_TIMEOUT, client.identify(IdentifyRequest {})).await;
-        PeerRecord::from_wire(answer.ok()?.ok()?.into_inner()).ok()
+        let requests = kinds.map(|traffic| self.pool.reaches(member, traffic, IDENTIFY_TIMEOUT));
+        let reached = join_all(requests).await;
+        !reached.contains(&false)
     }
 }

@@ -3,4 +3,5 @@
 
 mod founding;
 mod identity;
+mod leadership;
 mod membership;
