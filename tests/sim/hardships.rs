@@ -161,7 +161,9 @@ async fn stall_disk_after_cut(world: &World, leader: &Daemon, others: &[&Daemon]
     let cut_off = hosts(&others[..others.len() / 2]);
     world.network.cut(&between(&[head], &cut_off));
     head.set(Setting::StallAtSync, 1);
-    demand_writes(world, others, WITHOUT_COMMITS_S).await;
+    // The leader notices nothing until a write reaches it, and the demanded ones may all go to followers that are cut off.
+    let stuck_write = clients::write(world, leader);
+    _ = tokio::join!(stuck_write, demand_writes(world, others, WITHOUT_COMMITS_S));
 }
 
 /// The leader's heartbeats pass, but one entry does not, and all later ones wait behind it.
