@@ -18,7 +18,7 @@ const TIP_COLUMNS: usize = 80;
 const TIP_LABEL: &str = "  tip: ";
 
 /// Guesses for which the same word elsewhere in the tree is missing or misleads, each with the right command.
-const SYNONYMS: [(&str, &str); 21] = [
+const SYNONYMS: [(&str, &str); 22] = [
     ("version", "--version"),
     ("backup", "snapshot save"),
     ("logs", "events"),
@@ -30,6 +30,7 @@ const SYNONYMS: [(&str, &str); 21] = [
     ("cluster join", "cluster invite"),
     ("cluster leader", "cluster status"),
     ("cluster list", "cluster members"),
+    ("cluster move", "cluster set-address"),
     ("cluster services add", "cluster services set"),
     ("cluster services create", "cluster services set"),
     ("cluster services delete", "cluster services remove"),
@@ -129,6 +130,7 @@ mod tests {
             ("cluster health", "check"),
             ("cluster services add web", "cluster services set"),
             ("cluster check", "check"),
+            ("cluster move 3", "cluster set-address"),
             ("router ban edge-1", "routers ban"),
             ("router remove edge-1", "routers forget"),
             ("router status", "status"),
