@@ -221,8 +221,8 @@ async fn ban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatu
         Output::Json => json(&serde_json::json!({ "banned": id.to_string(), "was_registered": existed })),
         Output::Table => format!(
             "router {id} is banned: controllers in contact with the leader close its sessions and refuse it\n\
-             to let it back in with a new certificate, run `pilothouse token create --id {id} >token`, and on its host \
-             `pilothouse router enroll --again --token-file token`\n\
+             to let it back in with a new certificate, run `pilothouse token create --id {id} --out token`, and on \
+             its host `pilothouse router enroll --again --token-file token`\n\
              to lift a ban by mistake, run `pilothouse routers unban {id}`\n"
         ),
     })?;

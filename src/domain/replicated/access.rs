@@ -268,7 +268,8 @@ impl Denial {
             Self::NotAMember => "an invited controller joins by itself; add any other with `pilothouse cluster add`",
             Self::Lapsed => "a router with renew_certificate = true renews it by itself; enroll any other again",
             Self::Banned => {
-                "another operator can lift the ban: `pilothouse routers unban ID` or `pilothouse admins unban ID`"
+                "another operator can lift a ban by mistake: `pilothouse routers unban ID` or `pilothouse admins unban ID`; \
+                 if the certificate may be stolen, get a new one instead (`pilothouse help security`)"
             }
             Self::Replaced => {
                 "if this is the right router, create a new token, and run `pilothouse router enroll --again` on its host"

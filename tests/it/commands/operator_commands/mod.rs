@@ -240,6 +240,8 @@ async fn lists_routers_of_all_pages_and_names_gaps() {
     assert!(banned.out.contains("pilothouse routers unban edge-9"), "{}", banned.out);
     // Without `--again`, the router would keep its banned certificate and ignore the new token.
     assert!(banned.out.contains("router enroll --again"), "{}", banned.out);
+    // A redirection would let every user of the host read the token.
+    assert!(banned.out.contains("--id edge-9 --out token"), "{}", banned.out);
     assert!(
         banned.err.contains("no router edge-9 is registered: check the id"),
         "{}",

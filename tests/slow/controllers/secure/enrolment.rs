@@ -340,6 +340,7 @@ async fn if_needed_enrolls_only_once() {
         "spiffe://test.example/router/edge-7",
         "valid until",
         "skipping the enrollment",
+        "router enroll --again",
     ];
     assert!(said.iter().all(|words| answer.err.contains(words)), "{}", answer.err);
     assert_eq!(fs::read_to_string(host.at("tls/key.pem")).unwrap(), key);

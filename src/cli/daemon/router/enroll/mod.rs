@@ -242,7 +242,8 @@ async fn keep_or_replace_certificate(asked: &RouterEnroll, console: Console) -> 
     if until > now() {
         let until = instant(until);
         console.note(&format!(
-            "{} already exists: {owner}, valid until {until}; skipping the enrollment",
+            "{} already exists: {owner}, valid until {until}; skipping the enrollment\n\
+             if that certificate is banned, replace it with `pilothouse router enroll --again` and a new token",
             path.display()
         ));
     } else if let Err(failure) = again::try_briefly(asked, &owner, &tls_dir, console).await {
