@@ -50,8 +50,8 @@ const COPIES: &str = "wait for one of them, or ask another controller";
 const NO_TRUST: &str =
     "give the controllers certificates (`pilothouse pki init`): a token contains the certificates to trust";
 /// Hint for banned routers.
-const ALLOW: &str = "an operator can lift a ban by mistake: `pilothouse routers unban ID`; if the certificate may be \
-                     stolen, give the router a new one instead (`pilothouse help security`)";
+const ALLOW: &str = "if its certificate was stolen, get a new one (`pilothouse help security`); else ask for \
+                     `pilothouse routers unban ID`";
 
 /// Creates a status from a code, a stable reason, a message and a hint. The hint is empty if the message already says
 /// what to do.

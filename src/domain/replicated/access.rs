@@ -268,8 +268,8 @@ impl Denial {
             Self::NotAMember => "an invited controller joins by itself; add any other with `pilothouse cluster add`",
             Self::Lapsed => "a router with renew_certificate = true renews it by itself; enroll any other again",
             Self::Banned => {
-                "another operator can lift a ban by mistake: `pilothouse routers unban ID` or `pilothouse admins unban ID`; \
-                 if the certificate may be stolen, get a new one instead (`pilothouse help security`)"
+                "if it was stolen, get a new one (`pilothouse help security`); else ask for `pilothouse routers unban` \
+                 or `admins unban`"
             }
             Self::Replaced => {
                 "if this is the right router, create a new token, and run `pilothouse router enroll --again` on its host"

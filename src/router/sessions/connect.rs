@@ -322,7 +322,18 @@ pub(super) async fn report_if_unreadable(context: &Context, from: &SessionPeer, 
 
 #[cfg(test)]
 mod tests {
+    use pilothouse_rpc::status::refusal;
+
     use super::*;
+
+    #[test]
+    fn remedy_for_a_refused_certificate_is_not_cut_off() {
+        for denial in [Denial::Banned, Denial::Replaced, Denial::Lapsed] {
+            let status = refusal(Code::PermissionDenied, denial.code(), denial.to_string(), denial.hint());
+            let shown = excerpt(&ended(status).to_string(), TEXT_CHARS_MAX);
+            assert!(shown.ends_with(denial.hint()), "{shown}");
+        }
+    }
 
     #[test]
     fn certificate_determines_the_controller_id_over_tls() {

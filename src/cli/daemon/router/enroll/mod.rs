@@ -243,7 +243,7 @@ async fn keep_or_replace_certificate(asked: &RouterEnroll, console: Console) -> 
         let until = instant(until);
         console.note(&format!(
             "{} already exists: {owner}, valid until {until}; skipping the enrollment\n\
-             if that certificate is banned, replace it with `pilothouse router enroll --again` and a new token",
+             if that certificate is banned, give the new token to `pilothouse router enroll --again`",
             path.display()
         ));
     } else if let Err(failure) = again::try_briefly(asked, &owner, &tls_dir, console).await {
