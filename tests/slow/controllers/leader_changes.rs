@@ -92,3 +92,19 @@ async fn decision_waits_for_a_lease_that_has_lapsed() {
         .unwrap();
     assert!(node.read(|state| state.banned.contains(&router)));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_that_has_just_restarted_takes_over() {
+    let mut cluster = Cluster::of(3).await;
+    // A heartbeat may happen to fall between the restart and the transfer, so one round would prove little.
+    for _ in 0..5 {
+        let leader = cluster.leader().await;
+        let heir = (leader + 1) % 3;
+        let node = cluster.controllers[leader].running().node().clone();
+        node.await_status(|status| status.caught_up(Duration::MAX).count() == 3)
+            .await;
+        cluster.restart(heir).await;
+        let id = cluster.controllers[heir].id().unwrap();
+        node.transfer_leadership(id).await.unwrap();
+    }
+}
