@@ -93,7 +93,8 @@ async fn second_router_is_told_that_a_single_token_is_spent() {
     site.shows("routers list", "newest").await;
 
     let refusal = site.run(FIRST_ROUTER).await;
-    let create = refusal.err.split('`').nth(1).unwrap();
+    let (_, hint) = refusal.err.split_once("hint:").unwrap();
+    let create = hint.split('`').nth(1).unwrap();
     site.run(create.strip_prefix("pilothouse ").unwrap()).await.is(0, "");
     let _second = site.start(&format!("router run {}", suggested_flags(&refusal)), "second.log");
     site.shows("routers list", "edge-1-2").await;
