@@ -63,7 +63,8 @@ def first_error(output):
 class Script(pytest.File):
     def collect(self):
         for suite in SUITES:
-            if suite.script == self.path.stem:
+            # A module in a subfolder may have the name of a script.
+            if self.path == ROOT / f"tests/python/{suite.script}.py":
                 yield from self.cases_of(suite)
 
     def cases_of(self, suite):
