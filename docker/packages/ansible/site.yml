@@ -1,6 +1,6 @@
 ---
 # Forms a cluster, enrolls its routers, and upgrades both. docker/packages/README.md explains how to use it:
-#   ansible-playbook -i inventory.ini site.yml -e pilothouse_package="$PWD/pilothouse_0.12.0-1_amd64.deb"
+#   ansible-playbook -i inventory.ini site.yml -e pilothouse_package="$PWD/pilothouse_0.13.0-1_amd64.deb"
 
 - name: Install the package, which starts and restarts nothing
   hosts: controllers:routers
