@@ -30,8 +30,9 @@ fn lies(primary: bool) -> Kind {
         verdicts: verdicts.map(verdict).into(),
         primary_address: FOREIGN_ADDRESS.to_owned(),
         primary_term: 1,
+        ..ServiceVerdicts::default()
     }];
-    Kind::Verdicts(Verdicts { services })
+    Kind::Verdicts(Verdicts { services, plain: None })
 }
 
 impl Harness {

@@ -69,7 +69,8 @@ pages! {
         monitoring: "monitoring", "monitoring.md", "Status commands, dashboard, metrics, logs and traces";
         troubleshooting: "troubleshooting", "troubleshooting.md", "Symptoms, causes and fixes";
         changes: "changes", "changes.md", "Reload a daemon, and upgrade a router with zero downtime";
-        upgrades: "upgrades", "upgrades.md", "Rolling upgrades, rollback, and what is new";
+        upgrades: "upgrades", "upgrades.md", "Rolling upgrades, and rollback";
+        changelog: "changelog", "changelog.md", "What each release gains, and its upgrade steps";
         recovery: "recovery", "recovery.md", "Disaster recovery after the loss of controllers";
     }
     "Look up" {

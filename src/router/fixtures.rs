@@ -62,6 +62,7 @@ pub(super) fn generation(log_index: u64, members: &[u64]) -> Generation {
         bytes,
         adopted_ms: 1_000,
         offered_by: None,
+        with_primary: Default::default(),
     }
 }
 

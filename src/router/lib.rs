@@ -19,7 +19,7 @@
 //! | [`keeper`] | the only owner of the held list: decides, saves, publishes, responds |
 //! | [`session_registry`], `side_tasks` | which controllers are in use; tasks that restart after a panic |
 //! | `reporting` | status, events and metrics |
-//! | [`candidates`], `verdicts` | which controllers to try next; the results of their health checks |
+//! | [`candidates`], `verdicts` | which controllers to try next; the verdicts and the primaries |
 //! | `client_dials` | lets clients wait for the first verdict after a start |
 //! | [`list_store`], [`config`] | the data directory and the settings |
 //!

@@ -307,6 +307,12 @@ pub struct SetService {
     /// Make the backups regular servers
     #[arg(long)]
     pub(crate) no_backup: bool,
+    /// Let clients return from a backup once a regular server has passed for 30 s, even if it has missed writes
+    #[arg(long, conflicts_with_all = ["no_failback", "no_backup", "no_primary"])]
+    pub(crate) failback: bool,
+    /// Keep clients with a backup until it fails or you move them; a new service starts that way
+    #[arg(long)]
+    pub(crate) no_failback: bool,
     #[command(flatten)]
     pub(crate) flags: DefinitionFlags,
 }

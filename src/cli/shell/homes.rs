@@ -13,6 +13,7 @@ use nix::unistd::{AccessFlags, access};
 use super::host_daemons::{SYSTEM_SETTINGS, SYSTEM_STATE};
 use super::{first_process, user_home};
 use pilothouse_domain::text::shell_word;
+use pilothouse_router::list_store::HOME_STARTS;
 
 pub(crate) const CONTROLLER: &str = "controller";
 pub(crate) const ROUTER: &str = "router";
@@ -112,12 +113,9 @@ fn misplaced_home(role: &str, usual: &Path) -> Option<PathBuf> {
 pub(crate) fn misplacement(role: &str, config: Option<PathBuf>) -> Option<String> {
     let usual = usual_home(role);
     let home = misplaced_home(role, &usual).filter(|home| config == Some(config_in(home, role)))?;
-    // The controller writes this file again from its data.
-    let forget = if role == CONTROLLER {
-        format!(" && rm -f {HISTORY}")
-    } else {
-        String::new()
-    };
+    // The daemon writes this file again from its data.
+    let record = if role == CONTROLLER { HISTORY } else { HOME_STARTS };
+    let forget = format!(" && rm -f {record}");
     let from = home.display();
     let to = usual.display();
     let script = shell_word(format!(r"s,{from}/(data|tls)([^a-z._-]),{to}/\1\2,"));

@@ -6,7 +6,8 @@
 //! router uses those in its home, and a controller refuses to start. If it has files, the daemon uses them and warns.
 //!
 //! The same comparison notices that an operator has given a router a new `data_dir`. If that directory exists and has
-//! no list, the router copies its saved state there when it starts.
+//! no list, the router copies its saved state there when it starts. It does so only once, because a directory that has
+//! lost its copy is probably a mount point without its disk.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -58,8 +59,6 @@ struct Edit {
 pub(crate) enum StateCopy {
     NotNeeded,
     Made,
-    /// The `data_dir` has lost an earlier copy, as a mount point does without its disk.
-    Repeated,
     Failed(std::io::Error),
 }
 
@@ -68,10 +67,6 @@ impl StateCopy {
         match self {
             Self::NotNeeded => {}
             Self::Made => tracing::info!("copied the saved state to the configured data_dir"),
-            Self::Repeated => tracing::warn!(
-                hint = MOUNT_HINT,
-                "data_dir has lost its saved state; starting with the older state from the home"
-            ),
             Self::Failed(error) => tracing::warn!(%error, "cannot copy the saved state to the configured data_dir"),
         }
     }
@@ -114,10 +109,14 @@ impl MovedHome {
             return StateCopy::NotNeeded;
         };
         match list_store::copy_state(&conflict.own, &conflict.named) {
-            Ok(()) if conflict.was_in_use => StateCopy::Repeated,
             Ok(()) => StateCopy::Made,
             Err(error) => StateCopy::Failed(error),
         }
+    }
+
+    /// Whether a router falls back to the directory that it has once left.
+    pub(crate) fn has_lost_data_dir(&self) -> bool {
+        self.conflicts.iter().any(Conflict::has_lost_data_dir)
     }
 
     /// A controller must not start blank beside its data. Nor may it choose that data, which could be an old copy.
@@ -158,7 +157,10 @@ impl MovedHome {
                 .to_owned();
         }
         if self.conflicts.iter().all(Conflict::has_lost_data_dir) {
-            return format!("{MOUNT_HINT}; if the directory is lost, create it again and restart the router");
+            return format!(
+                "{MOUNT_HINT}; if the disk is lost, stop the router, create data_dir again, delete data/copied-to in \
+                 its home, and start it"
+            );
         }
         let edits = self.conflicts.iter().flat_map(|conflict| &conflict.edits);
         let lines = Vec::from_iter(edits.map(Edit::place)).join(" and ");
@@ -214,7 +216,7 @@ impl Conflict {
         } else if self.awaits_copy {
             format!("the router uses {own} in its home, until its saved state is copied to the configured {named}")
         } else if self.has_lost_data_dir() {
-            format!("the router's data_dir {named} is missing, so it starts with the older state in {own}")
+            format!("the router's data_dir {named} is missing or empty, so it starts with the older state in {own}")
         } else if role == ROUTER {
             format!("the router uses {own} in its home, because the configured {named} is missing or unused")
         } else {
@@ -254,8 +256,9 @@ fn data_conflict(role: &str, home: &Path, settings: &[Setting]) -> Option<Confli
     if conflict.named_has_files && list_store::is_copy_of(&conflict.named, &conflict.own) {
         return None;
     }
-    conflict.awaits_copy = role == ROUTER && !conflict.named_has_files && conflict.named.is_dir();
     conflict.was_in_use = list_store::was_copied_to(&conflict.own, &conflict.named);
+    conflict.awaits_copy =
+        role == ROUTER && !conflict.named_has_files && conflict.named.is_dir() && !conflict.was_in_use;
     // An enrollment puts the router's socket into its data directory.
     if let Some(http) = setting(settings, "http")
         && http.value == socket_in(&conflict.named)

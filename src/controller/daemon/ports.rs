@@ -21,14 +21,14 @@ use crate::admin::service::AdminService;
 use crate::health::inspection;
 use crate::routers::SessionTimeouts;
 use crate::routers::service;
-use crate::transport::accept::{CONNECTIONS_PER_ROUTER, Connections, Limits, LocalSocket, SecuredTcp};
+use crate::transport::accept::{CONNECTIONS_PER_ROUTER, Connection, Connections, Limits, LocalSocket, SecuredTcp};
 use crate::transport::connection_quotas::ConnectionQuotas;
 use crate::transport::guard;
 use crate::transport::guard::{Judge, guarded};
 use crate::transport::listeners::{AdminSocket, Listeners};
 use crate::transport::server::{Handler, handler, serve};
 use pilothouse_domain::access::{self, Bearer, IdentityStatus};
-use pilothouse_ops::http::serve_callers;
+use pilothouse_ops::http::{Client, serve_callers};
 use pilothouse_ops::{HttpService, descriptors};
 use pilothouse_proto::DESCRIPTORS;
 use pilothouse_raft::{Node, Threads};
@@ -121,7 +121,16 @@ impl Ports {
             ));
         }
         drop(entered);
+        let node = controller.node.clone();
+        // The cluster's id is random, and a client without a certificate never gets it.
+        let cluster_id = move || {
+            node.me()
+                .cluster
+                .map(|(id, _)| id.to_bytes().to_vec())
+                .unwrap_or_default()
+        };
         let surface = HttpService {
+            alias_key: Some(Arc::new(cluster_id)),
             checks: inspection::checks(&controller.inspector),
             routes: dashboard,
             ..surface
@@ -210,7 +219,11 @@ fn serve_probes(
     stop: CancellationToken,
 ) -> JoinHandle<()> {
     let incoming = probes.incoming(listener, SecuredTcp(controller.security.clone(), ListenerKind::Http));
-    let serving = serve_callers(incoming, |io| io.caller().clone(), surface, stop.cancelled_owned());
+    let client_of = |io: &Connection<_>| Client {
+        caller: io.caller().clone(),
+        is_on_loopback: io.is_on_loopback(),
+    };
+    let serving = serve_callers(incoming, client_of, surface, stop.cancelled_owned());
     controller.tasks.spawn("http port", serving)
 }
 

@@ -6,20 +6,25 @@
 //!
 //! Nothing is written before a plan is carried out, and even then nothing is deleted.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::config::{Advertise, Bootstrap, ControllerConfig};
+use crate::services::checks::saved::prepare_for_new_epoch;
 use crate::transport::dialer::Dialer;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ControllerId, Incarnation, RecoveryId};
 use pilothouse_domain::membership::{Member, next_id};
 use pilothouse_domain::recovery::{NotRecoverable, Survivor, recovered_state, without_stale_grants};
+use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_ops::events::since_1970;
 use pilothouse_raft::Dial;
 use pilothouse_raft::recovery::{self, answering, make_directory, salvaged_state, state_in, state_of};
+use pilothouse_raft::snapshot;
+use pilothouse_storage::SnapshotFile;
 use pilothouse_storage::recovery::Stopped;
 use pilothouse_storage::{Marker, OpenError};
 use pilothouse_tls::CredentialsError;
@@ -86,6 +91,9 @@ pub struct Plan {
     pub recovered: ClusterState,
     /// Holds the lock until the data is replaced.
     directory: Stopped,
+    data_dir: PathBuf,
+    /// The services to which the snapshot gives a primary.
+    with_primary: BTreeSet<ServiceName>,
     damage: Option<String>,
 }
 
@@ -186,6 +194,8 @@ pub async fn plan_recovery_with(config: &ControllerConfig, accepted: Accepted) -
         member,
         recovered,
         directory,
+        data_dir: config.data_dir.clone(),
+        with_primary: BTreeSet::new(),
         damage,
     })
 }
@@ -200,8 +210,8 @@ pub async fn plan_restore(
     snapshot: &Path,
     despite_answers: bool,
 ) -> Result<Plan, RecoveryError> {
-    let (_, from) = state_in(snapshot)?;
-    let plan = plan_restore_of(config, from)?;
+    let (file, from) = state_in(snapshot)?;
+    let plan = plan_restore_of(config, &file, from)?;
     let live = others_that_answer(config, &plan.from, plan.member.id).await?;
     if !live.is_empty() && !despite_answers {
         return Err(RecoveryError::Answering(live));
@@ -212,7 +222,11 @@ pub async fn plan_restore(
 /// Like [`plan_restore`], for a snapshot that is already read. The caller must make sure that the snapshot's cluster no
 /// longer runs.
 #[doc(hidden)]
-pub fn plan_restore_of(config: &ControllerConfig, from: ClusterState) -> Result<Plan, RecoveryError> {
+pub fn plan_restore_of(
+    config: &ControllerConfig,
+    file: &SnapshotFile,
+    from: ClusterState,
+) -> Result<Plan, RecoveryError> {
     let directory = Stopped::at(&config.data_dir)?;
     if !directory.is_blank()
         && let Some(assignment) = directory.read(|copy| copy.marker().assignment)?
@@ -231,6 +245,8 @@ pub fn plan_restore_of(config: &ControllerConfig, from: ClusterState) -> Result<
         member,
         recovered,
         directory,
+        data_dir: config.data_dir.clone(),
+        with_primary: snapshot::with_primary(file).map_err(recovery::Error::from)?,
         damage: None,
     })
 }
@@ -257,6 +273,11 @@ impl Plan {
             }
         };
         making.await.inspect_err(|_| self.directory.discard())?;
+        if let Err(source) = prepare_for_new_epoch(&self.data_dir, &self.with_primary) {
+            self.directory.discard();
+            let path = self.data_dir;
+            return Err(RecoveryError::Replace { path, source });
+        }
         Ok(RecoveryOutcome {
             id: self.member.id,
             kept: self.directory.install()?,

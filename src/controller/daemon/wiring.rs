@@ -27,7 +27,7 @@ use crate::cluster::certificates::Certificates;
 use crate::cluster::crowding;
 use crate::cluster::endorsing::ListSigner;
 use crate::cluster::leader::Leader;
-use crate::cluster::serving::Serving;
+use crate::cluster::serving::{Serving, Stage};
 use crate::cluster::{following, removal};
 use crate::config::ControllerConfig;
 use crate::events::audit::Audit;
@@ -289,9 +289,7 @@ impl Controller {
     /// Starts the tasks that act without an operator: they move leadership and sessions, admit invited controllers, and
     /// save backups.
     fn start_maintenance(&self, patience: Patience) {
-        let Self {
-            leader, events, tasks, ..
-        } = self;
+        let Self { events, tasks, .. } = self;
         let placement = placement::keep_placement(self.membership_changes(), patience.steady, events.clone());
         tasks.spawn_until_stop("placement", placement);
         let crowding = crowding::redirect_routers_when_crowded(self.sessions.clone());
@@ -300,9 +298,15 @@ impl Controller {
         tasks.spawn_until_stop("invitations", invitations);
         if let Some(config) = self.config.backup.clone() {
             let name = self.config.name.clone();
-            let backups = backup::save_on_schedule(leader.clone(), config, name, events.clone(), self.metrics.clone());
+            let backups =
+                backup::save_on_schedule(self.snapshots(), config, name, events.clone(), self.metrics.clone());
             tasks.spawn_until_stop("backups", backups);
         }
+    }
+
+    fn snapshots(&self) -> Snapshots {
+        let checker = self.sessions.applications.checker.clone();
+        Snapshots::new(self.leader.clone(), checker, self.tasks.clone())
     }
 
     /// Starts the tasks of the services' health checks. They save which server is each service's primary, run the
@@ -311,10 +315,12 @@ impl Controller {
         let checker = &self.sessions.applications.checker;
         self.tasks
             .spawn_until_stop("primaries", checker.clone().save_primaries());
+        let serving = self.serving.clone();
         let deciding = deciding::run_checks(
             checker.clone(),
             self.publisher.clone(),
             self.node.clone(),
+            Box::new(move || serving.stage() > Stage::CatchingUp),
             self.events.clone(),
         );
         self.tasks.spawn_until_stop("checks", deciding);
@@ -364,7 +370,7 @@ impl Controller {
             inspector: self.inspector.clone(),
             enroller: self.enroller.clone(),
             upgrade: self.upgrade.clone(),
-            snapshots: Snapshots::new(self.leader.clone(), self.tasks.clone()),
+            snapshots: self.snapshots(),
             audit: self.audit.clone(),
             tasks: self.tasks.clone(),
         }

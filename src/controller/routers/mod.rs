@@ -29,11 +29,14 @@ use crate::services::Applications;
 use crate::transport::rate_limits::RateLimits;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::negotiation::ProtocolSupport;
+use pilothouse_domain::negotiation::ProtocolVersion;
 use pilothouse_domain::state::ClusterState;
+use pilothouse_proto::router::ListUpdate;
 use pilothouse_rpc::convert::events::CAPABILITY;
 use pilothouse_rpc::convert::session::PACED;
 use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::errors::NotServing;
+use pilothouse_rpc::list_codec::Publication;
 use pilothouse_rpc::session::{LiveSession, ServingInfo};
 
 /// Timeouts and intervals of sessions.
@@ -78,6 +81,15 @@ pub(super) struct Routers {
 }
 
 impl Routers {
+    /// The message that offers a list, with the kinds of its services.
+    fn update(&self, list: &Publication, protocol: ProtocolVersion, nonce: u64) -> ListUpdate {
+        let mut update = list.encoding(protocol).update(nonce);
+        if protocol.has_versioned_lists() && !list.held().list.services().is_empty() {
+            update.with_primary = self.applications.checker.primary_services(self.serving.node());
+        }
+        update
+    }
+
     /// The identity of this controller and the protocols of the cluster. Fails while this controller does not serve
     /// routers.
     pub(super) fn info(&self) -> Result<ServingInfo, NotServing> {

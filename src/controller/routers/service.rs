@@ -154,7 +154,7 @@ impl Watch {
             }
             let newest = lists.borrow_and_update().clone();
             let Some(newest) = newest else { continue };
-            let sent = replies.send(&newest.encoding(self.protocol).update(nonce), routers.timeouts.send);
+            let sent = replies.send(&routers.update(&newest, self.protocol, nonce), routers.timeouts.send);
             if sent.await.is_err() {
                 return;
             }

@@ -53,6 +53,8 @@ pub(crate) struct Service {
     pub(crate) checked_by: BTreeSet<ControllerId>,
     /// Whether it sends all clients to one server, its primary.
     pub(crate) primary: bool,
+    /// See [`Problem::CheckLost`].
+    has_lost_check: bool,
     /// Its verdicts do not rest on a majority.
     pub(super) is_unconfirmed: bool,
     pub(crate) health: ServiceHealth,
@@ -112,7 +114,6 @@ impl Overview {
         };
         overview.add_unreporting(&known, answers);
         overview.add_checks(answers);
-        overview.add_lost_checks(definitions);
         // An older controller does not send routers to a primary in place of failed replicas.
         if known.iter().all(|applications| applications.sends_fallback) {
             overview.mark_fallbacks();
@@ -160,6 +161,7 @@ impl Overview {
             check: None,
             primary: service.is_some_and(|service| service.primary),
             backups: BTreeSet::new(),
+            failback: false,
         }
     }
 
@@ -230,17 +232,6 @@ impl Overview {
         }
     }
 
-    /// Adds to `ineffective` each stored service with a primary that has no check, stored or in a configuration file.
-    fn add_lost_checks(&mut self, definitions: &Definitions) {
-        for service in self.services.iter().filter(|service| service.checked_by.is_empty()) {
-            let stored = definitions.services.get(&service.name);
-            if stored.is_some_and(|stored| stored.primary && stored.check.is_none()) {
-                let reason = "no controller has it any more, so routers follow no switchover";
-                self.ineffective.insert(service.name.clone(), reason.to_owned());
-            }
-        }
-    }
-
     /// Marks the servers of services without a primary that are the working primary of another service. Routers fall
     /// back to them.
     fn mark_fallbacks(&mut self) {
@@ -264,6 +255,9 @@ impl Overview {
             service.health = judge(&facts, service.primary);
             if service.cut_off.is_some() {
                 service.health.add_cut_off_routers();
+            }
+            if service.has_lost_check {
+                service.health.add_lost_check();
             }
             if !service.health.problems.contains(&Problem::RoutersCutOff) {
                 service.cut_off = None;
@@ -341,6 +335,7 @@ impl Service {
             let mut listed = ListedServer::of(&name, address, members, &views, known);
             if stored.contains(&listed.address) {
                 listed.facts.is_backup = definitions.services[&name].backups.contains(&listed.address);
+                listed.facts.has_failback = definitions.services[&name].failback;
                 listed.drained_since_ms = definitions.drained.get(&listed.address).copied();
             }
             if listed.drained_since_ms.is_some() {
@@ -357,17 +352,25 @@ impl Service {
                 listed.members.first().copied(),
             )
         });
+        let definition = definitions.services.get(&name);
+        let primary = definition.map_or_else(|| views.iter().any(|view| view.primary), |stored| stored.primary);
+        // A stored definition decides for a check from a file whether it asks for a primary.
+        let has_check = |applications: &&Applications| {
+            let is_plain = definition.is_none() && applications.plain_checks.iter().any(|plain| plain == name.as_str());
+            applications.checks.contains_key(name.as_str()) && !is_plain
+        };
+        let has_stored_check = definition.is_some_and(|stored| stored.check.is_some());
+        let has_results = views.iter().any(|view| !view.verdicts.is_empty());
+        let is_checked = has_stored_check || has_results || known.iter().any(has_check);
         Self {
+            has_lost_check: primary && !is_checked,
             cut_off: reachability::cut_off(name.as_str(), known),
             unusable_by_router: reachability::unusable_by_router(name.as_str(), known),
             is_unconfirmed: !views.is_empty()
                 && !known
                     .iter()
                     .any(|applications| has_majority(applications, name.as_str())),
-            primary: definitions
-                .services
-                .get(&name)
-                .map_or_else(|| views.iter().any(|view| view.primary), |stored| stored.primary),
+            primary,
             name,
             checked_by: BTreeSet::new(),
             checked: !views.is_empty(),

@@ -65,6 +65,7 @@ impl Service {
                 service,
                 reason: self.outage(blamed, spare) + self.unconfirmed_suffix(),
             },
+            Problem::CheckLost => Event::CheckLost { service },
             Problem::SeveralPrimaries => Event::SeveralPrimaries {
                 service,
                 addresses: self.passing(),
@@ -106,8 +107,19 @@ impl Service {
                  drain {}` now",
                 shell_word(&self.addresses[index].address)
             ),
+            Problem::BackupInUse(index) if self.awaits_operator() => format!(
+                "once the regular server has the backup's writes, move the clients with `pilothouse cluster services drain \
+                 {backup} && pilothouse cluster services undrain {backup}`",
+                backup = shell_word(&self.addresses[index].address)
+            ),
             _ => self.event(problem).hint().to_owned(),
         }
+    }
+
+    /// Whether a regular server could take the clients from the backup, but will not do so by itself.
+    fn awaits_operator(&self) -> bool {
+        let mut all = self.addresses.iter().map(|listed| listed.facts);
+        all.any(|facts| facts.can_relieve_backup() && !facts.has_failback)
     }
 
     /// One line on the service, which follows its name: its gravest problem or its headline, and what else is wrong or
@@ -115,6 +127,15 @@ impl Service {
     fn summary(&self) -> String {
         let mut parts = match self.health.problems.first().copied() {
             Some(Problem::Down { blamed, spare }) => return format!("has {}", self.outage(blamed, spare)),
+            Some(Problem::CheckLost) => match self.addresses.iter().find(|listed| listed.facts.is_primary) {
+                Some(last) => vec![format!(
+                    "has lost its health check: its last primary is {}",
+                    last.address
+                )],
+                None => {
+                    vec!["has lost its health check: a router that knows no primary refuses its clients".to_owned()]
+                }
+            },
             Some(Problem::SeveralPrimaries) => vec![format!("has several primaries: {}", self.passing())],
             Some(Problem::OnlyPrimary(index)) => {
                 vec![format!(

@@ -41,8 +41,11 @@ impl FeatureLevel {
     /// The cluster stores since when a router is gone, and a shared token keeps the ids of forgotten routers. A stored
     /// service may have a TCP check, and backups.
     pub const NINE: Self = Self(NonZeroU32::MIN.saturating_add(8));
+    /// A stored service may let its clients return from a backup by themselves.
+    #[doc(hidden)]
+    pub const TEN: Self = Self(NonZeroU32::MIN.saturating_add(9));
     /// The newest level that this build can read.
-    pub const SUPPORTED: Self = Self::NINE;
+    pub const SUPPORTED: Self = Self::TEN;
 
     /// Returns `None` for 0, which means "absent" on the wire.
     #[must_use]

@@ -684,8 +684,8 @@ pub enum Event {
 
     #[error("the clients of the service {service} use its backup {address}")]
     #[strum(
-        message = "they return once a regular server has been healthy for 30 s, unless it is drained: so keep that \
-                   server drained until it has the backup's writes, and then undrain it"
+        message = "they stay there, unless the service has --failback: once a regular server is healthy and has the \
+                   backup's writes, drain the backup with `pilothouse cluster services drain`, and undrain it again"
     )]
     BackupInUse { service: String, address: String },
 
@@ -699,12 +699,28 @@ pub enum Event {
     )]
     PrimaryReturning { service: String, address: String },
 
-    #[error("the built-in template for {path} ignores the primary of {services}, so writes can reach any server")]
+    #[error("the router knows no primary of {services}, so those clients reach no server")]
     #[strum(
-        message = "add a forwarder for each such service to the router, and point its clients or your proxy at that \
-                   port; if this host does not use the service, write a template without it"
+        message = "`pilothouse cluster services` shows whether a server passes its check; if one does, let the router \
+                   reach a controller whose list it accepts"
     )]
-    TemplateIgnoresPrimary { services: String, path: String },
+    NoPrimary { services: String },
+
+    #[error("the controllers no longer know that {services} has a primary, so the router follows no switchover")]
+    #[strum(
+        message = "run `pilothouse cluster services set NAME --primary --check URL`; if all servers may take writes, \
+                   then set the service with `--no-primary`"
+    )]
+    PrimaryForgotten { services: String },
+
+    #[error(
+        "the service {service} has a primary, but no controller has a check for it, so routers follow no switchover"
+    )]
+    #[strum(
+        message = "give the controllers the check with `primary = true` again, or store one with `pilothouse cluster \
+                   services set NAME --check URL`; if all servers may take writes, use `--no-primary` instead"
+    )]
+    CheckLost { service: String },
 
     #[error(
         "{} been able to use only controller {controller} for {after_s} s or more, although another controller is in \

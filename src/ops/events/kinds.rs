@@ -253,8 +253,8 @@ kinds! {
     CheckDisagrees: Cluster, Measured, Warning,
         "A controller cannot run a health check, or has been outvoted for some seconds. Ends when it agrees.";
     CheckIneffective: Cluster, Lasting, Warning,
-        "A service with a primary has lost its health check. Or a check belongs to no service, ignores the server's \
-         address, or has a secret in its URL. Ends when that is corrected.";
+        "A check belongs to no service, ignores the server's address, or has a secret in its URL. Ends when that is \
+         corrected.";
     PrimaryChanged: Cluster, Once, Info, "The controllers have named another address as the primary of a service.";
     ServicesChanged: Cluster, Once, Info, "A list adds, removes, drains or undrains addresses of services.";
     HomeDiffers: Both, Lasting, Warning,
@@ -276,11 +276,17 @@ kinds! {
     BackupInUse: Cluster, Lasting, Warning,
         "A backup server is the primary of its service. Ends when a regular server is the primary.";
     PrimaryReturning: Cluster, Lasting, Warning,
-        "A regular server passes its check, and will take the clients from the backup within 30 s. Ends when it has \
-         done so, fails again, or is drained.";
-    TemplateIgnoresPrimary: Router, Lasting, Warning,
-        "A built-in template for nginx, HAProxy or a hosts file lists all servers of a service that has a primary. Ends \
-         when the router has a forwarder for that service, or no such template.";
+        "In a service with `--failback`, a regular server passes its check, and will take the clients from the backup \
+         within 30 s. Ends when it has done so, fails again, or is drained.";
+    NoPrimary: Router, Lasting, Error,
+        "For 5 s, the router has known no primary of a service that its outputs use. Those clients reach no server. Ends \
+         when a controller names a primary.";
+    PrimaryForgotten: Router, Lasting, Error,
+        "The router keeps the primary of a service, but its controllers know of none, as after the restore of a snapshot \
+         from before the service had one. Ends when the service is set with `--primary`.";
+    CheckLost: Cluster, Lasting, Error,
+        "A service has a primary, but no controller has a check with `primary = true` for it. Routers stay with the last \
+         primary. Ends when the check is back, or the service is set with `--no-primary`.";
 
     RoutersDependent: Controller, Measured, Warning,
         "For 60 s, routers of this controller have failed to use any other controller, although another one was running \

@@ -38,6 +38,7 @@ impl Kind {
             Self::NoReplica,
             Self::BackupInUse,
             Self::PrimaryReturning,
+            Self::CheckLost,
             Self::RoutersCutOff,
             Self::AddressFailing,
         ];
@@ -118,6 +119,7 @@ impl Event {
             | Self::NoReplica { service, .. }
             | Self::BackupInUse { service, .. }
             | Self::PrimaryReturning { service, .. }
+            | Self::CheckLost { service }
             | Self::RoutersCutOff { service, .. }
             | Self::PrimaryChanged { service, .. }
             | Self::CheckIneffective { service, .. } => Subject::Service(service.clone()),
@@ -327,7 +329,7 @@ impl Event {
             CapacityShort { sessions, capacity },
             StorageLost { controller, path }, LinkDown { one, other, urgent },
             BackupInUse { service, address }, PrimaryReturning { service, address },
-            TemplateIgnoresPrimary { services, path },
+            NoPrimary { services }, PrimaryForgotten { services }, CheckLost { service },
             RoutersDependent { controller, routers, examples, after_s }, RoutersForeign { cluster, routers, examples },
             MemberForeign { controller, name, cluster }, MemberBlank { controller, name }, AddressOutdated { at },
             StorageReturned { controller }, MemberTlsFailed { controller, name },

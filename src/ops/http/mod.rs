@@ -10,6 +10,8 @@ mod server;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 #[cfg(feature = "http")]
+#[doc(hidden)]
+pub use server::{AliasKey, Client};
 pub use server::{CONNECTIONS_MAX, HttpService, Incoming, serve, serve_callers, tcp, unix};
 
 /// A connection of any transport.

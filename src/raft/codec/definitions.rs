@@ -46,6 +46,7 @@ pub fn encode_service(name: &ServiceName, definition: &Definition) -> wire::Defi
         check: definition.check.clone().map(encode_check),
         primary: definition.primary,
         backups: definition.backups.iter().map(Address::to_string).collect(),
+        failback: definition.failback,
     }
 }
 
@@ -59,6 +60,7 @@ pub fn decode_service(wire: wire::Definition) -> Result<(ServiceName, Definition
         check: wire.check.map(decode_check),
         primary: wire.primary,
         backups: decode_addresses(&wire.backups)?,
+        failback: wire.failback,
     };
     Ok((name, definition))
 }

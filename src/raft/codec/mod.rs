@@ -27,6 +27,7 @@ use prost::Message;
 
 pub(crate) use self::membership::{decode_keys, encode_endpoints, encode_keys, records};
 pub use self::membership::{membership_from_bytes, membership_from_raft, membership_to_bytes, membership_to_raft};
+pub(crate) use self::snapshot::encode_backup;
 pub use self::snapshot::{SnapshotDecoder, encode_snapshot};
 use super::types::TypeConfig;
 use crate::types::encoded_command::EncodedCommand;

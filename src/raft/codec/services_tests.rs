@@ -52,6 +52,7 @@ fn definitions_need_level_8_and_their_bytes_never_change() {
         check: Some(check),
         primary: true,
         backups: Default::default(),
+        failback: false,
     };
     let all = Definitions {
         services: [("db".parse().unwrap(), definition)].into(),
@@ -81,7 +82,11 @@ fn definitions_need_level_8_and_their_bytes_never_change() {
 }
 
 #[test]
-fn backups_and_tcp_checks_need_level_9_and_keep_their_bytes() {
+fn later_parts_of_a_definition_need_their_level_and_keep_their_bytes() {
+    let with_failback = Definition {
+        failback: true,
+        ..Definition::default()
+    };
     let with_backup = Definition {
         backups: ["h:1".parse().unwrap()].into(),
         ..Definition::default()
@@ -93,9 +98,10 @@ fn backups_and_tcp_checks_need_level_9_and_keep_their_bytes() {
         }),
         ..Definition::default()
     };
-    for (definition, golden) in [
-        (with_backup, &b"db\x2a\x03h:1"[..]),
-        (with_tcp, b"db\x1a\x11\x0a\x0ftcp://{address}"),
+    for (definition, level, golden) in [
+        (with_failback, 10, &b"db\x30\x01"[..]),
+        (with_backup, 9, b"db\x2a\x03h:1"),
+        (with_tcp, 9, b"db\x1a\x11\x0a\x0ftcp://{address}"),
     ] {
         let all = Definitions::default().with(&"db".parse().unwrap(), Some(definition));
         let command = Command {
@@ -108,7 +114,7 @@ fn backups_and_tcp_checks_need_level_9_and_keep_their_bytes() {
         };
         let bytes = encode_entry(&entry);
         assert!(bytes.ends_with(golden), "{bytes:?}");
-        assert_eq!(stored_entry(&entry).level, 9);
+        assert_eq!(stored_entry(&entry).level, level);
         assert_eq!(decode_entry(bytes).unwrap().payload, entry.payload);
     }
 }

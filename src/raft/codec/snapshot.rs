@@ -24,6 +24,15 @@ const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Encodes a state as length-delimited records.
 pub fn encode_snapshot(state: &ClusterState) -> impl Iterator<Item = Vec<u8>> {
+    encode_backup(state, Vec::new())
+}
+
+/// Like [`encode_snapshot`], with the services that have a primary. They are no part of the replicated state.
+pub(crate) fn encode_backup(state: &ClusterState, with_primary: Vec<String>) -> impl Iterator<Item = Vec<u8>> {
+    let header = store::SnapshotHeader {
+        with_primary,
+        ..encode_header(state)
+    };
     let routers = state.routers.iter().map(|record| router_record::encode(&record));
     let banned = state.banned.iter().map(|router| encode_banned(router, 0));
     let certified = state
@@ -34,7 +43,7 @@ pub fn encode_snapshot(state: &ClusterState) -> impl Iterator<Item = Vec<u8>> {
         .tokens
         .iter()
         .map(|(id, record)| token::encode_record(id, record).encode_length_delimited_to_vec());
-    std::iter::once(encode_header(state).encode_length_delimited_to_vec())
+    std::iter::once(header.encode_length_delimited_to_vec())
         .chain(routers)
         .chain(banned)
         .chain(certified)
@@ -49,6 +58,8 @@ pub struct SnapshotDecoder {
     /// `None` until the header is decoded.
     state: Option<ClusterState>,
     announced: RecordCounts,
+    /// The services to which a backup gives a primary.
+    pub(crate) with_primary: Vec<String>,
 }
 
 /// Number of records of each kind, as announced by the header.
@@ -83,6 +94,7 @@ impl SnapshotDecoder {
                         banned: header.banned,
                         tokens: header.tokens,
                     };
+                    self.with_primary.clone_from(&header.with_primary);
                     self.state = Some(decode_header(header)?);
                 }
                 Some(state) => decode_record(state, self.announced, record)?,
@@ -184,6 +196,7 @@ fn encode_banned(router: &RouterId, certified_since_s: u64) -> Vec<u8> {
 
 fn encode_header(state: &ClusterState) -> store::SnapshotHeader {
     store::SnapshotHeader {
+        with_primary: Vec::new(),
         level: state.level.unwrap_or(FeatureLevel::ONE).get(),
         applied: state.applied.map(encode_position),
         time_ms: state.time_ms,

@@ -227,13 +227,13 @@ impl Copy {
 
 impl Node {
     /// Copies the applied state to a temporary file, for a backup. If the log's files are lost, the file is in memory.
-    pub async fn copy_of_state(&self) -> Result<Copy, snapshot::Error> {
+    pub async fn copy_of_state(&self, with_primary: Vec<String>) -> Result<Copy, snapshot::Error> {
         let files = self.inner.directory.snapshots();
         let state = self.read(ClusterState::clone);
         let is_lost = self.lost_file().is_some();
-        let copied = tokio::task::spawn_blocking(move || match is_lost {
-            true => snapshot::copy_in_memory(&state),
-            false => snapshot::copy(&files, &state),
+        let copied = tokio::task::spawn_blocking(move || {
+            let files = Some(&files).filter(|_| !is_lost);
+            snapshot::back_up(files, &state, with_primary)
         })
         .await;
         copied

@@ -6,6 +6,7 @@
 //! A *feature level* is the version of the data formats that a cluster writes. Before an upgrade raises it, a *trial*
 //! writes the state at the new level and reads it back.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 
@@ -15,6 +16,7 @@ use crate::codec;
 use crate::codec::{CodecError, SnapshotDecoder, encode_snapshot};
 use crate::types::TypeConfig;
 use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_storage::snapshot_file::{CHUNK_BYTES_MAX, SnapshotWriter};
 use pilothouse_storage::{SnapshotError, SnapshotFile, SnapshotFiles};
@@ -126,22 +128,39 @@ fn copy_in_steps(
     after_step: &mut dyn FnMut(),
 ) -> Result<SnapshotFile, Error> {
     let position = state.applied.ok_or(Error::NothingApplied)?;
-    encode(files.create(position)?, position, state, after_step)
+    encode(files.create(position)?, position, encode_snapshot(state), after_step)
 }
 
-/// Works like [`copy`], for a controller that has lost its data directory.
-pub(crate) fn copy_in_memory(state: &ClusterState) -> Result<SnapshotFile, Error> {
+/// Writes a backup, which also names the services that have a primary. Without `files` it is written into memory, for
+/// a controller that has lost its data directory.
+pub(crate) fn back_up(
+    files: Option<&SnapshotFiles>,
+    state: &ClusterState,
+    with_primary: Vec<String>,
+) -> Result<SnapshotFile, Error> {
     let position = state.applied.ok_or(Error::NothingApplied)?;
-    encode(SnapshotWriter::in_memory(position)?, position, state, &mut || ())
+    let writer = match files {
+        Some(files) => files.create(position)?,
+        None => SnapshotWriter::in_memory(position)?,
+    };
+    encode(writer, position, codec::encode_backup(state, with_primary), &mut || ())
+}
+
+/// The services to which a backup gives a primary. Backups before version 0.13 name none.
+#[doc(hidden)]
+pub fn with_primary(file: &SnapshotFile) -> Result<BTreeSet<ServiceName>, Error> {
+    let mut decoder = SnapshotDecoder::default();
+    feed(file, &mut decoder, |decoder| decoder.partial().is_some())?;
+    Ok(decoder.with_primary.iter().flat_map(|name| name.parse()).collect())
 }
 
 fn encode(
     mut writer: SnapshotWriter,
     position: LogPosition,
-    state: &ClusterState,
+    records: impl Iterator<Item = Vec<u8>>,
     after_step: &mut dyn FnMut(),
 ) -> Result<SnapshotFile, Error> {
-    for record in encode_snapshot(state) {
+    for record in records {
         writer.write_all(&record).map_err(|source| SnapshotError::Io {
             operation: "write",
             path: PathBuf::from(format!("of {}.{}", position.term, position.index)),

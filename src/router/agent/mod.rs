@@ -27,7 +27,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use self::runtime::AgentRuntime;
 use super::config::{Output, RouterConfig};
 use super::keeper::{LivenessProbe, PublishedState, Verifier};
-use super::list_store::{Disk, HostDisk, ListStore, OpenError, SavedState};
+use super::list_store::{Disk, HostDisk, ListStore, OpenError, SavedPrimaries, SavedState};
 use super::outputs::{Applying, Forwarders, ListView};
 use super::sessions::{Connector, EventReporter, Timing};
 use crate::certificates::credentials::{Loader, PendingCredentials};
@@ -122,6 +122,7 @@ pub struct Agent {
     lists: watch::Receiver<Option<HeldList>>,
     pub(super) zone: Option<Zone>,
     pub(super) verdicts: Arc<crate::verdicts::Verdicts>,
+    saved_primaries: SavedPrimaries,
     status: watch::Receiver<AgentStatus>,
     liveness: Liveness,
     /// A handle to the current keeper; `None` during a restart.
@@ -203,17 +204,17 @@ impl Agent {
             probe,
             stop,
         });
-        runtime.keep_primaries(&side_tasks).await;
+        let saved_primaries = runtime.keep_primaries(&side_tasks).await;
         // Wait for the first start, so that the saved list is published when this function returns.
         let tasks = runtime.start_parts(opened).await;
-        let (forwarders, applying) =
-            outputs::start(&runtime.config, &lists, &side_tasks, &runtime.telemetry, &mut registry);
+        let (forwarders, applying) = outputs::start(&runtime.config, &side_tasks, &runtime.telemetry, &mut registry);
         let renewer = runtime.certificate_renewer(credentials);
         side_tasks.spawn("renewal", move || renewer.clone().run());
         Ok(Self {
             lists,
             zone: runtime.config.zone.clone(),
             verdicts: runtime.telemetry.verdicts.clone(),
+            saved_primaries,
             status,
             liveness,
             #[cfg(feature = "http")]
@@ -236,19 +237,14 @@ impl Agent {
         self.lists.clone()
     }
 
-    /// The list in use with its services and the verdicts of their health checks; `None` before the first list.
+    /// The list in use with its services, their primaries and their verdicts; `None` before the first list.
     /// [`Self::lists`] and [`Self::verdict_changes`] signal when it changes.
     #[must_use]
     pub fn view(&self) -> Option<ListView> {
-        let held = self.lists.borrow().clone()?;
-        let mut list = ListView::in_zone(&held, self.zone.as_ref());
-        if let Some(verdicts) = &*self.verdicts.merged.borrow() {
-            list.add_verdicts(verdicts);
-        }
-        Some(list)
+        ListView::with_verdicts(&self.verdicts.routing.borrow(), self.zone.as_ref())
     }
 
-    /// Signals that the verdicts in [`Self::view`] may have changed.
+    /// Signals that the verdicts or the primaries in [`Self::view`] may have changed.
     #[must_use]
     pub fn verdict_changes(&self) -> watch::Receiver<()> {
         self.verdicts.changes.subscribe()
@@ -312,9 +308,14 @@ impl Agent {
     }
 
     async fn stop_parts(&self, task: Option<JoinHandle<()>>) {
+        let deadline = tokio::time::Instant::now() + STOP_MAX;
+        // This comes first, because the keeper unlocks the data directory when it ends.
+        if let Ok(Err(error)) = tokio::time::timeout_at(deadline, self.saved_primaries.save()).await {
+            tracing::warn!(%error, "cannot save the primaries; the next start has older ones");
+        }
         self.side_tasks.stop.cancel();
         if let Some(task) = task
-            && tokio::time::timeout(STOP_MAX, task).await.is_err()
+            && tokio::time::timeout_at(deadline, task).await.is_err()
         {
             tracing::warn!("the router did not stop in time; acknowledged lists are saved unless reported otherwise");
         }

@@ -112,13 +112,18 @@ impl AgentRuntime {
         tasks
     }
 
-    /// Loads the saved primaries, and starts the task that saves new ones. A primary is the one server of a service
-    /// that gets all its connections. `modes` says which services have one.
-    pub(super) async fn keep_primaries(&self, tasks: &SideTasks) {
-        let saved = SavedPrimaries::new(&self.config.data_dir, self.parts.disk.clone());
-        self.telemetry.verdicts.modes.send_replace(saved.read().await);
-        let modes = self.telemetry.verdicts.modes.subscribe();
-        tasks.spawn("primaries", move || saved.clone().save_changes(modes.clone()));
+    /// Loads the saved primaries, and starts the task that saves new ones.
+    pub(super) async fn keep_primaries(&self, tasks: &SideTasks) -> SavedPrimaries {
+        let verdicts = &self.telemetry.verdicts;
+        let saved = SavedPrimaries::new(
+            &self.config.data_dir,
+            self.parts.disk.clone(),
+            verdicts.primaries.subscribe(),
+        );
+        verdicts.restore(saved.read().await);
+        let saving = saved.clone();
+        tasks.spawn("primaries", move || saving.clone().save_changes());
+        saved
     }
 
     pub(super) fn certificate_renewer(&self, credentials: PendingCredentials) -> CertificateRenewer {

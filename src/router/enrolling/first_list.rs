@@ -6,6 +6,8 @@ use std::time::Duration;
 use crate::agent::{Agent, AgentError, AgentParts};
 use crate::config::RouterConfig;
 use crate::reporting::status::{AgentStatus, HeldStatus, SessionState, SessionStatus};
+use crate::verdicts::Routing;
+use pilothouse_domain::services::first_verdict::FIRST_VERDICT_TIMEOUT;
 use pilothouse_ops::events::Event;
 
 /// Why the router has no list yet.
@@ -43,6 +45,11 @@ pub async fn first_list(config: RouterConfig, within: Duration) -> Result<HeldSt
         Ok(Ok(status)) => settled(&status).cloned(),
         Ok(Err(_)) | Err(_) => None,
     };
+    if held.is_some() {
+        // With its primaries, the router can serve from its first start on, even if the controllers are down by then.
+        let mut routing = agent.verdicts.routing.subscribe();
+        drop(tokio::time::timeout(FIRST_VERDICT_TIMEOUT, routing.wait_for(has_heard_of_primaries)).await);
+    }
     let refused: Vec<_> = agent
         .events()
         .kept()
@@ -62,6 +69,14 @@ pub async fn first_list(config: RouterConfig, within: Duration) -> Result<HeldSt
 #[must_use]
 pub fn saved_list(data_dir: &std::path::Path) -> Option<HeldStatus> {
     crate::list_store::newest(data_dir).map(|saved| HeldStatus::of(&saved.held))
+}
+
+fn has_heard_of_primaries(routing: &Routing) -> bool {
+    let mut with_primary = routing
+        .selection
+        .iter()
+        .flat_map(|selection| selection.primaries.keys());
+    with_primary.all(|name| routing.concluded.contains(name))
 }
 
 /// The list in use, if it is saved and a controller of its cluster serves this router.

@@ -16,11 +16,10 @@ use axum::{Json, Router};
 use serde::Deserialize;
 use tokio::sync::{Semaphore, watch};
 
-use crate::outputs::ListView;
+use crate::outputs::{ListView, primaries_tag};
 use crate::reporting::status::AgentStatus;
-use pilothouse_domain::acceptance::HeldList;
+use crate::verdicts::{Routing, Selection};
 use pilothouse_domain::ids::Zone;
-use pilothouse_domain::services::verdicts::View;
 use pilothouse_ops::Check;
 use pilothouse_ops::events::Events;
 use pilothouse_rpc::convert::events;
@@ -34,26 +33,25 @@ const WAITING_MAX: usize = 64;
 struct ListQuery {
     /// Wait for a list that is newer than this version.
     after: Option<String>,
+    /// With `after`, other primaries than these end the wait too. The default are those at the time of the request.
+    primaries_tag: Option<String>,
 }
 
 #[derive(Clone)]
 struct AgentWatches {
     status: watch::Receiver<AgentStatus>,
-    lists: watch::Receiver<Option<HeldList>>,
     zone: Option<Zone>,
-    verdicts: watch::Receiver<Option<View>>,
+    routing: watch::Receiver<Routing>,
     /// One permit for each request that may wait for a newer list.
     waiting: Arc<Semaphore>,
 }
 
 /// The routes for the status and the list. `/api/v1/controllers` responds with 404 until the router holds a list.
-/// `zone` is the router's own zone. `verdicts` are the results of the controllers' health checks, or `None` while the
-/// router has none.
+/// `zone` is the router's own zone.
 pub(super) fn routes(
     status: watch::Receiver<AgentStatus>,
-    lists: watch::Receiver<Option<HeldList>>,
     zone: Option<Zone>,
-    verdicts: watch::Receiver<Option<View>>,
+    routing: watch::Receiver<Routing>,
 ) -> Router {
     let waiting = Arc::new(Semaphore::new(WAITING_MAX));
     Router::new()
@@ -61,9 +59,8 @@ pub(super) fn routes(
         .route("/api/v1/controllers", get(show_controllers))
         .with_state(AgentWatches {
             status,
-            lists,
             zone,
-            verdicts,
+            routing,
             waiting,
         })
 }
@@ -163,20 +160,26 @@ async fn show_controllers(State(mut agent): State<AgentWatches>, Query(query): Q
         let Ok(_place) = agent.waiting.try_acquire() else {
             return (StatusCode::TOO_MANY_REQUESTS, "too many requests wait for a list\n").into_response();
         };
-        let is_newer = |held: &HeldList| (held.list.version().epoch.get(), held.list.version().index) > after;
-        let newer = agent.lists.wait_for(|held| held.as_ref().is_some_and(is_newer));
+        let tag_of = |selection: &Selection| primaries_tag(&selection.primaries);
+        let seen_tag = query
+            .primaries_tag
+            .or(agent.routing.borrow().selection.as_ref().map(tag_of));
+        let is_news = |selection: &Selection| {
+            let version = selection.held.list.version();
+            (version.epoch.get(), version.index) > after
+                || seen_tag.as_ref().is_some_and(|seen| *seen != tag_of(selection))
+        };
+        let news = agent
+            .routing
+            .wait_for(|routing| routing.selection.as_ref().is_some_and(is_news));
         // After a timeout, the response has the list in use, although that is not newer.
-        drop(tokio::time::timeout(WAIT_TIMEOUT, newer).await);
+        drop(tokio::time::timeout(WAIT_TIMEOUT, news).await);
     }
-    let held = agent.lists.borrow().clone();
-    let Some(held) = held else {
-        return (StatusCode::NOT_FOUND, "no list is held yet\n").into_response();
-    };
-    let mut list = ListView::in_zone(&held, agent.zone.as_ref());
-    if let Some(view) = &*agent.verdicts.borrow() {
-        list.add_verdicts(view);
+    let list = ListView::with_verdicts(&agent.routing.borrow(), agent.zone.as_ref());
+    match list {
+        Some(list) => Json(list).into_response(),
+        None => (StatusCode::NOT_FOUND, "no list is held yet\n").into_response(),
     }
-    Json(list).into_response()
 }
 
 #[cfg(test)]

@@ -23,15 +23,12 @@ impl Agent {
     pub fn http_service(&self) -> HttpService {
         HttpService {
             registry: Arc::clone(self.registry()),
+            // A router listens only on its own host.
+            alias_key: None,
             alive: Some(self.service_status().alive),
             checks: api::checks(&self.status()),
-            routes: api::routes(
-                self.status(),
-                self.lists(),
-                self.zone.clone(),
-                self.verdicts.merged.subscribe(),
-            )
-            .merge(api::conditions(self.events().clone())),
+            routes: api::routes(self.status(), self.zone.clone(), self.verdicts.routing.subscribe())
+                .merge(api::conditions(self.events().clone())),
         }
     }
 }

@@ -151,17 +151,21 @@ impl Keeper {
     pub async fn run(mut self) {
         let mut check = tokio::time::interval_at(Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL);
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut primaries = self.telemetry.verdicts.primaries.subscribe();
+        primaries.mark_changed();
         loop {
             let save_again = self.unsaved.as_ref().map(|unsaved| unsaved.next);
             tokio::select! {
                 request = self.requests.recv() => match request {
                     Some(request) => self.handle(request).await,
                     None => {
+                        self.save_kinds().await;
                         self.repair().await;
                         return;
                     }
                 },
                 Some(()) = OptionFuture::from(save_again.map(sleep_until)) => self.save().await,
+                Ok(()) = primaries.changed() => self.save_kinds().await,
                 _ = check.tick() => {
                     self.check_members();
                     self.repair().await;
@@ -255,6 +259,11 @@ impl Keeper {
         // Publish the complete state first, so that the next keeper knows every list that subscribers have seen.
         self.published.last.send_replace(Some(Arc::new(state.clone())));
         self.published.known.send_replace(Arc::new(state.known()));
+        if let Some(current) = &state.current {
+            self.telemetry
+                .verdicts
+                .follow_list(&current.held, &current.with_primary);
+        }
         self.published.lists.send_if_modified(|published| {
             let changed = *published != state.held.list;
             published.clone_from(&state.held.list);

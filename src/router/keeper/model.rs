@@ -224,6 +224,7 @@ impl Router {
                 bytes: offered.bytes.clone(),
                 adopted_ms: 0,
                 offered_by: Some(from),
+                with_primary: Default::default(),
             });
         }
         assert!(

@@ -15,6 +15,7 @@ use pilothouse_domain::acceptance::{self, Content, HeldList, LATEST_TIME_S_MIN, 
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_ops::events::{Event, Subject};
 use pilothouse_proto::router::ListUpdate;
+use pilothouse_rpc::convert::verdicts::service_names;
 use pilothouse_rpc::list_codec;
 
 /// Released log lines keep their target, which filters and programs may use.
@@ -151,7 +152,11 @@ impl Keeper {
         // This is read before the adoption, which may take the sender off the retired controllers.
         let returned = from.id.filter(|id| self.state.trust.retired.contains(id));
         self.adopted = Some((held.list.version(), Instant::now()));
+        // A controller that has forgotten a primary does not end it.
+        let mut with_primary = service_names(&update.with_primary);
+        with_primary.extend(self.telemetry.verdicts.primaries.borrow().keys().cloned());
         self.state.adopt(Generation {
+            with_primary,
             held,
             protocol: from.protocol,
             bytes: update.list,

@@ -2,6 +2,7 @@
 //! the router's list. A failing or hanging disk does not keep a new list out of use, but each disk operation can delay
 //! it by up to `SAVE_MAX`.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -70,6 +71,19 @@ impl Keeper {
         }
         self.telemetry
             .saved(self.unsaved.as_ref().is_none_or(|unsaved| !unsaved.lags));
+    }
+
+    /// Saves the list again if a service has gained or lost its primary since.
+    pub(super) async fn save_kinds(&mut self) {
+        let with_primary = BTreeSet::from_iter(self.telemetry.verdicts.primaries.borrow().keys().cloned());
+        let current = self.state.current.as_mut();
+        let Some(current) = current.filter(|current| current.with_primary != with_primary) else {
+            return;
+        };
+        current.with_primary = with_primary;
+        if self.unsaved.is_none() {
+            self.save().await;
+        }
     }
 
     /// Saves the list again if its file or that of the floor was emptied, deleted or replaced: memory may have the only

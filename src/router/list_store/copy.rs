@@ -10,7 +10,7 @@ use std::time::SystemTime;
 use super::frame::FILE_BYTES_MAX;
 use super::{
     ADDRESSES, CURRENT, Disk, FLOOR, HostDisk, OpenError, PREVIOUS, REGISTRATION, RESERVE, TEMPORARY, has_list, lock,
-    primaries,
+    primaries, starts,
 };
 
 /// The file in a copy that has the path of the original directory.
@@ -18,12 +18,13 @@ const COPIED_FROM: &str = "copied-from";
 /// The file in the original directory that has the path of its latest copy.
 const COPIED_TO: &str = "copied-to";
 /// The lists come last, because a directory with a list counts as complete.
-const COPIED_FILES: [&str; 7] = [
+const COPIED_FILES: [&str; 8] = [
     FLOOR,
     RESERVE,
     REGISTRATION,
     ADDRESSES,
     primaries::FILE,
+    starts::STARTS,
     CURRENT,
     PREVIOUS,
 ];

@@ -3,6 +3,7 @@
 //! The *floor* is the record of the best list that the router has adopted. The *reserve* has the former controllers
 //! that it falls back to.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -12,9 +13,12 @@ use super::{
     CURRENT, Disk, FLOOR, FileDefect, Generation, HostDisk, OpenError, PREVIOUS, RESERVE, ReserveController, Trust,
     quarantine, read_record, same_cluster, trust_of,
 };
+use crate::verdicts::addresses_of;
 use pilothouse_domain::controller_list::{ControllerList, ListVersion};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_domain::services::following::Primaries;
+use pilothouse_domain::services::{Address, ServiceName};
 
 /// The content of a data directory.
 #[derive(Debug, Clone, Serialize)]
@@ -72,6 +76,8 @@ pub struct ListView {
     pub signers: Vec<ControllerId>,
     /// When the router adopted the list, in milliseconds since 1970.
     pub adopted_ms: u64,
+    /// The services that have a primary, each with the saved one.
+    pub primaries: BTreeMap<ServiceName, Option<Address>>,
 }
 
 impl Inspection {
@@ -116,6 +122,7 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OpenError> {
     let previous = read_list(dir, PREVIOUS, trusted);
     let older = previous.as_ref().ok().cloned().flatten();
     let trust = trust_of(trust.ok().flatten(), newest.as_ref(), older.as_ref());
+    let primaries = super::primaries::read(dir);
     Ok(Inspection {
         data_dir: dir.into(),
         cluster: trust.cluster,
@@ -125,7 +132,7 @@ pub fn inspect(dir: &Path) -> Result<Inspection, OpenError> {
             .into_iter()
             .map(|(name, list)| FileView {
                 name,
-                state: state(&list, view),
+                state: state(&list, |list| view(list, &primaries)),
             })
             .collect(),
         floor_file,
@@ -158,7 +165,7 @@ fn state<R, T>(read: &Result<Option<R>, FileDefect>, view: impl FnOnce(&R) -> T)
     }
 }
 
-fn view(generation: &Generation) -> ListView {
+fn view(generation: &Generation, saved: &Primaries) -> ListView {
     let digest = generation
         .held
         .digest
@@ -166,7 +173,12 @@ fn view(generation: &Generation) -> ListView {
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
+    let mut primaries = addresses_of(saved);
+    for name in &generation.with_primary {
+        primaries.entry(name.clone()).or_default();
+    }
     ListView {
+        primaries,
         list: ControllerList::clone(&generation.held.list),
         digest,
         rank: generation.held.rank,

@@ -7,13 +7,14 @@
 //! | file | what |
 //! |---|---|
 //! | `lock` | locked by the router that uses the directory, before it reads anything |
-//! | `list.current` | the newest saved list, with the last addresses of services that it lacks |
+//! | `list.current` | the newest saved list, with its services' kinds, and the last addresses of services that it lacks |
 //! | `list.previous` | the list before it |
 //! | `floor` | the router's cluster, its best list's version and rank, and retired controllers; outlives the lists |
 //! | `reserve` | controllers held since the last contact with a member of the newest list |
 //! | `registration` | boot id and sequence number of the last registration |
 //! | `addresses` | the last good addresses of host names, for a start without nameservers |
-//! | `primaries` | the services that have a primary, with its address, for a start without controllers |
+//! | `primaries` | the services that have a primary, with its address and term, for a start without controllers |
+//! | `starts` | the number of the router's last start, which its home has too |
 //! | `copied-from`, `copied-to` | after a change of `data_dir`, the path of the first directory, and of its latest copy |
 //!
 //! Each file but `lock` is replaced atomically: write a temporary file, fsync it, rename it, fsync the directory. An
@@ -29,6 +30,7 @@ mod primaries;
 mod quarantine;
 mod record;
 mod replace;
+mod starts;
 mod trust;
 
 use std::fs::{File, TryLockError};
@@ -45,9 +47,11 @@ pub use copy::{copy_state, is_copy_of, was_copied_to};
 pub use disk::{Disk, HostDisk};
 pub use frame::FileDefect;
 pub use inspect::{FileState, FileView, Inspection, ListView, inspect};
-pub(crate) use primaries::{Modes, SavedPrimaries};
+pub(crate) use primaries::SavedPrimaries;
 pub use record::{Generation, RESERVE_MAX, RegistrationId, ReserveController, Trust};
 pub use replace::SaveError;
+#[doc(hidden)]
+pub use starts::{DataAge, HOME_STARTS, count_start};
 #[doc(hidden)]
 pub use trust::trust_if_new;
 pub use trust::{FloorPolicy, TrustChange, TrustError, trust};

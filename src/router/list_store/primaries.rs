@@ -1,98 +1,151 @@
-//! Saves which services have a primary, and where, so that a router that starts without a controller sends no write to
-//! a replica. An unusable file is overwritten when the router next learns of a primary.
+//! Saves the last primary of each service, so that a router that starts without a controller goes on forwarding. An
+//! unusable file is overwritten when the router next learns of a primary.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 
 use super::frame::{FileDefect, FileKind};
 use super::record::{Record, undecodable};
-use super::{Disk, TEMPORARY, read_record};
-use pilothouse_domain::services::ServiceName;
-use pilothouse_domain::services::steering::Mode;
+use super::{Disk, HostDisk, TEMPORARY, read_record};
+use pilothouse_domain::controller_list::Epoch;
+use pilothouse_domain::services::following::{Known, Primaries};
+use pilothouse_domain::services::verdicts::Primary;
+use pilothouse_ops::blocking;
 
 pub(super) const FILE: &str = "primaries";
-/// Shortest time between two writes, also after a failure.
-const WRITE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The services that have a primary, each with the primary's address if it is known.
-pub(crate) type Modes = BTreeMap<ServiceName, Mode>;
+/// Time after a failed write before the next attempt.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Shortest time between two writes.
+const WRITE_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, PartialEq, Message)]
 struct PrimariesRecord {
     /// The address of each service's primary; the text is empty if the router knows none.
     #[prost(btree_map = "string, string", tag = "1")]
     addresses: BTreeMap<String, String>,
+    /// The term of each primary, unless it is 0.
+    #[prost(btree_map = "string, uint64", tag = "2")]
+    terms: BTreeMap<String, u64>,
+    /// See `Known::epoch`.
+    #[prost(btree_map = "string, uint32", tag = "3")]
+    epochs: BTreeMap<String, u32>,
 }
 
-impl Record for Modes {
+impl Record for Primaries {
     const KIND: FileKind = FileKind::Primaries;
 
     fn payload(&self) -> Vec<u8> {
-        let mut addresses = BTreeMap::new();
-        for (name, mode) in self {
-            if let Mode::Primary(address) = mode {
-                addresses.insert(
-                    name.to_string(),
-                    address.as_ref().map(ToString::to_string).unwrap_or_default(),
-                );
+        let mut record = PrimariesRecord::default();
+        for (name, Known { primary, epoch }) in self {
+            record.epochs.extend(epoch.map(|epoch| (name.to_string(), epoch.get())));
+            let address = primary.as_ref().map(|primary| primary.address.to_string());
+            record.addresses.insert(name.to_string(), address.unwrap_or_default());
+            if let Some(primary) = primary.as_ref().filter(|primary| primary.term > 0) {
+                record.terms.insert(name.to_string(), primary.term);
             }
         }
-        PrimariesRecord { addresses }.encode_to_vec()
+        record.encode_to_vec()
     }
 
     fn from_payload(payload: &[u8]) -> Result<Self, FileDefect> {
         let record = PrimariesRecord::decode(payload).map_err(undecodable)?;
-        let mut modes = Self::new();
+        let mut primaries = Self::new();
         for (name, address) in record.addresses {
-            modes.insert(name.parse().map_err(undecodable)?, Mode::Primary(address.parse().ok()));
+            let term = record.terms.get(&name).copied().unwrap_or(0);
+            let epoch = record.epochs.get(&name).copied().and_then(Epoch::new);
+            let primary = address.parse().ok().map(|address| Primary { term, address });
+            primaries.insert(name.parse().map_err(undecodable)?, Known { primary, epoch });
         }
-        Ok(modes)
+        Ok(primaries)
     }
 }
 
+/// The saved primaries; none if their file is missing or unusable.
+pub(super) fn read(dir: &Path) -> Primaries {
+    let saved = read_record(&HostDisk, &dir.join(FILE));
+    saved.ok().flatten().unwrap_or_default()
+}
+
+fn write(disk: &dyn Disk, dir: &Path, primaries: &Primaries) -> io::Result<()> {
+    let temporary = dir.join(format!("{FILE}{TEMPORARY}"));
+    disk.replace(&dir.join(FILE), &temporary, &primaries.seal())
+}
+
+/// Forgets the address of each primary, but not which services have one. The caller has locked the directory.
+pub(super) fn forget_addresses(dir: &Path) -> io::Result<()> {
+    let mut saved = read(dir);
+    if saved.values().all(|known| known.primary.is_none()) {
+        return Ok(());
+    }
+    for known in saved.values_mut() {
+        known.primary = None;
+    }
+    write(&HostDisk, dir, &saved)
+}
+
+/// Keeps the file equal to the router's primaries. Clones share the file.
 #[derive(Debug, Clone)]
 pub(crate) struct SavedPrimaries {
-    path: PathBuf,
+    dir: PathBuf,
     disk: Arc<dyn Disk>,
+    current: watch::Receiver<Primaries>,
+    /// What the file has. The lock lets one write run at a time.
+    written: Arc<Mutex<Primaries>>,
 }
 
 impl SavedPrimaries {
-    pub(crate) fn new(data_dir: &Path, disk: Arc<dyn Disk>) -> Self {
-        let path = data_dir.join(FILE);
-        Self { path, disk }
-    }
-
-    pub(crate) async fn read(&self) -> Modes {
-        let Self { path, disk } = self.clone();
-        let read = tokio::task::spawn_blocking(move || read_record(&*disk, &path)).await;
-        let read = read.unwrap_or_else(|panicked| std::panic::resume_unwind(panicked.into_panic()));
-        match read {
-            Ok(modes) => modes.unwrap_or_default(),
-            Err(error) => {
-                tracing::warn!(%error, "the saved primaries are unusable and will be replaced");
-                Modes::new()
-            }
+    pub(crate) fn new(data_dir: &Path, disk: Arc<dyn Disk>, current: watch::Receiver<Primaries>) -> Self {
+        Self {
+            dir: data_dir.to_owned(),
+            disk,
+            current,
+            written: Arc::default(),
         }
     }
 
+    pub(crate) async fn read(&self) -> Primaries {
+        let disk = self.disk.clone();
+        let path = self.dir.join(FILE);
+        let read = blocking(move || read_record::<Primaries>(&*disk, &path)).await;
+        let read =
+            read.inspect_err(|error| tracing::warn!(%error, "the saved primaries are unusable and will be replaced"));
+        let saved = read.ok().flatten().unwrap_or_default();
+        self.written.lock().clone_from(&saved);
+        saved
+    }
+
+    /// Writes the current primaries, unless the file has them.
+    pub(crate) async fn save(&self) -> io::Result<()> {
+        let file = self.clone();
+        blocking(move || {
+            let mut written = file.written.lock();
+            let current = file.current.borrow().clone();
+            if *written != current {
+                write(&*file.disk, &file.dir, &current)?;
+                *written = current;
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// Saves each change, and repeats a save that has failed.
-    pub(crate) async fn save_changes(self, mut modes: watch::Receiver<Modes>) {
+    pub(crate) async fn save_changes(mut self) {
         let mut has_failed = false;
-        while has_failed || modes.changed().await.is_ok() {
-            let Self { path, disk } = self.clone();
-            let bytes = modes.borrow_and_update().seal();
-            let write = move || disk.replace(&path, &path.with_file_name(format!("{FILE}{TEMPORARY}")), &bytes);
-            let error = tokio::task::spawn_blocking(write).await.ok().and_then(Result::err);
+        while has_failed || self.current.changed().await.is_ok() {
+            let error = self.save().await.err();
             if let Some(error) = error.as_ref().filter(|_| !has_failed) {
                 tracing::warn!(%error, "cannot save the primaries; retrying");
             }
             has_failed = error.is_some();
-            tokio::time::sleep(WRITE_INTERVAL).await;
+            tokio::time::sleep(if has_failed { RETRY_INTERVAL } else { WRITE_PAUSE }).await;
         }
     }
 }
@@ -103,10 +156,18 @@ mod tests {
 
     #[test]
     fn golden_bytes_of_saved_primaries() {
-        let mode = |name: &str, address: &str| (name.parse().unwrap(), Mode::Primary(address.parse().ok()));
-        let modes = Modes::from([mode("a", ""), mode("db", "h:1")]);
-        assert_eq!(modes.payload(), b"\x0a\x03\x0a\x01a\x0a\x09\x0a\x02db\x12\x03h:1");
-        assert_eq!(modes.seal()[8..12], [0, 6, 0, 1]);
-        assert_eq!(Modes::open(&modes.seal()).unwrap(), modes);
+        let of_0_12 = b"\x0a\x03\x0a\x01a\x0a\x09\x0a\x02db\x12\x03h:1";
+        let numbers = b"\x12\x06\x0a\x02db\x10\x07\x1a\x06\x0a\x02db\x10\x02";
+        for (term, epoch, further) in [(0, None, &b""[..]), (7, Epoch::new(2), numbers)] {
+            let address = "h:1".parse().unwrap();
+            let primary = Some(Primary { term, address });
+            let primaries = Primaries::from([
+                ("a".parse().unwrap(), Known::default()),
+                ("db".parse().unwrap(), Known { primary, epoch }),
+            ]);
+            assert_eq!(primaries.payload(), [of_0_12, further].concat());
+            assert_eq!(primaries.seal()[8..12], [0, 6, 0, 1]);
+            assert_eq!(Primaries::open(&primaries.seal()).unwrap(), primaries);
+        }
     }
 }

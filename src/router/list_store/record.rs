@@ -21,6 +21,7 @@ use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, RecoveryId};
 use pilothouse_domain::negotiation::ProtocolVersion;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_proto::router as wire;
+use pilothouse_rpc::convert::verdicts::service_names;
 use pilothouse_rpc::list_codec;
 
 /// Most controllers in the reserve: four lists at their size limit. Beyond it the oldest are dropped.
@@ -39,6 +40,8 @@ pub struct Generation {
     pub adopted_ms: u64,
     /// The controller that delivered the list; `None` if it was not identified.
     pub offered_by: Option<ControllerId>,
+    /// The services that have a primary. They are saved with the list, so that a router never has one without the other.
+    pub with_primary: BTreeSet<ServiceName>,
 }
 
 /// What a router remembers independently of its lists: its cluster, and which lists it must not accept any more.
@@ -97,6 +100,8 @@ struct ListRecord {
     /// The last addresses of services that the list lacks.
     #[prost(message, repeated, tag = "9")]
     kept: Vec<KeptRecord>,
+    #[prost(string, repeated, tag = "10")]
+    with_primary: Vec<String>,
 }
 
 /// One address of a service that an earlier list had, and that this list lacks although no operator has retired it.
@@ -225,6 +230,7 @@ impl Record for Generation {
             signers: self.held.signers.iter().map(|id| id.get()).collect(),
             offered_by: self.offered_by.map_or(0, ControllerId::get),
             kept: KeptRecord::all(self.held.list.kept_services()),
+            with_primary: self.with_primary.iter().map(ToString::to_string).collect(),
         }
         .encode_to_vec()
     }
@@ -266,6 +272,7 @@ impl Record for Generation {
             bytes: record.list,
             adopted_ms: record.adopted_ms,
             offered_by: ControllerId::new(record.offered_by),
+            with_primary: service_names(&record.with_primary),
         })
     }
 }
@@ -390,6 +397,15 @@ impl Record for RegistrationId {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn golden_bytes_of_the_services_with_a_primary() {
+        let mut saved = crate::fixtures::generation(5, &[1]);
+        let without = saved.payload();
+        saved.with_primary.insert("db".parse().unwrap());
+        assert_eq!(saved.payload(), [&without[..], b"\x52\x02db"].concat());
+        assert_eq!(Generation::open(&saved.seal()).unwrap(), saved);
+    }
 
     #[test]
     fn golden_bytes_of_kept_services() {

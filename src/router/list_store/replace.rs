@@ -141,7 +141,11 @@ impl ListStore {
         let replaced = read_record::<Generation>(&*self.disk, &self.dir.join(CURRENT))
             .ok()
             .flatten();
-        if replaced.as_ref().is_some_and(|saved| saved.held == list.held) {
+        if let Some(saved) = replaced.as_ref().filter(|saved| saved.held == list.held) {
+            // A service can change its kind without a new list.
+            if saved.with_primary != list.with_primary {
+                self.replace(CURRENT, &list.seal())?;
+            }
             return Ok(());
         }
         // Both files are complete before either is renamed, so that a full disk changes nothing.

@@ -108,7 +108,7 @@ pub(super) fn trust_on(
     let files: &[_] = if is_same_cluster {
         &[PREVIOUS, CURRENT]
     } else {
-        &[CURRENT, PREVIOUS, RESERVE]
+        &[CURRENT, PREVIOUS, RESERVE, super::primaries::FILE]
     };
     for file in files.iter().filter(|file| dir.join(file).exists()) {
         match store.quarantine(file, Quarantine::Replaced) {

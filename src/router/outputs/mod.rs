@@ -11,10 +11,12 @@
 //! | `forward` | a TCP forwarder to the addresses of a service |
 //! | `template` | renders the files of a program, and has it check and reload them |
 //! | `files` | replaces a file that the data plane reads |
+//! | `primaries` | the conditions for a service whose primary is unknown or forgotten |
 //! | `progress` | which list each output has applied, for the status and for the cluster |
 
 mod files;
 pub(crate) mod forward;
+mod primaries;
 mod progress;
 #[cfg(feature = "templates")]
 mod template;
@@ -36,11 +38,13 @@ pub(crate) use self::forward::Forwarders;
 use self::progress::{Progress, Reporter};
 #[cfg(feature = "templates")]
 pub use self::template::{TemplateError, render, resolve_and_render};
+#[cfg(feature = "http")]
+pub(crate) use self::view::primaries_tag;
 pub use self::view::{AddressView, ControllerView, ListView};
 use super::config::RouterConfig;
 use crate::reporting::telemetry::Telemetry;
 use crate::side_tasks::SideTasks;
-use pilothouse_domain::acceptance::HeldList;
+use crate::verdicts::Selection;
 use pilothouse_domain::ids::Zone;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::command;
@@ -58,8 +62,8 @@ const COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
 /// Tells a command the version of the list.
 const VERSION_VARIABLE: &str = "CONTROLLER_LIST_VERSION";
 
-/// The list that the router holds; `None` before its first list.
-type Lists = watch::Receiver<Option<HeldList>>;
+/// The list that the router holds, with its primaries; `None` before its first list.
+type Lists = watch::Receiver<Option<Selection>>;
 
 /// A lock that the outputs, except forwarders, hold for reading while they apply a list. A reload or an upgrade takes
 /// it for writing, so that it does not interrupt a command. Clones share it.
@@ -77,7 +81,7 @@ impl Applying {
     }
 }
 
-/// An output that is brought up to date once for each list.
+/// An output that is brought up to date once for each list, and once for each new primary.
 #[derive(Clone)]
 enum Output {
     JsonFile {
@@ -85,7 +89,7 @@ enum Output {
         /// The file as this output has last written it; `None` before the first write.
         written: Option<Written>,
         /// Passes each list on to `OnChange` once it is in the file, because the command may read that file.
-        for_command: watch::Sender<Option<HeldList>>,
+        for_command: watch::Sender<Option<Selection>>,
         reporter: Reporter,
     },
     OnChange {
@@ -101,12 +105,12 @@ enum Output {
 /// Starts all configured outputs but the forwarders, which may have to wait for the sockets of earlier ones.
 pub(super) fn start(
     config: &RouterConfig,
-    lists: &Lists,
     tasks: &SideTasks,
     telemetry: &Telemetry,
     registry: &mut Registry,
 ) -> (Forwarders, Applying) {
     let outputs = &config.output;
+    let lists = telemetry.verdicts.selections.subscribe();
     let progress = Progress::new(telemetry.clone());
     let applying = Applying::default();
     let spawn = |output: Output, lists: Lists| {
@@ -155,11 +159,10 @@ pub(super) fn start(
         for program in template::Program::all(templates, &tasks.events) {
             spawn(Output::Templates(program), lists.clone());
         }
-        // This only warns if a built-in template ignores the primary of a service.
-        template::primaries::start(config, lists, &telemetry.verdicts, tasks);
     }
+    primaries::start(outputs, &telemetry.verdicts, tasks);
     let metrics = ForwardMetrics::new(registry);
-    let forwarders = Forwarders::new(config, lists, &telemetry.verdicts, &progress, metrics, tasks);
+    let forwarders = Forwarders::new(config, &telemetry.verdicts, &progress, metrics, tasks);
     (forwarders, applying)
 }
 
@@ -173,11 +176,11 @@ async fn apply_each_list(
 ) {
     let mut attempt = 0;
     loop {
-        let held = lists.borrow_and_update().clone();
-        let has_failed = match held {
-            Some(held) => {
+        let selection = lists.borrow_and_update().clone();
+        let has_failed = match selection {
+            Some(selection) => {
                 let _applying = applying.0.read().await;
-                !output.apply(&held, &ListView::in_zone(&held, zone.as_ref())).await
+                !output.apply(&selection, &ListView::of(&selection, zone.as_ref())).await
             }
             None => false,
         };
@@ -194,7 +197,8 @@ async fn apply_each_list(
 
 impl Output {
     /// Applies a list and reports the outcome. Returns whether it has succeeded.
-    async fn apply(&mut self, held: &HeldList, view: &ListView) -> bool {
+    async fn apply(&mut self, selection: &Selection, view: &ListView) -> bool {
+        let held = &selection.held;
         let (reporter, outcome) = match self {
             Self::JsonFile {
                 path,
@@ -205,9 +209,8 @@ impl Output {
                 let outcome = write_json(path.clone(), written.clone(), view)
                     .await
                     .map(|file| *written = Some(file));
-                let is_new = |known: &HeldList| !Arc::ptr_eq(&known.list, &held.list);
-                if outcome.is_ok() && for_command.borrow().as_ref().is_none_or(is_new) {
-                    for_command.send_replace(Some(held.clone()));
+                if outcome.is_ok() && for_command.borrow().as_ref() != Some(selection) {
+                    for_command.send_replace(Some(selection.clone()));
                 }
                 (reporter, outcome.map_err(|error| error.to_string()))
             }

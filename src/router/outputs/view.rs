@@ -6,12 +6,12 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 
-use pilothouse_domain::acceptance::HeldList;
+use crate::verdicts::{PrimaryAddresses, Routing, Selection};
 use pilothouse_domain::controller_list::{Backend, Catalog, ControllerList};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId, ControllerName, Zone};
-use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::services::verdicts::Verdict;
+use pilothouse_domain::services::{Address, ServiceName};
 
 /// A list as the data plane reads it, in the JSON file, in templates and from `/api/v1/controllers`. New fields may
 /// be added; existing ones never change.
@@ -30,6 +30,10 @@ pub struct ListView {
     /// The names in `services` that the list lacks, although the cluster has not retired them. The router keeps such a
     /// service with its last known addresses.
     pub kept_services: Vec<ServiceName>,
+    /// The kind of each service: `primary` if clients may reach only the server with the flag `primary`, or else `plain`.
+    pub kinds: BTreeMap<ServiceName, &'static str>,
+    /// Changes whenever a kind or a primary does, which needs no new `version`.
+    pub primaries_tag: String,
 }
 
 /// A controller in the list.
@@ -68,14 +72,12 @@ pub struct AddressView {
     /// would be reloaded at every change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
-    /// Whether the controllers have named it as the primary, also while it fails. The JSON file and templates lack this
-    /// field too.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    /// Whether it is the last primary that the router knows, also while it fails.
     pub primary: bool,
 }
 
 impl AddressView {
-    fn all(backends: &[Backend], zone: Option<&Zone>) -> Vec<Self> {
+    fn all(backends: &[Backend], primary: Option<&Address>, zone: Option<&Zone>) -> Vec<Self> {
         let best = backends.iter().map(|backend| backend.rank(zone)).min();
         let view = |backend: &Backend| {
             let at = backend.address.endpoint();
@@ -86,7 +88,7 @@ impl AddressView {
                 port: at.port(),
                 backup: Some(backend.rank(zone)) != best,
                 verdict: None,
-                primary: false,
+                primary: primary == Some(&backend.address),
             }
         };
         backends.iter().map(view).collect()
@@ -94,33 +96,32 @@ impl AddressView {
 }
 
 impl ListView {
-    /// Converts the held list, for a router without a zone.
-    #[must_use]
-    pub fn of(held: &HeldList) -> Self {
-        Self::in_zone(held, None)
+    /// The view for the files and commands of a router in this zone.
+    pub(crate) fn of(selection: &Selection, zone: Option<&Zone>) -> Self {
+        let Selection { held, primaries } = selection;
+        Self::new(&held.list, held.digest.to_string(), primaries, zone)
     }
 
-    /// Converts the held list, for a router in this zone.
-    #[must_use]
-    pub fn in_zone(held: &HeldList, zone: Option<&Zone>) -> Self {
-        Self::new(&held.list, held.digest.to_string(), zone)
-    }
-
-    pub(crate) fn add_verdicts(&mut self, view: &pilothouse_domain::services::verdicts::View) {
-        for (name, addresses) in &mut self.services {
-            let Some(service) = view.get(name) else { continue };
-            for address in addresses {
+    /// The view for programs that ask the router; `None` before the first list.
+    pub(crate) fn with_verdicts(routing: &Routing, zone: Option<&Zone>) -> Option<Self> {
+        let mut list = Self::of(routing.selection.as_ref()?, zone);
+        for (name, service) in routing.view.iter().flatten() {
+            for address in list.services.get_mut(name).into_iter().flatten() {
                 address.verdict = service.verdict(&address.backend.address);
-                address.primary = service
-                    .named
-                    .as_ref()
-                    .is_some_and(|named| named.address == address.backend.address);
             }
         }
+        Some(list)
     }
 
-    fn new(list: &ControllerList, digest: String, zone: Option<&Zone>) -> Self {
-        let service = |(name, backends): (&ServiceName, _)| (name.clone(), AddressView::all(backends, zone));
+    fn new(list: &ControllerList, digest: String, primaries: &PrimaryAddresses, zone: Option<&Zone>) -> Self {
+        let mut services = BTreeMap::new();
+        let mut kinds = BTreeMap::new();
+        for (name, backends) in Catalog::of(list).iter() {
+            let primary = primaries.get(name);
+            kinds.insert(name.clone(), if primary.is_some() { "primary" } else { "plain" });
+            let addresses = AddressView::all(backends, primary.and_then(Option::as_ref), zone);
+            services.insert(name.clone(), addresses);
+        }
         let controllers = list.controllers().iter().map(|controller| ControllerView {
             id: controller.id,
             name: controller.name.clone(),
@@ -134,16 +135,23 @@ impl ListView {
             version: list.version().to_string(),
             digest,
             controllers: controllers.collect(),
-            services: Catalog::of(list).iter().map(service).collect(),
+            services,
             kept_services: list.kept_services().iter().map(|(name, _)| name.clone()).collect(),
+            kinds,
+            primaries_tag: primaries_tag(primaries),
         }
     }
+}
+
+pub(crate) fn primaries_tag(primaries: &PrimaryAddresses) -> String {
+    let text = serde_json::to_vec(primaries).expect("names and addresses are strings");
+    format!("{:08x}", crc32c::crc32c(&text))
 }
 
 impl crate::list_store::ListView {
     /// The saved list as the data plane of a router in this zone reads it.
     #[must_use]
     pub fn for_data_plane(&self, zone: Option<&Zone>) -> ListView {
-        ListView::new(&self.list, self.digest.to_string(), zone)
+        ListView::new(&self.list, self.digest.to_string(), &self.primaries, zone)
     }
 }

@@ -260,6 +260,7 @@ fn hello(context: &Context) -> Hello {
         required_capabilities: Vec::new(),
         outputs: context.telemetry.outputs.borrow().clone(),
         zone: context.zone.as_ref().map(ToString::to_string).unwrap_or_default(),
+        primaries: context.telemetry.verdicts.used_primaries(),
     }
 }
 

@@ -4,6 +4,8 @@
 //! stores when each verdict changed, on the clock of the process that has the view. A message states the age instead,
 //! so the clocks need not agree. A *forwarder* is a TCP proxy inside a router.
 
+use std::collections::BTreeSet;
+
 use pilothouse_domain::services::forwarding::Health;
 use pilothouse_domain::services::verdicts::{Primary, RoutingVerdict, ServiceView, Verdict, View};
 use pilothouse_domain::services::{Address, ServiceName};
@@ -29,6 +31,9 @@ pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> View {
             term: service.primary_term,
             address,
         });
+        // A controller before 0.13 does not say how sure it is. The router follows it while it has a leader.
+        service_view.is_confirmed = service.confirmed || verdicts.plain.is_none();
+        service_view.lost = service.lost.iter().flat_map(|address| address.parse()).collect();
         for verdict in &service.verdicts {
             if let Ok(address) = verdict.address.parse() {
                 service_view.verdicts.insert(
@@ -39,6 +44,12 @@ pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> View {
         }
     }
     view
+}
+
+/// The services with these names. Leaves out what is malformed.
+#[must_use]
+pub fn service_names(names: &[String]) -> BTreeSet<ServiceName> {
+    names.iter().flat_map(|name| name.parse()).collect()
 }
 
 const fn status(verdict: &wire::Verdict) -> RoutingVerdict {
@@ -59,6 +70,7 @@ pub fn to_wire(view: &View, now_ms: i64) -> wire::Verdicts {
         .map(|(name, service)| service_to_wire(name, service, now_ms));
     wire::Verdicts {
         services: services.collect(),
+        plain: None,
     }
 }
 
@@ -89,6 +101,8 @@ fn service_to_wire(name: &ServiceName, service: &ServiceView, now_ms: i64) -> wi
             .map(|named| named.address.to_string())
             .unwrap_or_default(),
         primary_term: service.named.as_ref().map_or(0, |named| named.term),
+        confirmed: service.is_confirmed,
+        lost: service.lost.iter().map(ToString::to_string).collect(),
     }
 }
 

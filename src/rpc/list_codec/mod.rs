@@ -128,6 +128,7 @@ impl Encoded {
     #[must_use]
     pub fn update(&self, nonce: u64) -> ListUpdate {
         ListUpdate {
+            with_primary: Vec::new(),
             nonce,
             protocol: self.protocol.get(),
             list: self.bytes.clone(),

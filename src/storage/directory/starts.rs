@@ -28,6 +28,14 @@ use pilothouse_domain::starts::{EARLIER_BOOTS_MAX, Lineage, Start};
 pub(crate) const STARTS_FILE: &str = "STARTS";
 const TITLE: &str = "pilothouse starts";
 
+/// The number of the last start; 0 if the file is missing. Returns `None` if it is unusable, which fails a start anyway.
+pub(crate) fn last_number(file: &Path) -> Option<u64> {
+    match fs::read(file) {
+        Ok(content) => Some(decode(&content)?.start.number),
+        Err(error) => (error.kind() == ErrorKind::NotFound).then_some(0),
+    }
+}
+
 /// Adds this start to the file, durably.
 pub(crate) fn begin(directory: &Path, boot: BootId) -> Result<Lineage, OpenError> {
     let path = directory.join(STARTS_FILE);

@@ -18,7 +18,7 @@ use super::error::{explain_denied_access, failed};
 use crate::directory::format::{Assignment, Marker};
 use crate::directory::names::{LOCK_FILE, LOG_DIRECTORY, MARKER_FILE, SNAPSHOT_DIRECTORY};
 use crate::directory::recovery_moves::current_path;
-use crate::directory::starts::STARTS_FILE;
+use crate::directory::starts::{self, STARTS_FILE};
 use crate::directory::{Directory, DirectoryOptions};
 use crate::error::OpenError;
 use crate::fatal::OnFatal;
@@ -27,6 +27,7 @@ use crate::log::journaled_log;
 use crate::log::sled_log::SledLog;
 use crate::log::sled_log::{log_end_mark, vote_mark};
 use crate::snapshots::snapshot_files::SnapshotFiles;
+use pilothouse_domain::ids::Incarnation;
 
 mod install;
 #[deprecated(note = "use `recovery::Stopped`, which deletes nothing")]
@@ -77,6 +78,19 @@ pub fn assignment_of(path: &Path) -> Option<Assignment> {
     let marker = current_path(path, MARKER_FILE);
     let marker = directory::read_marker(marker.parent()?).ok().flatten()?;
     marker.assignment
+}
+
+/// The random id of a member's directory, and the number of its last start. Its controller may be running.
+#[doc(hidden)]
+#[must_use]
+pub fn last_start(path: &Path) -> Option<(Incarnation, u64)> {
+    let marker = current_path(path, MARKER_FILE);
+    let marker = directory::read_marker(marker.parent()?).ok().flatten()?;
+    marker.assignment?;
+    Some((
+        marker.incarnation,
+        starts::last_number(&current_path(path, STARTS_FILE))?,
+    ))
 }
 
 impl Stopped {

@@ -161,7 +161,7 @@ async fn a_stored_primary_outlasts_the_loss_of_its_check() {
     run(&["controller", "reload", "--config", config.to_str().unwrap()], &[])
         .await
         .is(0, "");
-    finds(&fleet, "no controller has it any more").await;
+    finds(&fleet, "no controller has a check for it").await;
     let port = forward(&mut fleet, "", "").await;
     assert_eq!(answering(port).await, [2]);
 }

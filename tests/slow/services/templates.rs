@@ -183,7 +183,8 @@ async fn renders_built_in_templates_and_names_the_line_of_an_error() {
     );
     assert!(rendered("hosts").await.ends_with(".\n127.0.0.1 api\n127.0.0.2 api\n"));
     let targets: Value = serde_json::from_str(&rendered("prometheus").await).unwrap();
-    let labels = json!({ "service": "api", "controller": "controller-3", "zone": "" });
+    let labels = json!({ "service": "api", "controller": "controller-3", "zone": "",
+        "__meta_pilothouse_kind": "plain", "__meta_pilothouse_primary": "false" });
     assert_eq!(targets[2], json!({ "targets": ["127.0.0.3:9"], "labels": labels }));
 }
 

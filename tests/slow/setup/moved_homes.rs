@@ -144,8 +144,17 @@ async fn a_router_takes_its_list_and_floor_to_a_new_data_dir() {
     without_disk.kill().await;
 
     fs::create_dir(site.at("disk")).unwrap();
+    let mut on_mount_point = site.router("edge");
+    site.shows("status --home edge -o json", "delete data/copied-to").await;
+    assert_eq!(fs::read_dir(site.at("disk")).unwrap().count(), 0);
+    on_mount_point.kill().await;
+
+    // The hint's way to a new disk.
+    fs::remove_file(site.at("edge/data/copied-to")).unwrap();
     let _router = site.router("edge");
-    site.logs("edge.log", "data_dir has lost its saved state").await;
+    let status = site.shows("status --home edge -o json", "edge-1").await;
+    assert!(!status.out.contains("home_differs"), "{status:?}");
+    assert!(site.at("disk/list.current").exists());
 }
 
 #[tokio::test]

@@ -133,7 +133,10 @@ async fn router_enrolls_again_after_the_steps_that_its_reset_names() {
         .await
         .is(0, "router edge-1 (")
         .is(0, "of cluster");
-    assert_eq!(names_in(Path::new(answer.out.trim())), ["data", "router.toml", "tls"]);
+    assert_eq!(
+        names_in(Path::new(answer.out.trim())),
+        ["data", "router-starts", "router.toml", "tls"]
+    );
     site.run(start).await.is(1, "edge-1");
     let steps = Vec::from_iter(
         answer

@@ -55,6 +55,28 @@ async fn home_of_a_grown_cluster_never_founds_again_but_can_be_recovered() {
 }
 
 #[tokio::test]
+async fn older_data_starts_only_after_a_recovery() {
+    let (site, mut founder) = Site::running().await;
+    site.logs("home-1/history.toml", "number = 1 }").await;
+    founder.kill().await;
+    let mut copying = std::process::Command::new("cp");
+    copying.arg("-a").arg(site.at("home-1/data")).arg(site.at("below"));
+    assert!(copying.status().unwrap().success());
+    let mut founder = site.controller(1);
+    site.logs("home-1/history.toml", "number = 2 }").await;
+    founder.kill().await;
+    site.wipe("home-1/data");
+    fs::rename(site.at("below"), site.at("home-1/data")).unwrap();
+    site.run("controller check --home home-1").await.is(1, "older copy");
+    site.run(RESTART).await.is(1, "older copy");
+    site.run("controller recover --yes --home home-1")
+        .await
+        .is(0, "continues alone");
+    let _founder = site.controller(1);
+    site.has_voters(&[1]).await;
+}
+
+#[tokio::test]
 async fn record_does_not_block_a_restore_into_its_home() {
     let (site, mut founder) = Site::running().await;
     site.grow().await.kill().await;

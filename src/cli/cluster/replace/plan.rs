@@ -250,6 +250,7 @@ pub(super) fn definitions(cluster: &StatusResponse) -> Definitions {
             check: None,
             primary: stored.primary,
             backups: stored.backups.iter().flat_map(|address| address.parse()).collect(),
+            failback: stored.failback,
         };
         if let Ok(name) = stored.name.parse() {
             all.services.insert(name, definition);

@@ -53,6 +53,7 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
             .map(Address::to_string)
             .collect(),
         no_backup: asked.no_backup,
+        failback: (asked.failback || asked.no_failback).then_some(asked.failback),
     };
     explain_interruption(INTERRUPTED, console)?;
     require_level(&given, &asked.flags.reach).await?;
@@ -71,7 +72,7 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
     let needs_primary = definition.is_some_and(|definition| definition.primary) && !asked.flags.dry_run;
     if needs_primary && !finds_primary(&name, &asked.flags.reach).await {
         warnings.push(format!(
-            "the service {name} has no primary after {} s, so clients may reach a replica; `pilothouse cluster services` shows why",
+            "the service {name} has no primary after {} s, so routers refuse its clients; `pilothouse cluster services` shows why",
             PRIMARY_TIMEOUT.as_secs()
         ));
     }
@@ -88,12 +89,15 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
 }
 
 /// Refuses backups and TCP checks below feature level 9. An older leader would take a backup for a regular server, and
-/// call a TCP check malformed.
+/// call a TCP check malformed. Below level 10, it would ignore `--failback`.
 async fn require_level(given: &admin::SetService, reach: &Reach) -> Result<(), Failure> {
+    const HINT: &str = "upgrade all controllers, and run `pilothouse cluster upgrade finalize`";
+    if given.failback == Some(true) && status::of_leader(reach).await?.feature_level < FeatureLevel::TEN.get() {
+        return Err(Failure::new("--failback needs feature level 10").hint(HINT));
+    }
     let is_new = !given.backups.is_empty() || given.check.as_ref().is_some_and(|check| is_tcp(&check.url));
     if is_new && status::of_leader(reach).await?.feature_level < FeatureLevel::NINE.get() {
-        return Err(Failure::new("backups and stored TCP checks need feature level 9")
-            .hint("upgrade all controllers, and run `pilothouse cluster upgrade finalize`"));
+        return Err(Failure::new("backups and stored TCP checks need feature level 9").hint(HINT));
     }
     Ok(())
 }

@@ -225,6 +225,7 @@ pub(super) async fn show(reach: &Reach, console: Console) -> Result<(), Failure>
         Kind::ServicesHeldBack,
         Kind::CheckDisagrees,
         Kind::CheckIneffective,
+        Kind::CheckLost,
         Kind::ChecksDiffer,
     ]
     .map(Kind::as_str);

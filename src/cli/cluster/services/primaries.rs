@@ -78,7 +78,9 @@ fn move_of<'a>(before: &'a ServiceStatus, after: &StatusResponse) -> Option<Move
         passes: verdicts::named(&server.verdict) == Some(Verdict::Passing),
         is_primary: server.address == from.address,
     });
-    let foreseen = forecast(&Vec::from_iter(contenders))?;
+    let mut definitions = after.definitions.iter();
+    let has_failback = definitions.any(|stored| stored.name == before.name && stored.failback);
+    let foreseen = forecast(&Vec::from_iter(contenders), has_failback || !from.backup)?;
     Some(Move {
         service: &before.name,
         from,
@@ -121,6 +123,7 @@ pub(crate) fn without_member(before: &StatusResponse, id: u64) -> StatusResponse
 pub(super) fn with_definitions(before: &StatusResponse, planned: &DefineServiceResponse) -> StatusResponse {
     let definitions = planned.definitions.clone().unwrap_or_default();
     let mut after = before.clone();
+    after.definitions.clone_from(&definitions.services);
     for service in &mut after.services {
         let mut tried = Vec::new();
         for trial in planned.trials.iter().filter(|trial| trial.service == service.name) {

@@ -58,7 +58,9 @@ fn command_for(definition: &Definition, level: u32) -> String {
         // Older versions lack `--no-backup`, and the line must still work after a rollback.
         true if level < FeatureLevel::NINE.get() => "--primary".to_owned(),
         true if backups.is_empty() => "--primary --no-backup".to_owned(),
-        true => format!("--primary{backups}"),
+        true if definition.failback => format!("--primary{backups} --failback"),
+        true if level < FeatureLevel::TEN.get() => format!("--primary{backups}"),
+        true => format!("--primary{backups} --no-failback"),
         false => "--no-primary".to_owned(),
     };
     format!(

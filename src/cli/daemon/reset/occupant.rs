@@ -157,6 +157,7 @@ impl Occupant {
         let mut entries = Vec::new();
         if is_configured || has_key || self.kind.has_data_in(&self.home.join("data")) {
             entries.push("data".to_owned());
+            entries.push(pilothouse_router::list_store::HOME_STARTS.to_owned());
         }
         if is_configured || has_key {
             entries.push("tls".to_owned());

@@ -8,6 +8,7 @@ mod checking;
 pub(crate) mod enroll;
 pub(crate) mod prepare;
 pub mod render;
+mod starts;
 mod templates;
 
 use std::path::Path;
@@ -143,6 +144,9 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
         }
         // The copy was made before the log was set up.
         copied.log();
+        if predecessor.is_none() {
+            starts::log(starts::count(flags, &config));
+        }
         // A successor may fail its checks, because the old router then continues. An ordinary start only logs them.
         match predecessor {
             Some(_) => RouterFile::try_out(&config).await?,

@@ -7,8 +7,10 @@ use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
 use crate::cluster::leader::Leader;
+use crate::services::checks::Checker;
 use crate::transport::tasks::Tasks;
 use pilothouse_proto::admin::{SaveSnapshotRequest, SnapshotPiece};
+use pilothouse_raft::recovery::Copy;
 use pilothouse_rpc::errors::AdminError;
 
 mod copies;
@@ -34,14 +36,16 @@ type Pieces = mpsc::Receiver<Result<SnapshotPiece, AdminError>>;
 #[derive(Clone)]
 pub(crate) struct Snapshots {
     leader: Leader,
+    checker: Arc<Checker>,
     copies: Arc<Copies>,
     tasks: Tasks,
 }
 
 impl Snapshots {
-    pub(crate) fn new(leader: Leader, tasks: Tasks) -> Self {
+    pub(crate) fn new(leader: Leader, checker: Arc<Checker>, tasks: Tasks) -> Self {
         Self {
             leader,
+            checker,
             copies: Arc::default(),
             tasks,
         }
@@ -76,8 +80,14 @@ impl Snapshots {
         if !stale {
             self.leader.catch_up(CURRENT_WITHIN).await?;
         }
-        let copy = self.leader.node().copy_of_state().await.map_err(snapshot_failed)?;
+        let copy = self.copy().await.map_err(snapshot_failed)?;
         Ok(self.copies.begin(place, copy))
+    }
+
+    /// The state, and which services have a primary. The log does not have that for a service from a file.
+    async fn copy(&self) -> Result<Copy, pilothouse_raft::snapshot::Error> {
+        let node = self.leader.node();
+        node.copy_of_state(self.checker.primary_services(node)).await
     }
 }
 

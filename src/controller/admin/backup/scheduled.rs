@@ -10,8 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use time::OffsetDateTime;
 
-use super::CURRENT_WITHIN;
-use crate::cluster::leader::Leader;
+use super::{CURRENT_WITHIN, Snapshots};
 use crate::config::BackupConfig;
 use crate::metrics::Metrics;
 use pilothouse_domain::ids::ControllerName;
@@ -36,14 +35,14 @@ const MEMBER_LOOK: Duration = Duration::from_secs(5);
 
 /// Saves snapshots on schedule; never returns.
 pub(crate) async fn save_on_schedule(
-    leader: Leader,
+    snapshots: Snapshots,
     backup: BackupConfig,
     name: ControllerName,
     events: Events,
     metrics: Metrics,
 ) {
     let cluster = loop {
-        match leader.node().me().cluster {
+        match snapshots.leader.node().me().cluster {
             Some((cluster, _)) => break cluster.to_string(),
             None => tokio::time::sleep(MEMBER_LOOK).await,
         }
@@ -73,7 +72,7 @@ pub(crate) async fn save_on_schedule(
     let mut failures = 0;
     loop {
         tokio::time::sleep(wait).await;
-        let taken = back_up(&leader, &events, &backup, &files, &mut unsent).await;
+        let taken = back_up(&snapshots, &events, &backup, &files, &mut unsent).await;
         wait = match taken {
             Ok(saved) => {
                 failures = 0;
@@ -84,7 +83,7 @@ pub(crate) async fn save_on_schedule(
             Err(message) => {
                 failures += 1;
                 events.raise(Event::BackupFailed { message });
-                retry::delay(AGAIN, failures - 1, leader.node().random()).min(backup.every)
+                retry::delay(AGAIN, failures - 1, snapshots.leader.node().random()).min(backup.every)
             }
         };
     }
@@ -93,7 +92,7 @@ pub(crate) async fn save_on_schedule(
 /// Saves a snapshot, and runs `after_save` for it. `unsent` holds a snapshot whose command has not succeeded yet, which
 /// is used instead of a new one until the next is due. Returns the snapshot's time.
 async fn back_up(
-    leader: &Leader,
+    snapshots: &Snapshots,
     events: &Events,
     backup: &BackupConfig,
     files: &BackupFiles,
@@ -103,7 +102,7 @@ async fn back_up(
     let saved = match unsent.take() {
         // A remote host that is down for long must not prevent new snapshots here.
         Some(saved) if saved.file.exists() && !due_in(saved.at, now, backup.every).is_zero() => saved,
-        _ => save(leader, events, files, backup.keep).await?,
+        _ => save(snapshots, events, files, backup.keep).await?,
     };
     if let Some(line) = &backup.after_save {
         *unsent = Some(saved.clone());
@@ -122,9 +121,18 @@ struct SavedSnapshot {
     at: SystemTime,
 }
 
-async fn save(leader: &Leader, events: &Events, files: &BackupFiles, keep: usize) -> Result<SavedSnapshot, String> {
-    leader.catch_up(CURRENT_WITHIN).await.map_err(|why| why.to_string())?;
-    let copy = leader.node().copy_of_state().await.map_err(|why| why.to_string())?;
+async fn save(
+    snapshots: &Snapshots,
+    events: &Events,
+    files: &BackupFiles,
+    keep: usize,
+) -> Result<SavedSnapshot, String> {
+    snapshots
+        .leader
+        .catch_up(CURRENT_WITHIN)
+        .await
+        .map_err(|why| why.to_string())?;
+    let copy = snapshots.copy().await.map_err(|why| why.to_string())?;
     let dir = files.dir.clone();
     let files = files.clone();
     let mut saving = tokio::task::spawn_blocking(move || write_backup(&files, &copy, keep));

@@ -82,6 +82,9 @@ fn lines(definition: &Definition, check: Option<Check>) -> Vec<Line> {
         lines.push(Line::plain("primary".to_owned()));
     }
     lines.extend(definition.backups.iter().map(|at| Line::plain(format!("backup {at}"))));
+    if definition.failback {
+        lines.push(Line::plain("failback".to_owned()));
+    }
     let Some(Check {
         method,
         primary: _,

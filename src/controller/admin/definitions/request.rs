@@ -60,6 +60,7 @@ pub(super) struct Given {
     /// The servers that become the primary only when the regular servers cannot. They are added to the addresses.
     backups: Vec<Address>,
     no_backup: bool,
+    failback: Option<bool>,
 }
 
 pub(super) fn invalid(reason: String, hint: &'static str) -> AdminError {
@@ -113,6 +114,7 @@ fn parse_set(set: SetService) -> Result<Edit, AdminError> {
             primary: set.primary,
             backups: set.backups.iter().map(|text| parse(text)).collect::<Result<_, _>>()?,
             no_backup: set.no_backup,
+            failback: set.failback,
             based_on: set.based_on.iter().map(|text| parse(text)).collect::<Result<_, _>>()?,
         }),
     ))
@@ -179,6 +181,11 @@ impl Given {
         if self.no_backup {
             words.push("--no-backup".to_owned());
         }
+        match self.failback {
+            Some(true) => words.push("--failback".to_owned()),
+            Some(false) => words.push("--no-failback".to_owned()),
+            None => {}
+        }
         words.join(" ")
     }
 
@@ -226,7 +233,14 @@ impl Given {
                 "give a regular server too, or add --no-backup",
             ));
         }
+        if self.failback == Some(true) && backups.is_empty() {
+            return Err(invalid(
+                "only a service with a backup can have failback".to_owned(),
+                "add --backup ADDRESS",
+            ));
+        }
         Ok(Definition {
+            failback: self.failback.unwrap_or(before.failback) && !backups.is_empty(),
             addresses,
             check: if self.no_check {
                 None

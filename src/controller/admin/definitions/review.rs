@@ -156,6 +156,13 @@ impl Review<'_> {
             self.survey.try_out(name, &definition)
         );
         match self.asked.edit {
+            Edit::Unset(_) if current.primary && !(tried.file_has_check && tried.file_has_primary) => {
+                return Err(invalid(
+                    format!("the service {name} has a primary, but the controllers' files have no check that finds it"),
+                    "add a check with `primary = true` to each file; or, if all servers may take writes, first run \
+                     `pilothouse cluster services set NAME --no-primary`",
+                ));
+            }
             Edit::Unset(_) => definition.primary = tried.file_has_primary,
             _ => response.warnings = self.side_effects(name, &definition, tried.file_has_check),
         }
@@ -195,7 +202,7 @@ impl Review<'_> {
         }
         if current.addresses.is_empty() && definition.primary && after.passing().count() > 1 {
             response.warnings.push(format!(
-                "several servers of {name} pass, so chance picks its primary; name the standby with --backup ADDRESS"
+                "several servers of {name} pass, so the first of them becomes its primary; use a check that only the primary passes, or name the others with --backup ADDRESS"
             ));
         }
         match risk(&before.situation, &after, has_new_check) {

@@ -200,7 +200,7 @@ impl Session {
         let mut throttled = false;
         // When this session last answered a heartbeat of the router.
         let mut answered = began;
-        // The verdicts go before the list, so that a new router sends no write to a replica.
+        // The verdicts go before the list, so that a new router has its primaries at once.
         self.send_verdicts().await?;
         if let Some(newest) = self.service.publisher.newest() {
             self.offer(&newest).await?;
@@ -344,7 +344,7 @@ impl Session {
     }
 
     async fn send_list(&mut self, list: &Publication) -> Result<(), StreamEnded> {
-        // A router must know that a service has a primary before it gets the addresses.
+        // A router before 0.13 learns only from the verdicts that a service has a primary.
         self.send_verdicts().await?;
         self.send_list_as(list, false).await
     }
@@ -366,7 +366,7 @@ impl Session {
         self.send(Kind::Update(ListUpdate {
             reset_trust,
             ack_after_ms,
-            ..encoded.update(nonce)
+            ..self.service.update(list, self.live.protocol, nonce)
         }))
         .await?;
         self.sent = Some(SentOffer {

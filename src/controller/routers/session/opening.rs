@@ -95,6 +95,7 @@ async fn receive_hello(timeout: Duration, incoming: &mut Streaming<RouterMessage
 fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened, Refusal> {
     let outputs = hello.outputs.take().map(bounded);
     let zone = hello.zone.parse().ok();
+    let used_primaries = std::mem::take(&mut hello.primaries);
     let opening: Opening =
         convert::opening(hello).map_err(|why| convert::invalid(&why.to_string(), "correct the hello"))?;
     if !caller.may_speak_for_router(&opening.router) {
@@ -126,6 +127,15 @@ fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened
     // empty report, because a missing report would mean that its build is too old to send one.
     live.hear(|facts| facts.forwarding = (has_verdicts && facts.outputs.is_some()).then(Arc::default));
     let subscription = service.subscribe(live.clone()).map_err(convert::not_serving)?;
+    let is_own = held.is_some_and(|held| held.cluster == info.cluster);
+    if let Some(newest) = service
+        .publisher
+        .newest()
+        .filter(|_| is_own && !used_primaries.is_empty())
+    {
+        let checker = &service.applications.checker;
+        checker.receive_from_router(&used_primaries, &newest.held().list);
+    }
     let intervals = SessionIntervals::of(service.publisher.occupied(), service.timeouts.heartbeat);
     let welcome = convert::welcome(&info, &agreed, service.serving.leader(), intervals);
     let paced = agreed.capabilities.contains(PACED);

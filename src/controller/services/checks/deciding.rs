@@ -15,13 +15,13 @@ use super::attempt::Attempts;
 use super::monitor::Monitor;
 use super::names::UnresolvedNames;
 use super::ports::ProbeTasks;
-use super::{Checker, Checks, wire};
+use super::{Announced, Checker, Checks, wire};
 use crate::list_publisher::ListPublisher;
-use pilothouse_domain::controller_list::{Catalog, ControllerList};
+use pilothouse_domain::controller_list::{Catalog, ControllerList, Epoch};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Role;
 use pilothouse_domain::retry::spread;
-use pilothouse_domain::services::checks::{CheckAggregator, CheckOutcome, REPORT_LASTS_MS, Report, Scope};
+use pilothouse_domain::services::checks::{CheckAggregator, CheckOutcome, REPORT_LASTS_MS, Report, Scope, ServiceKind};
 use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::services::judgement::MajorityResult;
 use pilothouse_domain::services::verdicts::View;
@@ -36,10 +36,13 @@ const DECISION_INTERVAL: Duration = Duration::from_millis(500);
 const DECISION_PAUSE: Duration = Duration::from_millis(10);
 
 type Key = (ServiceName, Address);
+/// Whether the controller has caught up with its cluster since its start.
+type HasCaughtUp = Box<dyn Fn() -> bool + Send>;
 
 struct Deciding {
     checker: Arc<Checker>,
     node: Node,
+    has_caught_up: HasCaughtUp,
     events: Events,
     scope: Scope,
     checks: Checks,
@@ -57,13 +60,20 @@ struct Deciding {
 }
 
 /// Runs the checks and decides on their results, until the controller stops.
-pub(crate) async fn run_checks(checker: Arc<Checker>, publisher: Arc<ListPublisher>, node: Node, events: Events) {
+pub(crate) async fn run_checks(
+    checker: Arc<Checker>,
+    publisher: Arc<ListPublisher>,
+    node: Node,
+    has_caught_up: HasCaughtUp,
+    events: Events,
+) {
     let mut lists = publisher.published();
     let mut checks = checker.configured.subscribe();
     let mut deciding = Deciding {
         checker: checker.clone(),
         sequence: u64::from(node.random()) << 31,
         node,
+        has_caught_up,
         events,
         scope: Scope::default(),
         checks: Checks::new(),
@@ -115,7 +125,11 @@ fn follows_the_log(node: &Node) -> bool {
 /// Works out which servers are checked, and whose results count. Stored addresses are checked even while the list lacks
 /// them, which is before they enter it and while they are drained.
 fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
-    let mut scope = Scope::default();
+    let mut scope = Scope {
+        retired: list.services().retired().clone(),
+        is_restored: list.version().epoch > Epoch::FIRST,
+        ..Scope::default()
+    };
     for controller in list.controllers() {
         let group = if controller.role == Role::Voter {
             &mut scope.voters
@@ -143,7 +157,15 @@ fn scope_of(list: &ControllerList, definitions: &Definitions) -> Scope {
         addresses.retain(|listed| !definition.addresses.contains(listed));
         addresses.splice(..0, definition.addresses.iter().cloned());
         scope.backups.insert(name.clone(), definition.backups.clone());
-        scope.with_primary.extend(definition.primary.then(|| name.clone()));
+        let kind = if definition.primary {
+            ServiceKind::Primary
+        } else {
+            ServiceKind::Plain
+        };
+        scope.defined.insert(name.clone(), kind);
+        if definition.failback {
+            scope.with_failback.insert(name.clone());
+        }
         if definition.check.is_some() {
             scope.with_stored_check.insert(name.clone());
         }
@@ -191,7 +213,7 @@ impl Deciding {
         let Some(own_id) = self.node.me().id.filter(|_| !self.scope.voters.is_empty()) else {
             return;
         };
-        self.scope.may_be_outdated = !follows_the_log(&self.node);
+        self.scope.may_be_outdated = !(self.has_caught_up)() || !follows_the_log(&self.node);
         let mut own_report = self.own_results();
         // A server whose name has left DNS may still pass at its last IP address. `fail_denied` can fail it in the
         // report.
@@ -203,9 +225,11 @@ impl Deciding {
         let now_ms = checker.now_ms();
         // This controller's own report counts as a vote for the primaries that it has named so far.
         own_report.primaries = aggregator.primaries();
+        own_report.kinds = aggregator.kinds().clone();
         aggregator.receive(own_id, own_report.clone(), now_ms);
         aggregator.decide(&self.scope, now_ms);
         own_report.primaries = aggregator.primaries();
+        own_report.kinds = aggregator.kinds().clone();
         *checker.dissent.lock() = self.track_dissent(&own_report, &aggregator, now_ms);
         // A voter sends its report if any service is checked. A learner sends its report only while no voter with a
         // recent report has the check of such a service.
@@ -222,11 +246,26 @@ impl Deciding {
         checker
             .is_needed
             .send_if_modified(|before| std::mem::replace(before, is_needed) != is_needed);
-        // A new view wakes the sessions. The first view, after number 0, is published even if it is empty.
-        let (number, before) = checker.view.borrow().clone();
-        if let Some(view) = aggregator.view().filter(|view| number == 0 || *view != before) {
-            self.log_changes(&before, &view, &aggregator);
-            checker.view.send_replace((number + 1, view));
+        self.announce(&aggregator);
+    }
+
+    /// Wakes the sessions if the routers' view has changed. The first view is published even if it is empty.
+    fn announce(&self, aggregator: &CheckAggregator) {
+        let Some(view) = aggregator.view() else { return };
+        let before = self.checker.view.borrow().clone();
+        // A service may have got a primary while this controller was off.
+        let plain = aggregator
+            .services_of(ServiceKind::Plain)
+            .filter(|_| (self.has_caught_up)());
+        let mut next = Announced {
+            number: before.number,
+            view,
+            plain: plain.map(ToString::to_string).collect(),
+        };
+        if before.number == 0 || next != before {
+            self.log_changes(&before.view, &next.view, aggregator);
+            next.number += 1;
+            self.checker.view.send_replace(next);
         }
     }
 

@@ -13,6 +13,7 @@
 //! | `exchange` | sends the results to the other controllers |
 //! | `names` | host names that no longer resolve |
 //! | `ports` | probes of the ports that clients use |
+//! | `saved` | the file with the kinds and the primaries |
 //! | `trial` | tries a definition before it is stored |
 //! | `wire` | reports and saved primaries as messages |
 
@@ -25,6 +26,7 @@ mod monitor;
 mod names;
 mod ports;
 mod response;
+pub(crate) mod saved;
 mod trial;
 pub(super) mod wire;
 
@@ -40,16 +42,17 @@ use tokio::time::Instant;
 use crate::config::checks::Check;
 use crate::config::stored_checks::effective;
 use crate::list_publisher::ListPublisher;
+use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::services::checks::CheckAggregator;
 use pilothouse_domain::services::definitions::Definitions;
-use pilothouse_domain::services::verdicts::View;
+use pilothouse_domain::services::verdicts::{Primary, View};
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::blocking;
 use pilothouse_proto::relay::{Applications, CheckReport};
-use pilothouse_proto::router::Verdicts;
-use pilothouse_proto::store::Primaries;
+use pilothouse_proto::router::{PlainServices, UsedPrimary, Verdicts};
+use pilothouse_raft::Node;
 use pilothouse_rpc::convert::verdicts;
 use pilothouse_storage::SideFile;
 
@@ -58,6 +61,16 @@ pub(super) const REASON_CHARS_MAX: usize = 200;
 const PAUSE_PER_SESSION: Duration = Duration::from_micros(30);
 
 pub(crate) type Checks = BTreeMap<ServiceName, Check>;
+
+/// What a controller tells its routers about the services.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Announced {
+    /// Rises with each change. It is 0 before the first decision.
+    number: u64,
+    view: View,
+    /// The services that an operator has defined without a primary.
+    plain: Vec<String>,
+}
 
 /// The state of the health checks that their tasks, the sessions and the requests of peers share.
 pub(crate) struct Checker {
@@ -81,8 +94,7 @@ pub(crate) struct Checker {
     report: watch::Sender<CheckReport>,
     /// Whether the others need that report. The tasks that send it pause while this is `false`.
     is_needed: watch::Sender<bool>,
-    /// What routers get, with a number that rises with each change. It is 0 before the first decision.
-    view: watch::Sender<(u64, View)>,
+    view: watch::Sender<Announced>,
     /// A description, for operators, of a result of this controller that has differed from the decision for a while, or
     /// of a check that it cannot run; `None` if there is neither.
     dissent: Mutex<Option<String>>,
@@ -92,18 +104,13 @@ pub(crate) struct Checker {
 
 impl Checker {
     pub(super) fn new(file: SideFile) -> Self {
-        let saved = file
-            .load()
-            .and_then(|bytes| Ok(Primaries::decode(&*bytes.unwrap_or_default())?));
-        let saved = saved.inspect_err(|error| {
-            tracing::warn!(%error, file = %file.path().display(), "cannot read the saved primaries; learning them again");
-        });
+        let saved = saved::load(&file);
         Self {
             ports: ports::Ports::default(),
             configured: watch::Sender::default(),
             definitions: Mutex::default(),
             began: Instant::now(),
-            aggregator: CheckAggregator::new(wire::primaries(&saved.unwrap_or_default())).into(),
+            aggregator: CheckAggregator::new(wire::primaries(&saved), wire::kinds(&saved)).into(),
             file,
             sequences: Mutex::default(),
             news: Arc::default(),
@@ -125,7 +132,7 @@ impl Checker {
         checks
     }
 
-    /// The names of the services that have a primary.
+    /// The services for which this controller names a primary.
     pub(crate) fn with_primary(&self) -> Vec<String> {
         self.aggregator
             .lock()
@@ -141,18 +148,61 @@ impl Checker {
 
     /// The verdicts for routers, with their number; `None` if that number is still `known`.
     pub(crate) fn verdicts_after(&self, known: u64) -> Option<(u64, Verdicts)> {
-        let (number, view) = &*self.view.borrow();
-        (*number != known).then(|| (*number, verdicts::to_wire(view, self.now_ms().cast_signed())))
+        let announced = self.view.borrow();
+        if announced.number == known {
+            return None;
+        }
+        let verdicts = Verdicts {
+            plain: Some(PlainServices {
+                names: announced.plain.clone(),
+            }),
+            ..verdicts::to_wire(&announced.view, self.now_ms().cast_signed())
+        };
+        Some((announced.number, verdicts))
+    }
+
+    /// The services whose kind is primary. It reads the node's definitions, because a list can be published before the
+    /// next decision.
+    pub(crate) fn primary_services(&self, node: &Node) -> Vec<String> {
+        let definitions = node.read(|state| state.definitions.clone());
+        let stored = definitions.services.iter().filter(|(_, stored)| stored.primary);
+        let mut names = Vec::from_iter(stored.map(|(name, _)| name.to_string()));
+        for (name, service) in &self.view.borrow().view {
+            if service.primary && !definitions.services.contains_key(name) {
+                names.push(name.to_string());
+            }
+        }
+        names
+    }
+
+    /// Takes in the primaries that a router of this cluster uses. Servers that are not in `list` are ignored.
+    pub(crate) fn receive_from_router(&self, used: &[UsedPrimary], list: &ControllerList) {
+        let catalog = Catalog::of(list);
+        for (name, backends) in catalog.iter() {
+            let Some(used) = used.iter().find(|used| used.service == name.as_str()) else {
+                continue;
+            };
+            let mut addresses = backends.iter().map(|backend| &backend.address);
+            if let Some(address) = addresses.find(|address| address.to_string() == used.address) {
+                let primary = Primary {
+                    term: used.term,
+                    address: address.clone(),
+                };
+                self.aggregator.lock().receive_from_router(name.clone(), primary);
+            }
+        }
+        self.news.notify_one();
     }
 
     /// Adds to `applications`, a part of this controller's status, what operators and the safety checks of their
     /// changes need to know about the health checks.
     pub(super) fn describe(&self, applications: &mut Applications) {
-        applications.checks = self
-            .checks()
-            .iter()
-            .map(|(name, check)| (name.to_string(), check.hash()))
-            .collect();
+        for (name, check) in self.checks() {
+            applications.checks.insert(name.to_string(), check.hash());
+            if !check.primary {
+                applications.plain_checks.push(name.to_string());
+            }
+        }
         applications.ports = self.ports.to_wire();
         applications.unresolved.clone_from(&self.unresolved.lock());
         // This states a feature of this build: it lets a primary pass for routers while no replica of the service does.
@@ -197,7 +247,9 @@ impl Checker {
     /// for the disk. The primaries at the time of this call count as saved, so it must be called before `run_checks`
     /// starts.
     pub(crate) fn save_primaries(self: Arc<Self>) -> impl Future<Output = ()> {
-        let mut saved = wire::from_primaries(&self.aggregator.lock().primaries());
+        let aggregator = self.aggregator.lock();
+        let mut saved = wire::from_primaries(&aggregator.primaries(), aggregator.kinds());
+        drop(aggregator);
         let mut report = self.report.subscribe();
         async move {
             while report.changed().await.is_ok() {

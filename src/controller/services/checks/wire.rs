@@ -8,17 +8,19 @@ use std::collections::BTreeMap;
 
 use super::REASON_CHARS_MAX;
 use crate::config::checks::CHECKS_MAX;
-use pilothouse_domain::services::checks::{CheckResult, Decision, Policy, Report, ServiceResults};
+use pilothouse_domain::services::checks::{CheckResult, Decision, Kinds, Policy, Report, ServiceKind, ServiceResults};
 use pilothouse_domain::services::judgement::MajorityResult;
 use pilothouse_domain::services::verdicts::Primary;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::{relay, router, store};
+use pilothouse_rpc::convert::verdicts::service_names;
 
 pub(super) fn report(wire: &relay::CheckReport) -> Report {
     Report {
         services: wire.services.iter().take(CHECKS_MAX).filter_map(service).collect(),
         primaries: wire.primaries.as_ref().map(primaries).unwrap_or_default(),
+        kinds: wire.primaries.as_ref().map(kinds).unwrap_or_default(),
     }
 }
 
@@ -58,7 +60,7 @@ pub(super) fn from_report(report: &Report, sequence: u64) -> relay::CheckReport 
         header: None,
         sequence,
         services: services.collect(),
-        primaries: Some(from_primaries(&report.primaries)),
+        primaries: Some(from_primaries(&report.primaries, &report.kinds)),
     }
 }
 
@@ -81,15 +83,38 @@ pub(super) fn primaries(wire: &store::Primaries) -> BTreeMap<ServiceName, Primar
     converted.collect()
 }
 
-pub(super) fn from_primaries(primaries: &BTreeMap<ServiceName, Primary>) -> store::Primaries {
+/// Version 0.12 states no kinds, but a service whose primary it names has one.
+pub(super) fn kinds(wire: &store::Primaries) -> Kinds {
+    let mut kinds = Kinds::new();
+    kinds.extend(
+        service_names(&wire.plain)
+            .into_iter()
+            .map(|name| (name, ServiceKind::Plain)),
+    );
+    let with_primary = service_names(&wire.with_primary)
+        .into_iter()
+        .chain(primaries(wire).into_keys());
+    kinds.extend(with_primary.map(|name| (name, ServiceKind::Primary)));
+    kinds
+}
+
+pub(super) fn from_primaries(primaries: &BTreeMap<ServiceName, Primary>, kinds: &Kinds) -> store::Primaries {
     let converted = primaries.iter().map(|(service, primary)| store::Primary {
         service: service.to_string(),
         address: primary.address.to_string(),
         term: primary.term,
     });
-    store::Primaries {
+    let mut wire = store::Primaries {
         primaries: converted.collect(),
+        ..store::Primaries::default()
+    };
+    for (name, kind) in kinds.iter().filter(|(name, _)| !primaries.contains_key(*name)) {
+        match kind {
+            ServiceKind::Plain => wire.plain.push(name.to_string()),
+            ServiceKind::Primary => wire.with_primary.push(name.to_string()),
+        }
     }
+    wire
 }
 
 /// The verdicts for operators. Unlike those for routers, they have reasons, and name each address that passes instead
@@ -116,6 +141,7 @@ pub(in crate::services) fn from_decision(
             .map(|primary| primary.address.to_string())
             .unwrap_or_default(),
         primary_term: decision.primary().map_or(0, |primary| primary.term),
+        ..router::ServiceVerdicts::default()
     }
 }
 
@@ -133,7 +159,16 @@ mod tests {
             address: "h:1".parse().unwrap(),
         };
         let named = BTreeMap::from([("db".parse().unwrap(), primary)]);
-        assert_eq!(from_primaries(&named).encode_to_vec(), golden);
-        assert_eq!(primaries(&store::Primaries::decode(&golden[..]).unwrap()), named);
+        let saved = store::Primaries::decode(&golden[..]).unwrap();
+        assert_eq!(primaries(&saved), named);
+        let mut remembered = Kinds::from([("db".parse().unwrap(), ServiceKind::Primary)]);
+        assert_eq!(kinds(&saved), remembered);
+        assert_eq!(from_primaries(&named, &remembered).encode_to_vec(), golden);
+
+        let golden = [&golden[..], b"\x12\x01a\x1a\x01b"].concat();
+        remembered.insert("a".parse().unwrap(), ServiceKind::Primary);
+        remembered.insert("b".parse().unwrap(), ServiceKind::Plain);
+        assert_eq!(from_primaries(&named, &remembered).encode_to_vec(), golden);
+        assert_eq!(kinds(&store::Primaries::decode(&golden[..]).unwrap()), remembered);
     }
 }

@@ -56,6 +56,7 @@ impl World {
                 .then(|| (name(), saved))
                 .into_iter()
                 .collect(),
+            Default::default(),
         );
         aggregator.receive(id(1), report, 0);
         aggregator.decide(

@@ -8,7 +8,7 @@
 //! could spend its turn on a single byte, and then get the expensive signature without a turn.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -34,6 +34,14 @@ impl From<Option<IpAddr>> for Source {
             IpAddr::V6(address) => IpAddr::V6((u128::from(address) & NETWORK).into()),
             v4 @ IpAddr::V4(_) => v4,
         }))
+    }
+}
+
+impl Source {
+    pub(super) fn is_loopback(self) -> bool {
+        // `::1` has lost its last bits.
+        self.0
+            .is_some_and(|address| address.is_loopback() || address == Ipv6Addr::UNSPECIFIED)
     }
 }
 

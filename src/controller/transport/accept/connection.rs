@@ -72,6 +72,10 @@ impl<Io> Connection<Io> {
         }
     }
 
+    pub(crate) fn is_on_loopback(&self) -> bool {
+        self.entry.source().is_loopback()
+    }
+
     pub const fn caller(&self) -> &Caller {
         &self.caller
     }

@@ -89,9 +89,9 @@ impl DialSchedule {
 /// Two kinds of view do not end the wait. A controller that has just started only says that the service has a primary.
 /// And the name of a new server can arrive before the list that has that server.
 #[must_use]
-pub fn is_conclusive(view: &ServiceView, listed: &[&Address]) -> bool {
+pub fn is_conclusive(view: &ServiceView, listed: &[Address]) -> bool {
     match &view.named {
-        Some(named) => listed.contains(&&named.address),
+        Some(named) => listed.contains(&named.address),
         None => !view.primary || !view.verdicts.is_empty(),
     }
 }
@@ -154,16 +154,16 @@ mod tests {
     fn a_view_is_conclusive_once_it_names_a_listed_primary() {
         let mut view = ServiceView::default();
         assert!(
-            is_conclusive(&view, &[&address(0)]),
+            is_conclusive(&view, &[address(0)]),
             "the service has no primary any more"
         );
         view.primary = true;
-        assert!(!is_conclusive(&view, &[&address(0)]));
+        assert!(!is_conclusive(&view, &[address(0)]));
         view.named = Some(Primary {
             term: 1,
             address: address(1),
         });
-        assert!(!is_conclusive(&view, &[&address(0)]));
-        assert!(is_conclusive(&view, &[&address(0), &address(1)]));
+        assert!(!is_conclusive(&view, &[address(0)]));
+        assert!(is_conclusive(&view, &[address(0), address(1)]));
     }
 }

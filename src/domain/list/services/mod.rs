@@ -18,14 +18,14 @@
 //! 4. **What was sent to the routers?** In a service with a primary, all other servers are sent as failing. In a
 //!    balanced service whose undrained servers all fail, a server is sent as passing if it responds, and works as the
 //!    primary of another service. See `checks::decision`.
-//! 5. **Which verdicts did the router use?** It takes the latest primary that any session names, and for each server
-//!    the verdict that changed last. Verdicts end with their session, except for a short time after a reload. The
-//!    primary stays, even across a restart, but clients then wait briefly for a first verdict. See `verdicts::merged`,
-//!    `steering::Mode::next`, `first_verdict` and `router/verdicts.rs`.
+//! 5. **Which verdicts did the router use?** It takes the latest primary from a controller that is not outdated, and
+//!    for each server the verdict that changed last. Verdicts end with their session, except for a short time after a
+//!    reload. The primary stays, even across a restart, but clients then wait briefly for a first verdict. See
+//!    `following`, `verdicts::merged`, `first_verdict` and `router/verdicts`.
 //! 6. **What had the router seen itself?** A server is down after a failed or overtaken attempt to connect. It is mute
 //!    for round robin after one unanswered connection, and for sticky forwarders and operators after three. See
 //!    `forwarding::Observations` and `router/outputs/forward/target.rs`.
-//! 7. **Which server came first?** A router that knows a primary tries no other server. Otherwise it tries all servers
+//! 7. **Which server came first?** A service with a primary uses no other server. A balanced service tries all servers
 //!    in the order of `steering::Preference`, and the failing ones last. Equal servers take turns, unless the forwarder
 //!    is sticky. See `steering::Mode::order` and `router/outputs/forward/affinity.rs`.
 //! 8. **Why did the client not get that first server?** The attempt failed, or took over 250 ms and was overtaken by the
@@ -60,7 +60,7 @@
 //! The columns differ on purpose. A healthy backup has the `MajorityResult` that it passes, and the `RoutingVerdict`
 //! that it fails. In step 4, it is the other way round for the primary that readers fall back to.
 //!
-//! No verdict is part of the list, or can take a service away. That is P14 in `guide/promises.md`.
+//! No verdict is part of the list, or can take a balanced service away. That is P14 in `guide/promises.md`.
 //!
 //! # Is a planned change safe?
 //!
@@ -95,6 +95,8 @@ pub mod definitions;
 pub mod drain_wait;
 #[doc(hidden)]
 pub mod first_verdict;
+#[doc(hidden)]
+pub mod following;
 pub mod forwarding;
 #[doc(hidden)]
 pub mod guard;

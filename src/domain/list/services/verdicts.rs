@@ -4,7 +4,7 @@
 //! A *view* is all verdicts of one controller. A router gets one view over each of its sessions. Each verdict carries
 //! the time of its last change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -70,6 +70,11 @@ pub struct ServiceView {
     pub primary: bool,
     /// That address, also while it fails. Controllers of 0.7 name none.
     pub named: Option<Primary>,
+    /// Whether a majority of the voters names that primary and sees it pass, so that its term does not matter.
+    pub is_confirmed: bool,
+    /// The other servers that fail so clearly that the controller would leave them. `verdicts` cannot say that, because
+    /// it has all servers but the primary as failing.
+    pub lost: BTreeSet<Address>,
     /// The verdict on each address, with the time of its change in milliseconds on the holder's clock.
     pub verdicts: BTreeMap<Address, (RoutingVerdict, i64)>,
 }
@@ -135,8 +140,8 @@ mod tests {
                 name.clone(),
                 ServiceView {
                     primary,
-                    named: None,
                     verdicts,
+                    ..ServiceView::default()
                 },
             )])
         };
@@ -158,6 +163,7 @@ mod tests {
                     address: format!("h:{term}").parse().unwrap(),
                 }),
                 verdicts: [(address.clone(), dated)].into(),
+                ..ServiceView::default()
             };
             View::from([(name.clone(), service)])
         };

@@ -358,10 +358,9 @@ fn server_events() -> Vec<Event> {
             service: "db".into(),
             address: "10.0.0.1:5432".into(),
         },
-        Event::TemplateIgnoresPrimary {
-            services: "db".into(),
-            path: "backends.cfg".into(),
-        },
+        Event::NoPrimary { services: "db".into() },
+        Event::PrimaryForgotten { services: "db".into() },
+        Event::CheckLost { service: "db".into() },
         Event::ServerUnresolved {
             address: "web2:80".into(),
             controller: ControllerId::new(3).unwrap(),

@@ -2,6 +2,7 @@
 //!
 //! `service` defines the routes. This file limits the connections, so that slow or silent clients cannot block others.
 
+mod aliases;
 mod service;
 
 use std::future::Future;
@@ -20,6 +21,8 @@ use tokio_stream::wrappers::{TcpListenerStream, UnixListenerStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+#[doc(hidden)]
+pub use self::aliases::AliasKey;
 pub use self::service::HttpService;
 use super::ByteStream;
 use crate::KeyedLogThrottle;
@@ -43,6 +46,26 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const HEADER_BYTES_MAX: usize = 16 * 1024;
 
 pub type Incoming = Pin<Box<dyn Stream<Item = io::Result<Box<dyn ByteStream>>> + Send>>;
+
+/// The other side of a connection.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Client {
+    pub caller: Caller,
+    pub is_on_loopback: bool,
+}
+
+impl Client {
+    const LOCAL: Self = Self {
+        caller: Caller::Anonymous,
+        is_on_loopback: true,
+    };
+
+    /// Whether the client may be on another host, and has shown no valid certificate although the port has TLS.
+    fn is_stranger(&self) -> bool {
+        !self.is_on_loopback && self.caller.is_stranger()
+    }
+}
 
 /// Plain text connections to a TCP listener.
 #[must_use]
@@ -80,14 +103,14 @@ pub async fn serve<S: ByteStream>(
     service: HttpService,
     shutdown: impl Future<Output = ()>,
 ) {
-    serve_callers(incoming, |_| Caller::Anonymous, service, shutdown).await;
+    serve_callers(incoming, |_| Client::LOCAL, service, shutdown).await;
 }
 
-/// Like [`serve`]. `caller_of` returns the identity of a connection's client, and each request on that connection has
-/// this [`Caller`] as an axum extension.
+/// Like [`serve`]. `client_of` describes a connection's client, and each request on that connection has
+/// its [`Caller`] as an axum extension.
 pub async fn serve_callers<S: ByteStream>(
     incoming: impl Stream<Item = io::Result<S>> + Send,
-    caller_of: fn(&S) -> Caller,
+    client_of: fn(&S) -> Client,
     service: HttpService,
     shutdown: impl Future<Output = ()>,
 ) {
@@ -95,7 +118,7 @@ pub async fn serve_callers<S: ByteStream>(
     {
         let incoming = std::pin::pin!(incoming);
         tokio::select! {
-            () = server.accept(incoming, caller_of) => {}
+            () = server.accept(incoming, client_of) => {}
             () = shutdown => {}
         }
     }
@@ -137,7 +160,7 @@ impl Server {
     async fn accept<S: ByteStream>(
         &self,
         mut incoming: Pin<&mut impl Stream<Item = io::Result<S>>>,
-        caller_of: fn(&S) -> Caller,
+        client_of: fn(&S) -> Client,
     ) {
         let throttle = KeyedLogThrottle::new();
         loop {
@@ -149,7 +172,7 @@ impl Server {
                 .await
                 .expect("the semaphore is never closed");
             match incoming.next().await {
-                Some(Ok(stream)) => self.spawn(caller_of(&stream), Box::new(stream), slot),
+                Some(Ok(stream)) => self.spawn(client_of(&stream), Box::new(stream), slot),
                 Some(Err(error)) => {
                     if let Some(count) = throttle.allow("accept") {
                         tracing::warn!(%error, count, "could not accept an HTTP connection; will try again");
@@ -162,8 +185,12 @@ impl Server {
     }
 
     /// The stream is boxed, so that hyper's server is compiled once for all kinds of streams.
-    fn spawn(&self, caller: Caller, stream: Box<dyn ByteStream>, slot: OwnedSemaphorePermit) {
-        let app = self.app.clone().layer(axum::Extension(caller));
+    fn spawn(&self, client: Client, stream: Box<dyn ByteStream>, slot: OwnedSemaphorePermit) {
+        let app = self
+            .app
+            .clone()
+            .layer(axum::Extension(client.caller.clone()))
+            .layer(axum::Extension(client));
         let stop = self.stop.clone();
         let timeouts = self.timeouts;
         self.connections.spawn(async move {

@@ -4,32 +4,41 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::{DefaultBodyLimit, RawQuery, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use prometheus_client::encoding::{prometheus_text, text};
 use prometheus_client::registry::Registry;
 
-use super::BODY_BYTES_MAX;
+use super::aliases::{AliasKey, hide_addresses};
+use super::{BODY_BYTES_MAX, Client};
 use crate::health::check::{self, Check};
 
 const CLASSIC_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub struct HttpService {
     pub registry: Arc<Registry>,
+    /// With a key, `/metrics` shows a [`Client`] that is a stranger only aliases of the servers.
+    pub alias_key: Option<AliasKey>,
     /// The check behind `/livez`. Without it, `/livez` always succeeds.
     pub alive: Option<Check>,
     /// The checks behind `/readyz`.
     pub checks: Vec<Check>,
     /// Additional routes, with the same limits.
     pub routes: Router,
+}
+
+impl std::fmt::Debug for HttpService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HttpService").finish_non_exhaustive()
+    }
 }
 
 impl HttpService {
@@ -39,7 +48,7 @@ impl HttpService {
         Router::new()
             .route("/livez", get(livez).with_state(self.alive))
             .route("/readyz", get(readyz).with_state(checks))
-            .route("/metrics", get(metrics).with_state(self.registry))
+            .route("/metrics", get(metrics).with_state((self.registry, self.alias_key)))
             .merge(self.routes)
             .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
             .layer(middleware::from_fn(move |request, next| {
@@ -119,7 +128,11 @@ fn compressed(body: String, request: &HeaderMap) -> Response {
         .into_response()
 }
 
-async fn metrics(State(registry): State<Arc<Registry>>, headers: HeaderMap) -> Response {
+async fn metrics(
+    State((registry, alias_key)): State<(Arc<Registry>, Option<AliasKey>)>,
+    Extension(client): Extension<Client>,
+    headers: HeaderMap,
+) -> Response {
     let mut body = String::new();
     let encoded = if headers
         .get(header::ACCEPT)
@@ -129,6 +142,9 @@ async fn metrics(State(registry): State<Arc<Registry>>, headers: HeaderMap) -> R
     } else {
         prometheus_text::encode(&mut body, &registry).map(|()| CLASSIC_TEXT)
     };
+    if let Some(key) = alias_key.filter(|_| client.is_stranger()) {
+        body = hide_addresses(&body, &key());
+    }
     match encoded {
         Ok(format) => (
             [
@@ -153,14 +169,43 @@ async fn answer_within(deadline: Duration, request: Request, next: Next) -> Resp
 
 #[cfg(test)]
 mod tests {
+    use prometheus_client::metrics::family::Family;
+    use prometheus_client::metrics::gauge::Gauge;
+
     use super::*;
+    use pilothouse_domain::access::Caller;
+
+    #[tokio::test]
+    async fn only_a_stranger_on_another_host_gets_aliases() {
+        let gauges = Family::<Vec<(&str, &str)>, Gauge>::default();
+        gauges
+            .get_or_create(&vec![("service", "db"), ("address", "secret:1")])
+            .set(1);
+        let mut registry = Registry::default();
+        registry.register("up", "", gauges);
+        let key: AliasKey = Arc::new(Vec::new);
+        let state = State((Arc::new(registry), Some(key)));
+        for (caller, is_on_loopback, is_shown) in [
+            (Caller::Anonymous, false, false),
+            (Caller::Anonymous, true, true),
+            (Caller::Plain, false, true),
+        ] {
+            let client = Client { caller, is_on_loopback };
+            let response = metrics(state.clone(), Extension(client), HeaderMap::new()).await;
+            let body = axum::body::to_bytes(response.into_body(), BODY_BYTES_MAX)
+                .await
+                .unwrap();
+            assert_eq!(str::from_utf8(&body).unwrap().contains("secret:1"), is_shown);
+        }
+    }
 
     #[tokio::test]
     async fn compresses_metrics_only_for_scrapers_that_accept_gzip() {
         let scrape = |encodings| {
             let headers = [(header::ACCEPT, OPEN_METRICS), (header::ACCEPT_ENCODING, encodings)];
             metrics(
-                State(Arc::default()),
+                State(Default::default()),
+                Extension(Client::LOCAL),
                 headers
                     .into_iter()
                     .map(|(name, value)| (name, value.parse().unwrap()))

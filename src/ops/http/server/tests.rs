@@ -48,6 +48,7 @@ async fn serves_probes_and_metrics() {
         alive: None,
         checks: vec![Check::new("leader", || Err("none is known".into()))],
         routes: Router::new().route("/api/v1/extra", get(|| async { "extra" })),
+        alias_key: None,
     };
     let (at, _stop, _task) = started(service).await;
 
@@ -145,7 +146,7 @@ async fn times_out_silent_clients_and_stuck_handlers() {
 
     let (near, far) = tokio::io::duplex(1024);
     server.spawn(
-        Caller::Anonymous,
+        Client::LOCAL,
         Box::new(far),
         server.slots.clone().acquire_owned().await.unwrap(),
     );
@@ -154,7 +155,7 @@ async fn times_out_silent_clients_and_stuck_handlers() {
 
     let (near, far) = tokio::io::duplex(1024);
     server.spawn(
-        Caller::Anonymous,
+        Client::LOCAL,
         Box::new(far),
         server.slots.clone().acquire_owned().await.unwrap(),
     );

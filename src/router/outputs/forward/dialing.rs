@@ -82,6 +82,10 @@ impl Forwarder {
     async fn connect_to_primary(&self, deadline: Instant) -> Result<(TcpStream, Link), Refusal> {
         let mut mode = self.mode.subscribe();
         loop {
+            let is_known = timeout_at(deadline, mode.wait_for(|mode| *mode != Mode::Primary(None)));
+            if is_known.await.is_err() {
+                return Err(Refusal::NoPrimary);
+            }
             let outcome = tokio::select! {
                 biased;
                 // Before the deadline, another primary or a change to balancing cancels the attempt and starts a new

@@ -20,11 +20,10 @@ use super::refusals::Refusal;
 use super::relay::Relay;
 use super::{ForwardMetrics, Forwarder, PAUSE_TIMEOUT, Shared, preflight, sockets};
 use crate::config::{Forward, RouterConfig};
-use crate::outputs::Lists;
 use crate::outputs::forward::parked::{Connection, Listener, Parked, Socket};
 use crate::outputs::progress::{Progress, Reporter};
 use crate::side_tasks::SideTasks;
-use crate::verdicts::Verdicts;
+use crate::verdicts::{Selection, Verdicts};
 use pilothouse_domain::controller_list::Backend;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::steering::ResetReason;
@@ -49,7 +48,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The forwarders of one agent. Dropping them resets all connections.
 pub(crate) struct Forwarders {
     shared: Shared,
-    lists: Lists,
     progress: Progress,
     configured: Vec<(Arc<Forwarder>, Reporter)>,
     /// Forwarders that have left the configuration, each with the end of its grace.
@@ -66,7 +64,6 @@ impl std::fmt::Debug for Forwarders {
 impl Forwarders {
     pub(in crate::outputs) fn new(
         router: &RouterConfig,
-        lists: &Lists,
         verdicts: &Arc<Verdicts>,
         progress: &Progress,
         metrics: ForwardMetrics,
@@ -94,7 +91,6 @@ impl Forwarders {
         Self {
             configured: router.output.forward.iter().map(prepare).collect(),
             removed: Vec::new(),
-            lists: lists.clone(),
             progress: progress.clone(),
             shared,
             _stop: stop.drop_guard(),
@@ -112,7 +108,7 @@ impl Forwarders {
 
     /// Fails if `next` would take a working port away by mistake. Returns warnings for the operator.
     pub(crate) fn preflight(&self, next: &[Forward]) -> Result<Vec<String>, String> {
-        let Some(held) = self.lists.borrow().clone() else {
+        let Some(Selection { held, .. }) = self.shared.verdicts.selections.borrow().clone() else {
             return Ok(Vec::new());
         };
         let mut running = Vec::new();
@@ -132,7 +128,7 @@ impl Forwarders {
         let waiting = self.inherit(parked.sockets);
         let mut warnings = Vec::new();
         for (forwarder, reporter) in &self.configured {
-            if let Err(error) = forwarder.start(&self.lists, reporter) {
+            if let Err(error) = forwarder.start(reporter) {
                 warnings.push(format!("the forwarder at {}: {error}", forwarder.config.listen));
             }
         }

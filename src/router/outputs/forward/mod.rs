@@ -66,12 +66,10 @@ use self::refusals::{Refusal, Refusals};
 use self::relay::Relay;
 use self::target::Target;
 use self::targets::Targets;
-use super::Lists;
 use super::progress::Reporter;
 use crate::config::Forward;
 use crate::side_tasks::SideTasks;
 use crate::verdicts::Verdicts;
-use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::{RouterId, Zone};
 use pilothouse_domain::retry;
@@ -168,47 +166,33 @@ impl Forwarder {
 
     /// Starts the forwarder's tasks, and returns the outcome of the first attempt to listen. After a failure, the task
     /// tries again and reports it.
-    fn start(self: &Arc<Self>, lists: &Lists, reporter: &Reporter) -> Result<(), String> {
-        let saved = lists.borrow().clone();
-        if let Some(held) = &saved {
-            self.apply_list(held);
-        }
-        self.steer();
+    fn start(self: &Arc<Self>, reporter: &Reporter) -> Result<(), String> {
+        let saved = self.steer();
         let listening = self.port.try_lock().map_or(Ok(()), |mut port| self.listen(&mut port));
         let running = self.clone();
         let watching = self.clone();
-        let lists = lists.clone();
         let reporter = reporter.clone();
-        self.tasks.spawn("forwarder", move || {
-            running.clone().run(lists.clone(), reporter.clone())
-        });
+        self.tasks
+            .spawn("forwarder", move || running.clone().run(reporter.clone()));
         self.tasks.spawn("forwarder", move || watching.clone().watch());
-        listening.and(saved.map_or(Ok(()), |held| self.check_service_is_listed(&held.list)))
+        listening.and(saved.map_or(Ok(()), |list| self.check_service_is_listed(&list)))
     }
 
-    /// Follows the list and accepts clients. The task outlasts the list's sender, until a successor takes over.
-    async fn run(self: Arc<Self>, mut lists: Lists, reporter: Reporter) {
+    /// Follows the list and accepts clients. The task outlasts the keeper, until a successor takes over.
+    async fn run(self: Arc<Self>, reporter: Reporter) {
         let mut port = self.port.lock().await;
         let mut list = None;
         let mut reported = None;
-        let mut verdicts = self.verdicts.merged.subscribe();
+        let mut routing = self.verdicts.routing.subscribe();
         let mut pause = Box::pin(self.pause());
         let mut is_starting = true;
         // This makes the first turn of the loop apply the list that is already held.
-        lists.mark_changed();
+        routing.mark_changed();
         while !self.tasks.stop.is_cancelled() {
             tokio::select! {
                 // In this order, a connection finds the addresses of the newest list.
                 biased;
-                Ok(()) = lists.changed() => {
-                    let held = lists.borrow_and_update().clone();
-                    if let Some(held) = &held {
-                        self.apply_list(held);
-                    }
-                    list = held.map(|held| held.list.clone());
-                    reported = None;
-                }
-                _ = verdicts.changed() => {}
+                _ = routing.changed() => {}
                 // The reporter holds a condition back while the router starts, and raises it here.
                 () = reporter.publish_after_start(), if is_starting => is_starting = false,
                 () = &mut pause => {
@@ -218,12 +202,16 @@ impl Forwarder {
                 // This accepts clients until another branch is ready.
                 () = self.accept(port.listener()) => {}
             }
-            // After each event, the forwarder opens or gives up its port, follows the verdicts, and reports its state.
+            // After each event, the forwarder follows the routing, opens or gives up its port, and reports its state.
+            let newest = self.steer();
+            if newest != list {
+                list = newest;
+                reported = None;
+            }
             let outcome = self.listen(&mut port).and(
                 list.as_deref()
                     .map_or(Ok(()), |list| self.check_service_is_listed(list)),
             );
-            self.steer();
             reporter.addresses(self.targets.lock().status());
             if reported.as_ref() != Some(&outcome) {
                 match (&outcome, list.clone()) {
@@ -236,10 +224,15 @@ impl Forwarder {
         }
     }
 
-    /// Follows the verdicts, and ends the connections that they or the list have no use for.
-    fn steer(self: &Arc<Self>) {
-        // `judge` applies the verdicts to the targets. It returns whether the service lacks a working primary.
-        let is_vacant = self.targets.lock().judge(&self.config.service, &self.verdicts);
+    /// Follows the list and the verdicts, and ends the connections that they have no use for. Returns that list.
+    fn steer(self: &Arc<Self>) -> Option<Arc<ControllerList>> {
+        let routing = self.verdicts.routing.borrow().clone();
+        let added = self.targets.lock().follow(&self.config.service, &routing);
+        // Whether the forwarder may listen can depend on where a name leads, so new names are resolved at once.
+        for target in added {
+            tokio::spawn(async move { target.resolve().await.inspect_err(|error| target.failed(error)) });
+        }
+        let is_vacant = self.targets.lock().awaits_successor();
         self.vacancy.send_if_modified(|until| {
             let before = *until;
             *until = if is_vacant {
@@ -270,6 +263,7 @@ impl Forwarder {
                 }
             }
         }
+        routing.selection.map(|selection| selection.held.list)
     }
 
     /// Whether this router reaches a server that passes its check. A failing verdict ends connections only if their
@@ -288,13 +282,6 @@ impl Forwarder {
 
     async fn pause(&self) {
         sleep(CHECK_INTERVAL + retry::spread(CHECK_INTERVAL / 4, (self.tasks.random)())).await;
-    }
-
-    fn apply_list(&self, held: &HeldList) {
-        // Whether the forwarder may listen can depend on where a name leads, so new names are resolved at once.
-        for target in self.targets.lock().update(&self.config.service, held) {
-            tokio::spawn(async move { target.resolve().await.inspect_err(|error| target.failed(error)) });
-        }
     }
 
     /// Listens, unless a server on this host needs the port. Names that lead to the forwarder itself do not count, as

@@ -19,6 +19,7 @@ const SHORTAGE_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refusal {
     Unreachable,
+    NoPrimary,
     /// A reload or an upgrade could not take the connection over.
     Handover,
     Limit,
@@ -30,6 +31,7 @@ impl Refusal {
     pub(super) const fn reason(self) -> &'static str {
         match self {
             Self::Unreachable => "no server has accepted the connection",
+            Self::NoPrimary => "the router knows no primary",
             Self::Handover => "the handover has failed",
             Self::Limit => "the limit of connections is reached",
             Self::Descriptors => "the limit of open files is reached",
@@ -63,6 +65,7 @@ impl Refusals {
         // under the connection limit.
         let (label, reason, hint) = match refusal {
             Refusal::Unreachable => return self.log("unreachable", "`pilothouse status` shows the addresses"),
+            Refusal::NoPrimary => return self.log("no_primary", "`pilothouse cluster services` shows why"),
             Refusal::Handover => return self.log("handover", "it was reset, and its client has to reconnect"),
             Refusal::Limit => ("limit", "places", "raise connections_max, or the limit of open files"),
             Refusal::Descriptors => ("descriptors", "descriptors", "raise the limit of open files"),

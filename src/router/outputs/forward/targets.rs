@@ -17,14 +17,14 @@ use super::metrics::ForwardMetrics;
 use super::target::Target;
 use crate::config::Forward;
 use crate::reporting::status::AddressStatus;
-use crate::verdicts::Verdicts;
+use crate::verdicts::Routing;
 use pilothouse_domain::acceptance::HeldList;
-use pilothouse_domain::controller_list::{Backend, Catalog, Digest};
+use pilothouse_domain::controller_list::{Backend, Catalog};
 use pilothouse_domain::ids::{RouterId, Zone};
 use pilothouse_domain::services::forwarding::Standing;
 use pilothouse_domain::services::silence::Alternative;
 use pilothouse_domain::services::steering::{Candidate, Failure, Mode, ResetReason};
-use pilothouse_domain::services::verdicts::{RoutingVerdict, Verdict};
+use pilothouse_domain::services::verdicts::{RoutingVerdict, ServiceView, Verdict};
 use pilothouse_domain::services::{Address, ServiceName};
 
 /// Most former addresses whose counters of resets are kept. A removal resets connections, and a scrape must still see
@@ -49,9 +49,8 @@ pub(super) struct Targets {
     /// Whether the controllers have said where the clients belong. Until then, the mode is the saved one, which may be
     /// outdated.
     pub(super) has_had_verdict: bool,
-    /// The digest of the list that has the service; `None` while the list lacks it, and the router only keeps its last
-    /// addresses.
-    listed_in: Option<Digest>,
+    /// The list that the entries are from.
+    held: Option<HeldList>,
     /// The origin of the times that each entry's `failure` gets.
     began: Instant,
     /// Addresses that have no entry any more, but still have their counters of resets. The oldest is first.
@@ -97,18 +96,39 @@ impl Targets {
             sticky_as: config.is_sticky.then(|| router.clone()),
             mode: Mode::Balanced,
             has_had_verdict: false,
-            listed_in: None,
+            held: None,
             began: Instant::now(),
             former: VecDeque::new(),
         }
     }
 
-    /// Follows a new list. Returns the targets whose names have no addresses yet.
-    pub(super) fn update(&mut self, service: &ServiceName, held: &HeldList) -> Vec<Arc<Target>> {
+    /// Follows the list, the primary and the verdicts in one step, so that no client finds a server before it finds the
+    /// service's mode. Returns the new list's targets whose names have no addresses yet.
+    pub(super) fn follow(&mut self, service: &ServiceName, routing: &Routing) -> Vec<Arc<Target>> {
+        let Some(selection) = &routing.selection else {
+            return Vec::new();
+        };
+        let mut added = Vec::new();
+        if self.held.as_ref() != Some(&selection.held) {
+            added = self.update(service, &selection.held);
+        }
+        let mode = selection.mode(service);
+        if mode != self.mode
+            && let Mode::Primary(Some(address)) = &mode
+        {
+            tracing::info!(%service, %address, "following a primary");
+        }
+        self.mode = mode;
+        self.has_had_verdict |= routing.concluded.contains(service);
+        self.judge(routing.view.as_ref().and_then(|view| view.get(service)));
+        added
+    }
+
+    fn update(&mut self, service: &ServiceName, held: &HeldList) -> Vec<Arc<Target>> {
         let list = &held.list;
         let catalog = Catalog::of(list);
         let backends = catalog.get(service).unwrap_or_default();
-        self.listed_in = list.kept_services().get(service).is_none().then_some(held.digest);
+        self.held = Some(held.clone());
         let mut added = Vec::new();
         for backend in backends {
             let entry = self.entry_for(backend);
@@ -165,6 +185,7 @@ impl Targets {
 
     /// The target of an inherited connection. The next list tells whether it is still in service.
     pub(super) fn target_for(&mut self, backend: &Backend) -> Arc<Target> {
+        self.held = None;
         self.entry_for(backend).target.clone()
     }
 
@@ -188,31 +209,13 @@ impl Targets {
         candidates.collect()
     }
 
-    /// Updates the mode and each entry from the current verdicts. Returns whether new clients should wait for a
-    /// primary.
-    pub(super) fn judge(&mut self, service: &ServiceName, verdicts: &Verdicts) -> bool {
-        let listed: Vec<_> = self
-            .candidates()
-            .iter()
-            .map(|candidate| &candidate.backend.address)
-            .collect();
-        // Before the first list, a saved primary must stay.
-        if listed.is_empty() {
-            return false;
-        }
-        // Verdicts can arrive between these two calls. In this order, the mode is never older than the verdict that
-        // ends the clients' wait.
-        let is_conclusive = verdicts.are_conclusive(service, &listed);
-        let (view, mode) = verdicts.update_mode(service, &listed, self.listed_in);
-        self.has_had_verdict |= is_conclusive;
-        if mode != self.mode
-            && let Mode::Primary(Some(address)) = &mode
-        {
-            tracing::info!(%service, %address, "following a primary");
-        }
-        self.mode = mode;
+    /// Updates each entry from the current verdicts.
+    fn judge(&mut self, view: Option<&ServiceView>) {
         for entry in &mut self.entries {
-            let before = std::mem::replace(&mut entry.status, view.status(&entry.backend.address));
+            let before = std::mem::replace(
+                &mut entry.status,
+                view.and_then(|view| view.status(&entry.backend.address)),
+            );
             if entry.status == before {
                 continue;
             }
@@ -225,6 +228,10 @@ impl Targets {
         for entry in &mut self.entries {
             entry.failure.follow(entry.status, any_passes, self.began.elapsed());
         }
+    }
+
+    /// Whether new clients should wait for a primary.
+    pub(super) fn awaits_successor(&self) -> bool {
         self.mode.awaits_successor(&self.candidates())
     }
 
@@ -242,7 +249,10 @@ impl Targets {
                 reason = self.mode.explain(&candidates, self.zone.as_ref(), first),
                 "chose a server"
             ),
-            None => tracing::debug!(%service, reason = "the list has no such service", "cannot choose a server"),
+            None if self.mode == Mode::Balanced => {
+                tracing::debug!(%service, reason = "the list has no such service", "cannot choose a server");
+            }
+            None => tracing::debug!(%service, reason = "no primary is known", "cannot choose a server"),
         }
         // An index into `candidates` is an index into `entries` too, because the listed entries come first.
         order
@@ -310,9 +320,9 @@ impl Targets {
         self.entries.iter().for_each(|entry| entry.target.metrics.resets.log());
     }
 
-    /// Whether another address is the primary.
+    /// Whether the service has a primary, and this target is not it.
     pub(super) fn is_bypassed(&self, target: &Target) -> bool {
-        matches!(&self.mode, Mode::Primary(Some(primary)) if *primary != target.address)
+        matches!(&self.mode, Mode::Primary(primary) if primary.as_ref() != Some(&target.address))
     }
 
     pub(super) fn has_passing_primary(&self) -> bool {

@@ -5,7 +5,6 @@
 //! accepted yet, and it can bring the previous content back.
 
 mod names;
-pub(super) mod primaries;
 mod rendering;
 mod trial;
 mod variables;

@@ -210,3 +210,44 @@ fn read(source: &TemplateSource) -> Result<String, TemplateError> {
     }
     Ok(text.to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::verdicts::Selection;
+    use pilothouse_domain::controller_list::Backend;
+    use pilothouse_domain::ids::ControllerId;
+
+    #[test]
+    fn built_in_templates_offer_only_the_primary() {
+        let servers = ["10.0.0.1", "10.0.0.2"];
+        let backend = |ip| {
+            Backend::new(
+                format!("{ip}:1").parse().unwrap(),
+                ControllerId::new(1).unwrap(),
+                "c".parse().unwrap(),
+            )
+        };
+        let mut held = crate::fixtures::generation(5, &[1]).held;
+        let catalog = servers
+            .map(|ip| ("db".parse().unwrap(), backend(ip)))
+            .into_iter()
+            .collect();
+        held.list = Arc::unwrap_or_clone(held.list).keeping(catalog).into();
+        for (primary, offered) in [
+            (None, [true, true]),
+            (Some("10.0.0.2:1"), [false, true]),
+            (Some(""), [false, false]),
+        ] {
+            let primaries = primary.map(|address| ("db".parse().unwrap(), address.parse().ok()));
+            let selection = Selection {
+                held: held.clone(),
+                primaries: primaries.into_iter().collect(),
+            };
+            for source in [TemplateSource::Nginx, TemplateSource::Haproxy, TemplateSource::Hosts] {
+                let text = render(&source, &ListView::of(&selection, None)).unwrap();
+                assert_eq!(servers.map(|ip| text.contains(ip)), offered, "{text}");
+            }
+        }
+    }
+}

@@ -57,6 +57,7 @@ pub(super) fn of(list: &ListView, names: &Resolved, notes: &Arc<Mutex<Notes>>) -
         version => &list.version,
         controllers => list.controllers.iter().map(|controller| record(controller, None, notes)).collect::<Value>(),
         services => Value::from_object(services),
+        kinds => Value::from(Serde(&list.kinds)),
     }
 }
 

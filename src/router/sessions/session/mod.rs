@@ -39,6 +39,7 @@ use pilothouse_ops::events::Event;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{ControllerHeartbeat, Goodbye, ListUpdate, RouterMessage};
+use pilothouse_rpc::list_codec;
 
 /// Most offers of one session that wait for the keeper; further messages stay in the stream.
 const OFFERS_IN_FLIGHT_MAX: usize = 4;
@@ -113,6 +114,7 @@ struct Session {
 pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searches: &mut u32) -> End {
     let mut heartbeat = tokio::time::interval(live.heartbeat);
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let takes_verdicts = live.has_verdicts && !context.known().is_foreign(live.peer.cluster);
     let mut session = Session {
         context: context.clone(),
         answers: FuturesOrdered::new(),
@@ -130,7 +132,7 @@ pub(super) async fn run_session(context: &Arc<Context>, live: OpenSession, searc
         leaving: false,
         hurried: false,
         suggested: None,
-        view: live.has_verdicts.then(|| context.telemetry.verdicts.open()),
+        view: takes_verdicts.then(|| context.telemetry.verdicts.open()),
         live,
     };
     if session.may_register_here() {
@@ -235,6 +237,9 @@ impl Session {
     /// Passes an offer to the keeper. The acknowledgement waits for as long as the controller has asked, so that a
     /// fleet does not answer at once.
     async fn forward_offer(&mut self, update: ListUpdate) {
+        if let Some(view) = &self.view {
+            view.heard(|standing| standing.list = Some(list_codec::digest(&update.list)));
+        }
         let nonce = update.nonce;
         let ack_at = Instant::now() + Duration::from_millis(update.ack_after_ms.min(ACK_AFTER_MS_MAX).into());
         let answer = self.context.keeper.offer(update, self.live.peer.clone()).await;
@@ -285,9 +290,11 @@ impl Session {
         self.update_search();
         self.adjust_intervals(heartbeat);
         if let Some(view) = &self.view {
-            // `Verdicts::update_mode` needs this: a service stops having a primary only if a controller publishes the
-            // held list.
-            view.publishes(digest_in(heartbeat));
+            view.heard(|standing| {
+                standing.list = digest_in(heartbeat);
+                standing.has_leader = sees_leader && heartbeat.leader_hint != 0;
+                standing.is_flawed = self.live.flaw.is_some();
+            });
         }
         // If an update was lost, the router's heartbeat states the held version, so the controller sends the list
         // again.

@@ -44,7 +44,7 @@ pub(super) fn missing_checks(state: &ClusterState, names: &BTreeSet<ServiceName>
     for name in names {
         let consequence = match state.definitions.services.get(name) {
             Some(definition) if definition.primary => {
-                "it has a primary, so without its check routers may send writes to replicas"
+                "it has a primary, so without its check routers follow no switchover, and new ones refuse its clients"
             }
             Some(_) => "without a check, routers send clients to every server that accepts connections",
             None => "its servers were in the controllers' files, and are not restored either",
@@ -52,5 +52,6 @@ pub(super) fn missing_checks(state: &ClusterState, names: &BTreeSet<ServiceName>
         text += &format!("  {name}: {consequence}\n");
     }
     text + "if the controllers' files had checks or servers, add them to the `controller run` command below, as \
-            --check NAME=URL and --service NAME=HOST:PORT"
+            --check NAME=URL and --service NAME=HOST:PORT; if a check had `primary = true`, write \
+            --check 'NAME={url=\"URL\", primary=true}'"
 }

@@ -26,6 +26,17 @@ impl Home {
         )
     }
 
+    pub(super) fn remedies_for_older_data(&self) -> String {
+        format!(
+            "if the disk with its data is not mounted, mount it\n\
+             if the newer data is lost and the cluster has a leader, let this host join as a new controller:\n  {}\n\
+             if no controller has newer data, go on with this copy and lose the later changes: run `pilothouse \
+             controller recover --home {}`, as `pilothouse help recovery` describes",
+            self.steps_to_join().join("\n  "),
+            shell_word(self.path.display())
+        )
+    }
+
     /// The steps by which this host joins as a new controller, in one line for the log of a running controller.
     pub(super) fn how_to_join(&self) -> String {
         format!(

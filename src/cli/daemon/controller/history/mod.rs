@@ -1,4 +1,5 @@
-//! Keeps a controller from founding a cluster beside its own, and from restoring a snapshot a second time.
+//! Keeps a controller from founding a cluster beside its own, from restoring a snapshot a second time, and from starting
+//! on an older copy of its data.
 //!
 //! A *home* is the directory with a controller's configuration, certificates and data. A *founder* is one of the
 //! controllers that `cluster init` has named. Its configuration makes it form a cluster whenever it has no data, which
@@ -21,7 +22,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 
 use self::hints::{AFTER_A_RESET, MOVED_DATA, STARTING_OVER};
-use self::record::{History, Stage};
+use self::record::{History, LastStart, Stage};
 use super::accept::calling_member;
 use crate::shell::homes::{self, CONTROLLER, HISTORY};
 use crate::shell::new_config::absolute;
@@ -103,10 +104,11 @@ impl Home {
         }))
     }
 
-    /// Fails if the controller would found a cluster although the record forbids that. It changes nothing.
+    /// Fails if the controller would found a cluster although the record forbids that, or if its data is older than the
+    /// record. It changes nothing.
     pub(super) fn check_record(&self) -> Result<(), Failure> {
         if !self.would_found() {
-            return Ok(());
+            return self.refuse_older_data();
         }
         let history = self.read().map_err(|error| {
             let file = self.path.join(HISTORY);
@@ -121,6 +123,29 @@ impl Home {
             Stage::Reset => self.refusal(bar, AFTER_A_RESET),
             _ => self.refusal(bar, MOVED_DATA),
         })
+    }
+
+    /// Older data lacks confirmed changes, and would send the routers' clients back to a former primary. Other members
+    /// would notice it, but there may be none, or all may have such data.
+    fn refuse_older_data(&self) -> Result<(), Failure> {
+        let recorded = self.read().ok().flatten().and_then(|history| history.last_start);
+        let Some((found, recorded)) = LastStart::in_data_dir(&self.config.data_dir).zip(recorded) else {
+            return Ok(());
+        };
+        if !found.is_older_than(&recorded) {
+            return Ok(());
+        }
+        let data_dir = self.config.data_dir.display();
+        let reason = format!(
+            "its last start has the number {}, but this home has seen start {}",
+            found.number, recorded.number
+        );
+        Err(Failure::new(reason)
+            .doing(format!(
+                "{data_dir} is an older copy of the data of controller {}",
+                self.id
+            ))
+            .hint(self.remedies_for_older_data()))
     }
 
     /// Fails if the record bars a founding, or if the cluster of a founder's invitation already exists. It asks the
@@ -333,6 +358,7 @@ impl Home {
             stage,
             authority: self.authority.clone(),
             restores: Vec::new(),
+            last_start: LastStart::in_data_dir(&self.config.data_dir),
         }
     }
 
@@ -379,6 +405,7 @@ pub(crate) fn record_reset(home: &Path, owner: Option<&Principal>) -> std::io::R
             stage: Stage::Reset,
             authority: fingerprint(&home.join("tls").join(CA_CONTROLLERS)),
             restores: Vec::new(),
+            last_start: None,
         },
         // Any other record bars the invitation already, or belongs to a cluster that was never formed.
         _ => return Ok(()),

@@ -65,6 +65,28 @@ pub(super) struct History {
     /// The controller ids in the invitations that have restored a snapshot here, the oldest first.
     #[serde(default)]
     pub(super) restores: Vec<u64>,
+    /// The last start on the data of a member; `None` before the first, and in a record of version 0.12.
+    pub(super) last_start: Option<LastStart>,
+}
+
+/// A recovery, a restore and a new member each make a directory with a new id, whose starts count from 1.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub(super) struct LastStart {
+    /// The random id of the data directory.
+    pub(super) directory: String,
+    pub(super) number: u64,
+}
+
+impl LastStart {
+    pub(super) fn in_data_dir(data_dir: &Path) -> Option<Self> {
+        let (directory, number) = pilothouse_storage::recovery::last_start(data_dir)?;
+        let directory = directory.to_string();
+        Some(Self { directory, number })
+    }
+
+    pub(super) fn is_older_than(&self, recorded: &Self) -> bool {
+        self.directory == recorded.directory && self.number < recorded.number
+    }
 }
 
 impl History {
@@ -104,6 +126,7 @@ impl History {
                 merged.controller = saved.controller;
                 merged.stage = saved.stage;
             }
+            merged.last_start = merged.last_start.or(saved.last_start.clone());
             // The issuers may have been replaced since, but the founders' invitations still have the first ones.
             if !saved.authority.is_empty() {
                 merged.authority.clone_from(&saved.authority);
@@ -117,7 +140,7 @@ impl History {
     }
 
     fn text(&self) -> String {
-        format!(
+        let mut text = format!(
             "# Keeps this host from founding a second cluster, or restoring a snapshot twice. See `pilothouse help recovery`.\n\
              trust_domain = {}\ncontroller = {}\nstage = {}\nauthority = {}\nrestores = {:?}\n",
             quoted(&self.trust_domain),
@@ -125,7 +148,14 @@ impl History {
             quoted(<&str>::from(self.stage)),
             quoted(&self.authority),
             self.restores
-        )
+        );
+        if let Some(LastStart { directory, number }) = &self.last_start {
+            text += &format!(
+                "last_start = {{ directory = {}, number = {number} }}\n",
+                quoted(directory)
+            );
+        }
+        text
     }
 }
 
@@ -140,6 +170,7 @@ mod tests {
             stage,
             authority: String::new(),
             restores: Vec::new(),
+            last_start: None,
         }
     }
 
@@ -159,6 +190,24 @@ mod tests {
             std::fs::write(home.path().join("history.toml"), golden + "later = 1\n").unwrap();
             assert_eq!(History::read(home.path()).unwrap(), Some(history("example.org", stage)));
         }
+    }
+
+    #[test]
+    fn last_start_keeps_its_text_and_outlasts_a_record_without_one() {
+        let home = tempfile::tempdir().unwrap();
+        let mut started = history("a", Stage::Founded);
+        started.last_start = Some(LastStart {
+            directory: "d".into(),
+            number: 7,
+        });
+        assert!(
+            started
+                .text()
+                .ends_with("\nlast_start = { directory = \"d\", number = 7 }\n")
+        );
+        started.save(home.path()).unwrap();
+        history("a", Stage::Founded).save(home.path()).unwrap();
+        assert_eq!(History::read(home.path()).unwrap(), Some(started));
     }
 
     #[test]

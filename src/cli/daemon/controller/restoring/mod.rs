@@ -39,6 +39,7 @@ use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::text::shell_word;
 use pilothouse_raft::recovery::state_in;
+use pilothouse_storage::SnapshotFile;
 use pilothouse_storage::recovery::assignment_of;
 use pilothouse_tls::invitation::{InvitationFile, Restore};
 use pilothouse_tls::store::unix_now;
@@ -65,11 +66,11 @@ impl Restoring<'_> {
         let home = home.ok_or_else(|| Failure::new("a restore with an invitation needs TLS"))?;
         if !has_restored {
             self.refuse_a_spent_invitation(&home)?;
-            let state = self.read_snapshot()?;
+            let (file, state) = self.read_snapshot()?;
             self.refuse_a_mistyped_check(&state)?;
             self.warn_of_another_host();
             self.refuse_a_living_cluster(&home, &state).await?;
-            self.fill_data_directory(state).await?;
+            self.fill_data_directory(&file, state).await?;
         }
         trial.keep();
         home.record_restore().await.map_err(Failure::new)
@@ -102,7 +103,7 @@ impl Restoring<'_> {
         Ok(())
     }
 
-    fn read_snapshot(&self) -> Result<ClusterState, Failure> {
+    fn read_snapshot(&self) -> Result<(SnapshotFile, ClusterState), Failure> {
         let Some(path) = &self.flags.restore.snapshot else {
             return Err(Failure::usage("it restores a snapshot, which is not given")
                 .hint("copy the snapshot that you gave to `cluster restore` to this host, and add --snapshot FILE"));
@@ -118,7 +119,7 @@ impl Restoring<'_> {
                 "copy the snapshot that you gave to `cluster restore`, or run `pilothouse cluster restore` with this one",
             ));
         }
-        Ok(state)
+        Ok((file, state))
     }
 
     /// The services that would return without any health check.
@@ -198,8 +199,8 @@ impl Restoring<'_> {
         })
     }
 
-    async fn fill_data_directory(&self, state: ClusterState) -> Result<(), Failure> {
-        let plan = plan_restore_of(self.config, state).map_err(Failure::of)?;
+    async fn fill_data_directory(&self, file: &SnapshotFile, state: ClusterState) -> Result<(), Failure> {
+        let plan = plan_restore_of(self.config, file, state).map_err(Failure::of)?;
         self.console.note(&format!(
             "the last change in the snapshot is from {}; all later changes are lost",
             age(&plan.from)

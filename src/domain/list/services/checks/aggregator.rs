@@ -9,6 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::decision::Decision;
+use super::kinds::{Kinds, ServiceKind, remember};
+use super::succession::{Circumstances, TERM_STEP_MAX};
 use super::votes::{Rank, Votes};
 use super::{CheckOutcome, CheckResult, Policy, Report};
 use crate::ids::ControllerId;
@@ -27,8 +29,13 @@ pub struct Scope {
     pub services: BTreeMap<ServiceName, Vec<Address>>,
     /// A drained address is the primary only while no other address passes.
     pub drained: BTreeSet<Address>,
-    /// The services that are defined with a primary. They keep it even if every controller loses their check.
-    pub with_primary: BTreeSet<ServiceName>,
+    /// The kind of each service that has a stored definition.
+    pub defined: Kinds,
+    pub retired: BTreeSet<ServiceName>,
+    /// The services whose clients return from a backup by themselves.
+    pub with_failback: BTreeSet<ServiceName>,
+    /// Whether the cluster was ever restored or recovered.
+    pub is_restored: bool,
     /// The services whose check is stored in the cluster, so that every voter gets it.
     pub with_stored_check: BTreeSet<ServiceName>,
     /// The servers of each service that become the primary only when the regular servers cannot.
@@ -43,16 +50,23 @@ pub struct CheckAggregator {
     /// The last report of each controller, this one included, and when it arrived.
     reports: BTreeMap<ControllerId, (Report, u64)>,
     decisions: BTreeMap<ServiceName, Decision>,
+    kinds: Kinds,
+    /// The highest term with which a router has reported a server as its primary.
+    router_terms: BTreeMap<(ServiceName, Address), u64>,
     /// Whether the wait for the first reports is over.
     has_decided: bool,
 }
 
 impl CheckAggregator {
-    /// Starts at time 0 with the primaries that the controller has saved.
+    /// Starts at time 0 with the primaries and the kinds that the controller has saved.
     #[must_use]
-    pub fn new(primaries: BTreeMap<ServiceName, Primary>) -> Self {
-        let mut aggregator = Self::default();
+    pub fn new(primaries: BTreeMap<ServiceName, Primary>, kinds: Kinds) -> Self {
+        let mut aggregator = Self {
+            kinds,
+            ..Self::default()
+        };
         for (name, primary) in primaries {
+            aggregator.kinds.insert(name.clone(), ServiceKind::Primary);
             let decision = aggregator.decisions.entry(name).or_default();
             decision.policy.primary = true;
             decision.succession.primary = Some(primary);
@@ -63,6 +77,26 @@ impl CheckAggregator {
     /// Replaces a controller's last report. The decisions change only with the next `decide`.
     pub fn receive(&mut self, from: ControllerId, report: Report, now_ms: u64) {
         self.reports.insert(from, (report, now_ms));
+    }
+
+    /// Notes the primary that a router uses. The caller has checked that the list has this server.
+    pub fn receive_from_router(&mut self, name: ServiceName, used: Primary) {
+        // A router with the term 0 only repeats a provisional choice.
+        if used.term > 0 {
+            let term = self.router_terms.entry((name, used.address)).or_default();
+            *term = used.term.min(TERM_STEP_MAX).max(*term);
+        }
+    }
+
+    #[must_use]
+    pub const fn kinds(&self) -> &Kinds {
+        &self.kinds
+    }
+
+    /// The services that are remembered with this kind.
+    pub fn services_of(&self, kind: ServiceKind) -> impl Iterator<Item = &ServiceName> {
+        let matching = self.kinds.iter().filter(move |(_, remembered)| **remembered == kind);
+        matching.map(|(name, _)| name)
     }
 
     #[must_use]
@@ -95,7 +129,7 @@ impl CheckAggregator {
         let names = checked
             .filter(|(_, service)| service.policy.primary)
             .map(|(name, _)| name)
-            .chain(self.decisions.keys());
+            .chain(self.services_of(ServiceKind::Primary));
         // This view names no server and has no verdicts.
         let primary_without_verdicts = ServiceView {
             primary: true,
@@ -120,6 +154,7 @@ impl CheckAggregator {
         let members = &scope.voters | &scope.learners;
         self.reports.retain(|id, _| members.contains(id));
         self.has_decided |= now_ms >= REPORT_LASTS_MS || scope.voters.iter().all(|id| self.reports.contains_key(id));
+        self.remember_kinds(scope, now_ms);
         if !self.has_decided {
             return;
         }
@@ -128,7 +163,7 @@ impl CheckAggregator {
         let checked = self
             .recent_reports(&members, now_ms)
             .flat_map(|report| report.services.keys());
-        let checked: BTreeSet<_> = checked.chain(&scope.with_primary).cloned().collect();
+        let checked: BTreeSet<_> = checked.chain(self.services_of(ServiceKind::Primary)).cloned().collect();
         // A service that no recent report mentions keeps its decision, until most voters report that they lack its
         // check.
         before.retain(|name, _| checked.contains(name) || !self.most_voters_lack_check(name, scope));
@@ -137,6 +172,11 @@ impl CheckAggregator {
             self.update_decision(&mut decision, &name, scope, now_ms);
             self.decisions.insert(name, decision);
         }
+        // A report on a server that has failed is dropped, or the clients would return when that server recovers.
+        self.router_terms.retain(|(name, address), _| {
+            let decision = self.decisions.get(name);
+            decision.is_some_and(|decision| decision.may_inherit(address))
+        });
         // Publishing needs all decisions, because the clients of one service may fall back to the primary of another.
         let primaries: BTreeSet<_> = self.decisions.values().filter_map(Decision::working_primary).collect();
         for decision in self.decisions.values_mut() {
@@ -144,10 +184,29 @@ impl CheckAggregator {
         }
     }
 
+    fn remember_kinds(&mut self, scope: &Scope, now_ms: u64) {
+        let mut with_primary_check = Vec::new();
+        for name in scope.services.keys().filter(|_| self.has_decided) {
+            if self
+                .common_policy(name, scope, now_ms)
+                .is_some_and(|policy| policy.primary)
+            {
+                with_primary_check.push(name.clone());
+            }
+        }
+        let members = &scope.voters | &scope.learners;
+        let reports = Vec::from_iter(self.recent_reports(&members, now_ms));
+        self.kinds = remember(&self.kinds, scope, &with_primary_check, &reports);
+    }
+
     /// Brings the decision on one service up to date with the reports.
     fn update_decision(&self, decision: &mut Decision, name: &ServiceName, scope: &Scope, now_ms: u64) {
-        decision.policy = self.common_policy(name, scope, now_ms).unwrap_or(decision.policy);
-        decision.policy.primary |= scope.with_primary.contains(name);
+        let without_check = Policy {
+            primary: false,
+            ..decision.policy
+        };
+        decision.policy = self.common_policy(name, scope, now_ms).unwrap_or(without_check);
+        decision.policy.primary |= self.kinds.get(name) == Some(&ServiceKind::Primary);
         let addresses = scope.services.get(name).map_or(&[][..], Vec::as_slice);
         let votes: Vec<_> = addresses
             .iter()
@@ -161,7 +220,11 @@ impl CheckAggregator {
         // considers following it before it applies its own rules.
         let latest = named.filter(|primary| addresses.contains(&primary.address)).max();
         decision.succession.adopt(latest, &votes, now_ms);
-        decision.apply_votes(&votes, now_ms);
+        let circumstances = Circumstances {
+            has_failback: scope.with_failback.contains(name),
+            is_restored: scope.is_restored,
+        };
+        decision.apply_votes(&votes, circumstances, now_ms);
     }
 
     fn recent_reports<'a>(&'a self, ids: &'a BTreeSet<ControllerId>, now_ms: u64) -> impl Iterator<Item = &'a Report> {
@@ -228,12 +291,17 @@ impl CheckAggregator {
         let voters = scope.voters.len() - self.abstentions(name, address, scope, now_ms);
         let by_learners = self.needs_learners(name, scope, now_ms);
         let recent = self.recent_reports(if by_learners { &scope.learners } else { &scope.voters }, now_ms);
-        let heard: Vec<_> = recent.filter(|report| report.has_vote(name, address)).collect();
+        let mut heard: Vec<_> = recent.filter(|report| report.has_vote(name, address)).collect();
+        // Without any check for the primary, the results of an earlier check must not stay on display.
+        if policy.primary && !heard.iter().any(|report| report.services[name].policy.primary) {
+            heard.clear();
+        }
         let is_backup = scope.backups.get(name).is_some_and(|backups| backups.contains(address));
         Votes {
             rank: Rank::of(is_backup, scope.drained.contains(address)),
             rank_may_be_outdated: scope.may_be_outdated,
             is_backup,
+            router_term: self.router_terms.get(&(name.clone(), address.clone())).copied(),
             electorate: if voters == 0 { heard.len() } else { voters },
             heard: heard.len(),
             backers: heard.iter().filter(|report| report.backs(name, address)).count(),

@@ -8,7 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::succession::Succession;
+use super::inheritance::Inheritance;
+use super::succession::{Circumstances, Succession};
 use super::votes::{Rank, Votes};
 use super::{CheckOutcome, Policy};
 use crate::services::Address;
@@ -29,6 +30,8 @@ pub struct Decision {
     /// Whether the service is balanced, and all its undrained servers fail.
     needs_fallback: bool,
     pub(super) succession: Succession,
+    /// See `ServiceView::lost`.
+    lost: BTreeSet<Address>,
     /// The verdicts as routers get them. In a service with a primary, only that primary passes.
     pub(super) view: ServiceView,
 }
@@ -63,7 +66,7 @@ impl Decision {
     }
 
     /// Updates the result of each server, and the primary, from the current votes.
-    pub(super) fn apply_votes(&mut self, servers: &[(&Address, Votes<'_>)], now_ms: u64) {
+    pub(super) fn apply_votes(&mut self, servers: &[(&Address, Votes<'_>)], circumstances: Circumstances, now_ms: u64) {
         self.has_majority = servers.iter().all(|(_, votes)| votes.has_majority);
         let mut before = std::mem::take(&mut self.addresses);
         // An address that no controller checks is unknown.
@@ -73,10 +76,11 @@ impl Decision {
             }
         }
         if self.policy.primary {
-            self.succession.decide(servers, self.policy, now_ms);
+            self.succession.decide(servers, self.policy, circumstances, now_ms);
         } else {
             self.succession = Succession::default();
         }
+        self.lost = self.lost_servers(now_ms);
         let mut in_service = servers.iter().filter(|(_, votes)| votes.rank != Rank::Drained);
         self.needs_fallback = !self.policy.primary
             && in_service.all(|(address, _)| {
@@ -84,6 +88,31 @@ impl Decision {
                     .get(*address)
                     .is_some_and(|result| result.checked != MajorityResult::Passes)
             });
+    }
+
+    /// The servers that would lose the primary's role by now, or have lost it in their present failure.
+    fn lost_servers(&self, now_ms: u64) -> BTreeSet<Address> {
+        let Some(primary) = self.primary() else {
+            return BTreeSet::new();
+        };
+        let mut lost = BTreeSet::new();
+        for (address, result) in &self.addresses {
+            if result.checked == MajorityResult::Passes || *address == primary.address {
+                continue;
+            }
+            let is_lasting = result.unconfirmed.is_none() && now_ms >= result.since_ms + self.policy.patience_ms();
+            if is_lasting || self.succession.left_ms(address) >= Some(result.since_ms) {
+                lost.insert(address.clone());
+            }
+        }
+        lost
+    }
+
+    /// Whether a router's report that it uses this server can still make it the primary.
+    pub(super) fn may_inherit(&self, address: &Address) -> bool {
+        let result = self.addresses.get(address);
+        let is_undecided = self.policy.primary && self.succession.inheritance != Inheritance::Over;
+        is_undecided && result.is_none_or(|result| result.checked == MajorityResult::Passes)
     }
 
     /// The named primary, if it passes its check.
@@ -189,6 +218,8 @@ impl Decision {
         ServiceView {
             primary: self.policy.primary,
             named: self.primary().cloned(),
+            is_confirmed: self.succession.is_confirmed,
+            lost: self.lost.clone(),
             verdicts,
         }
     }

@@ -27,9 +27,9 @@ pub enum PrimaryMove {
 }
 
 /// Returns `None` if the primary stays. `servers` are in the order of their service. If the change drops the primary,
-/// it is not among them.
+/// it is not among them. `leaves_backup` says that the service has failback, or that the change makes the primary a backup.
 #[must_use]
-pub fn forecast(servers: &[Contender]) -> Option<PrimaryMove> {
+pub fn forecast(servers: &[Contender], leaves_backup: bool) -> Option<PrimaryMove> {
     let passing = (0..servers.len()).filter(|index| servers[*index].passes);
     let best = passing.min_by_key(|index| servers[*index].rank);
     let Some(primary) = servers.iter().find(|server| server.is_primary && server.passes) else {
@@ -38,6 +38,7 @@ pub fn forecast(servers: &[Contender]) -> Option<PrimaryMove> {
     let better = best.filter(|index| servers[*index].rank < primary.rank);
     match primary.rank {
         Rank::Regular => None,
+        Rank::Backup if !leaves_backup => None,
         Rank::Backup => {
             let regular = servers.iter().position(|server| server.rank == Rank::Regular);
             better.or(regular).map(PrimaryMove::BackTo)
@@ -51,12 +52,13 @@ mod tests {
     use super::*;
     use crate::services::Address;
     use crate::services::checks::tests::{address, decide, name, policy, scope};
-    use crate::services::checks::{CheckAggregator, CheckOutcome, CheckResult, ServiceResults};
+    use crate::services::checks::{CheckAggregator, CheckOutcome, CheckResult, Kinds, ServiceResults};
     use crate::services::verdicts::Primary;
 
     /// The primary that a controller names after 5 s and after 35 s. It begins with server 1.
-    fn named(servers: &[Contender]) -> [Address; 2] {
+    fn named(servers: &[Contender], has_failback: bool) -> [Address; 2] {
         let mut scope = scope(1);
+        scope.with_failback.extend(has_failback.then(name));
         let mut own = ServiceResults {
             policy: policy(true),
             ..ServiceResults::default()
@@ -86,6 +88,7 @@ mod tests {
                 },
             )]
             .into(),
+            Kinds::new(),
         );
         decide(&mut aggregator, 0, own.clone(), &scope, 0);
         [5_000, 35_000].map(|now_ms| {
@@ -97,24 +100,25 @@ mod tests {
 
     #[test]
     fn the_forecast_agrees_with_the_controllers_in_every_state() {
-        for number in 0..216 {
-            let mut servers = [number % 6, number / 6 % 6, number / 36].map(|state| Contender {
+        for number in 0..432 {
+            let has_failback = number >= 216;
+            let mut servers = [number % 6, number / 6 % 6, number / 36 % 6].map(|state| Contender {
                 rank: [Rank::Regular, Rank::Backup, Rank::Drained][state % 3],
                 passes: state < 3,
                 is_primary: false,
             });
             servers[1].is_primary = true;
-            let foreseen = forecast(&servers);
+            let foreseen = forecast(&servers, has_failback);
             let expected = match foreseen {
                 Some(PrimaryMove::To(at)) => [at, at],
                 Some(PrimaryMove::BackTo(at)) if servers[at].passes => [1, at],
                 _ => [1, 1],
             };
-            assert_eq!(named(&servers), expected.map(address), "{servers:?}");
+            assert_eq!(named(&servers, has_failback), expected.map(address), "{servers:?}");
             if let Some(PrimaryMove::To(at) | PrimaryMove::BackTo(at)) = foreseen {
                 assert_ne!(at, 1, "{servers:?}");
                 servers[at].passes = true;
-                assert_eq!(named(&servers)[1], address(at), "{servers:?}");
+                assert_eq!(named(&servers, has_failback)[1], address(at), "{servers:?}");
             }
         }
     }

@@ -11,8 +11,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::tests::{address, decide, name, policy, scope, view_since};
 use super::*;
 use crate::fixtures::id;
+use crate::services::following::tests::ModelRouter;
 use crate::services::steering::Mode;
-use crate::services::verdicts::{Verdict, View, merged};
+use crate::services::verdicts::{Verdict, View};
 use crate::tests::effort::seeds;
 use CheckOutcome::{Dead, Passed, Rejected, Unreachable};
 use Incident::*;
@@ -173,7 +174,7 @@ struct World {
 
 #[derive(Default)]
 struct Router {
-    mode: Mode,
+    model: ModelRouter,
     was_right: bool,
     harm: Harm,
 }
@@ -245,7 +246,7 @@ impl World {
         for index in 0..size {
             let mut controller = Controller::new(index, size, &schedule, &mut random);
             if !schedule.is_balanced() && incident != NewCheck {
-                controller.aggregator = CheckAggregator::new([(name(), saved.clone())].into());
+                controller.aggregator = CheckAggregator::new([(name(), saved.clone())].into(), Kinds::new());
             }
             controllers.push(controller);
         }
@@ -278,7 +279,7 @@ impl World {
         }
         let restarts = now_ms == this.dead_ms.end && schedule.incident != ZoneFrozen;
         if restarts {
-            this.aggregator = CheckAggregator::new(this.aggregator.primaries());
+            this.aggregator = CheckAggregator::new(this.aggregator.primaries(), this.aggregator.kinds().clone());
             this.started_ms = now_ms;
         }
         if restarts || now_ms == this.new_check_ms {
@@ -293,7 +294,9 @@ impl World {
         }
         let own = this.check(schedule, &self.addresses, now_ms);
         let mut scope = scope(size);
-        scope.with_primary.extend(own.policy.primary.then(name));
+        scope
+            .defined
+            .extend(own.policy.primary.then(|| (name(), ServiceKind::Primary)));
         let report = decide(&mut this.aggregator, index, own, &scope, own_ms);
         if !is_silent {
             this.view = view_since(&this.aggregator, this.started_ms);
@@ -322,15 +325,14 @@ impl World {
         let sessions = [&self.controllers[0], &self.controllers[reached - 1]];
         let mut views: Vec<_> = sessions.iter().filter_map(|session| session.view.clone()).collect();
         for router in &mut self.routers {
-            let view = merged(views.iter()).and_then(|mut view| view.remove(&name()));
+            let view = router.model.hear(&self.addresses, &views);
             views.iter_mut().flatten().for_each(|(_, view)| view.named = None);
-            router.mode = router.mode.next(&self.addresses.each_ref(), view.as_ref());
             let is_recovering =
                 incident == BalancedZoneLost && (schedule.healed_ms..schedule.healed_ms + 6_000).contains(&now_ms);
             if now_ms < from_ms || is_recovering {
                 continue;
             }
-            let is_right = match &router.mode {
+            let is_right = match &router.model.mode() {
                 Mode::Primary(Some(primary)) => *primary == self.addresses[wanted],
                 _ if schedule.is_balanced() => {
                     let truth = Verdict::of(schedule.servers(false, now_ms)[0] == Passed);

@@ -36,6 +36,8 @@ pub struct Definition {
     pub primary: bool,
     /// Those of the addresses that become the primary only if no regular server in service passes.
     pub backups: BTreeSet<Address>,
+    /// Whether the clients leave a working backup as soon as a regular server is healthy again.
+    pub failback: bool,
 }
 
 /// A health check that the cluster stores. It has no command, path or key, because an admin or one stolen controller
@@ -68,6 +70,9 @@ impl Definitions {
     /// The feature level from which every controller understands these definitions.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
+        if self.services.values().any(|service| service.failback) {
+            return FeatureLevel::TEN;
+        }
         let mut checks = self.services.values().flat_map(|service| &service.check);
         if checks.any(|check| is_tcp(&check.url)) || self.services.values().any(|service| !service.backups.is_empty()) {
             FeatureLevel::NINE

@@ -66,6 +66,7 @@ fn batches(ports: &str) -> Result<String, String> {
             check: None,
             primary: index + 1 == ports.len(),
             backups: Default::default(),
+            failback: false,
         };
         all = all.with(&name.to_string().parse().unwrap(), Some(definition));
         moves.0.insert(old, new);

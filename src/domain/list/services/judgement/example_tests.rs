@@ -16,6 +16,7 @@ pub(crate) fn facts<'a>(words: impl Iterator<Item = &'a str>) -> ServerFacts {
             "primary-elsewhere" => facts.is_primary_elsewhere = true,
             "fallback" => facts.is_fallback = true,
             "backup" => facts.is_backup = true,
+            "failback" => facts.has_failback = true,
             "open" => facts.port = Port::Open,
             "closed" => facts.port = Port::Closed,
             "up" => facts.up += 1,
@@ -114,8 +115,9 @@ fn a_service_has_its_state_and_its_problems_in_order() {
         ("passes primary, passes backup", Working, &[]),
         ("dead, passes backup primary", Degraded, &[Faulty(0), BackupInUse(1)]),
         ("passes drained, passes backup primary", Working, &[BackupInUse(1)]),
+        ("passes, passes backup primary", Working, &[BackupInUse(1)]),
         (
-            "passes, passes backup primary",
+            "passes failback, passes backup primary failback",
             Working,
             &[BackupInUse(1), PrimaryReturning(0)],
         ),

@@ -62,6 +62,8 @@ pub struct ServerFacts {
     /// service passes, the verdicts then send this service's clients to it.
     pub is_fallback: bool,
     pub is_backup: bool,
+    /// Whether the service lets its clients return from a backup by themselves.
+    pub has_failback: bool,
     pub port: Port,
     /// The routers whose last client got through, however long ago.
     pub up: u64,
@@ -111,6 +113,8 @@ pub enum Problem {
         /// A server that would take clients after its `undrain`.
         spare: Option<usize>,
     },
+    /// The service has a primary, but no controller has a check that could find the next one.
+    CheckLost,
     /// Several servers that are no backups pass the check of a service with a primary.
     SeveralPrimaries,
     /// The clients of a service for replicas reach nothing but this server, which is the primary of another service.
@@ -121,7 +125,7 @@ pub enum Problem {
     Faulty(usize),
     /// This backup is the primary.
     BackupInUse(usize),
-    /// This regular server passes, so it will take the clients back from a backup.
+    /// This regular server passes, and the service has failback, so it will take the clients back from a backup.
     PrimaryReturning(usize),
 }
 
@@ -144,6 +148,14 @@ impl ServerState {
 }
 
 impl ServiceHealth {
+    pub fn add_lost_check(&mut self) {
+        let is_down = self.state == ServiceState::Down;
+        self.problems.insert(usize::from(is_down), Problem::CheckLost);
+        if !is_down {
+            self.state = ServiceState::Degraded;
+        }
+    }
+
     /// Adds that some routers can use no healthy server, unless that follows from a problem that all routers have.
     pub fn add_cut_off_routers(&mut self) {
         if matches!(
@@ -188,8 +200,9 @@ impl ServerFacts {
         !self.is_lost() && !self.is_mute() && (self.passes() || self.up > 0)
     }
 
-    /// Whether the server would take over from a backup that is the primary.
-    fn relieves_backup(&self) -> bool {
+    /// Whether the server could take over from a backup that is the primary.
+    #[must_use]
+    pub fn can_relieve_backup(&self) -> bool {
         self.passes() && !self.is_backup && self.drain.is_none()
     }
 
@@ -232,7 +245,7 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     let checks_roles = primary.is_some() && !has_backup;
     let servers: Vec<_> = all.iter().map(|server| server.state(checks_roles)).collect();
     // These are the indexes of the servers to which routers may send a new client. If a service should have a primary
-    // but has none, each server counts. In other services, a server that is drained by its address is left out.
+    // but has none, each server counts, because clients wait for any to pass. In other services, a server that is drained by its address is left out.
     let usable: Vec<_> = match primary {
         Some(primary) => vec![primary],
         None => (0..all.len())
@@ -283,7 +296,7 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
         problems.push(Problem::BackupInUse(backup));
         problems.extend(
             all.iter()
-                .position(ServerFacts::relieves_backup)
+                .position(|server| server.has_failback && server.can_relieve_backup())
                 .map(Problem::PrimaryReturning),
         );
     }

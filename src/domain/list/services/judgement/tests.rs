@@ -13,6 +13,7 @@ use crate::services::Address;
 use crate::services::checks::tests::{address, name, policy, scope};
 use crate::services::checks::{CheckAggregator, CheckOutcome, CheckResult, REPORT_LASTS_MS, Report, ServiceResults};
 use crate::services::definitions::{Definition, Definitions};
+use crate::services::following::tests::ModelRouter;
 use crate::services::forwarding::Health;
 use crate::services::steering::{Candidate, Mode};
 use crate::services::verdicts::{Primary, Verdict};
@@ -71,7 +72,10 @@ fn decided(kind: Kind, outcomes: &[Option<CheckOutcome>], has_majority: bool) ->
         term: 1,
         address: address(0),
     };
-    let mut aggregator = CheckAggregator::new((kind == Kind::Primary).then(|| (name(), saved)).into_iter().collect());
+    let mut aggregator = CheckAggregator::new(
+        (kind == Kind::Primary).then(|| (name(), saved)).into_iter().collect(),
+        Default::default(),
+    );
     let scope = scope(3);
     for (now_ms, heard) in [(0, 3), (REPORT_LASTS_MS, if has_majority { 3 } else { 1 })] {
         let mut results = BTreeMap::new();
@@ -88,6 +92,12 @@ fn decided(kind: Kind, outcomes: &[Option<CheckOutcome>], has_majority: bool) ->
         report.services.insert(name(), ServiceResults { policy, results });
         (1..=heard).for_each(|from| aggregator.receive(id(from), report.clone(), now_ms));
         aggregator.decide(&scope, now_ms);
+        if kind == Kind::NewPrimary && now_ms > 0 {
+            // The first choice waits until the missing results are overdue, and clients wait with it.
+            let overdue_ms = now_ms + 4_000;
+            (1..=heard).for_each(|from| aggregator.receive(id(from), report.clone(), overdue_ms));
+            aggregator.decide(&scope, overdue_ms);
+        }
     }
     aggregator
 }
@@ -99,6 +109,7 @@ fn listed(kind: Kind, addresses: &[Address], drains: &[Option<Drain>]) -> Vec<Ad
         check: None,
         primary: kind.has_primary(),
         backups: Default::default(),
+        failback: false,
     };
     let drained = addresses
         .iter()
@@ -149,7 +160,9 @@ fn with_outcomes(kind: Kind, outcomes: &[Option<CheckOutcome>], has_majority: bo
     let all_healths = all_of(&[Health::Up, Health::Down, Health::Unknown], outcomes.len());
     for drains in all_of(&[None, Some(Drain::Host), Some(Drain::Address)], outcomes.len()) {
         let in_list = listed(kind, &addresses, &drains);
-        let mode = Mode::Balanced.next(&Vec::from_iter(&in_list), Some(&view));
+        let mut router = ModelRouter::default();
+        router.hear(&in_list, &[[(name(), view.clone())].into()]);
+        let mode = router.mode();
         let mut listed = Vec::new();
         for (at, address) in addresses
             .iter()
@@ -182,8 +195,11 @@ fn with_outcomes(kind: Kind, outcomes: &[Option<CheckOutcome>], has_majority: bo
 }
 
 impl World<'_> {
-    /// The servers that a new client tries, in order.
+    /// The servers that a new client tries, in order. Without a primary, it waits for any server to become one.
     fn tried(&self, turn: usize) -> Vec<usize> {
+        if *self.mode == Mode::Primary(None) {
+            return self.listed.iter().map(|(at, ..)| *at).collect();
+        }
         let candidates = self.listed.iter().map(|(at, backend, verdict)| Candidate {
             affinity: 0,
             backend,

@@ -1,5 +1,5 @@
-//! Decides in which order a forwarder tries the servers. Verdicts only order the addresses of the list, and never add
-//! or remove one (promise P14).
+//! Decides in which order a forwarder tries the servers. In a plain service, verdicts only order the addresses of the
+//! list. A service with a primary uses at most one address (promise P14).
 //!
 //! A *verdict* is the controllers' decision on a server's health check. `Health` is what this router's own connections
 //! show: a server is *down* if connecting fails, and *mute* if it accepts connections but sends nothing.
@@ -12,7 +12,7 @@ use std::time::Duration;
 pub use self::failure::{Failure, ResetReason};
 use super::Address;
 use super::forwarding::{Health, in_turn};
-use super::verdicts::{ServiceView, Verdict};
+use super::verdicts::Verdict;
 use crate::controller_list::Backend;
 use crate::ids::Zone;
 
@@ -68,43 +68,17 @@ struct Preference {
     affinity: u64,
 }
 
-/// Which addresses of a service get connections. A router saves it.
+/// Which addresses of a service get connections. `following` decides it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Mode {
     /// All addresses get connections.
     #[default]
     Balanced,
-    /// Only the primary gets connections. While the router knows no primary, it tries all addresses.
+    /// Only the primary gets connections. While the router knows no primary, no address does.
     Primary(Option<Address>),
 }
 
 impl Mode {
-    /// Returns the mode for the current list and verdicts. `listed` are the service's servers in the router's list.
-    /// `view` is `None` while no controller has sent any verdicts.
-    #[must_use]
-    pub fn next(&self, listed: &[&Address], view: Option<&ServiceView>) -> Self {
-        // This is the primary that the router has used so far, unless it has left the list.
-        let held = match self {
-            Self::Primary(held) => held.as_ref().filter(|held| listed.contains(held)),
-            Self::Balanced => None,
-        };
-        let has_primary = match view {
-            Some(view) => view.primary,
-            None => *self != Self::Balanced,
-        };
-        if !has_primary {
-            return Self::Balanced;
-        }
-        let named = view
-            .and_then(|view| Some(&view.named.as_ref()?.address))
-            .filter(|named| listed.contains(named));
-        // A passing server comes first, then the primary that the controllers name, then the previous one. Only
-        // controllers of version 0.7 let another address than the named one pass.
-        let mut candidates = named.into_iter().chain(held).chain(listed.iter().copied());
-        let passing = candidates.find(|address| view.and_then(|view| view.verdict(address)) == Some(Verdict::Passing));
-        Self::Primary(passing.or(named).or(held).cloned())
-    }
-
     fn primary_index(&self, candidates: &[Candidate<'_>]) -> Option<usize> {
         let Self::Primary(Some(primary)) = self else {
             return None;
@@ -121,8 +95,8 @@ impl Mode {
     /// only be far away. But no address waits for a predecessor that is down, because that attempt may hang.
     #[must_use]
     pub fn order(&self, candidates: &[Candidate<'_>], zone: Option<&Zone>, turn: usize) -> Vec<(usize, usize)> {
-        if let Some(index) = self.primary_index(candidates) {
-            return vec![(index, 0)];
+        if *self != Self::Balanced {
+            return Vec::from_iter(self.primary_index(candidates).map(|index| (index, 0)));
         }
         let keyed = candidates
             .iter()

@@ -30,9 +30,6 @@ impl Mode {
             }
         }
         let mut reasons = Vec::new();
-        if *self != Self::Balanced {
-            reasons.push("no primary is known".to_owned());
-        }
         if best.fails {
             // A drained server may be healthy, but the list leaves it out.
             reasons.push("all servers in the router's list fail their health check".to_owned());

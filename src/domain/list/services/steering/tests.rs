@@ -3,7 +3,9 @@
 use super::Verdict::{Failing, Passing};
 use super::*;
 use crate::fixtures::id;
-use crate::services::verdicts::{Primary, RoutingVerdict};
+use crate::services::checks::tests::name;
+use crate::services::following::tests::ModelRouter;
+use crate::services::verdicts::{RoutingVerdict, ServiceView};
 
 const HEALTHS: [Health; 4] = [Health::Up, Health::Unknown, Health::Mute, Health::Down];
 const VERDICTS: [Option<Verdict>; 3] = [None, Some(Passing), Some(Failing)];
@@ -34,8 +36,8 @@ fn view(primary: bool, verdicts: &[Option<Verdict>]) -> ServiceView {
     let verdicts = verdicts.iter().enumerate().filter_map(dated).collect();
     ServiceView {
         primary,
-        named: None,
         verdicts,
+        ..ServiceView::default()
     }
 }
 
@@ -72,11 +74,10 @@ fn no_verdict_takes_a_service_away() {
 #[test]
 fn no_verdict_takes_a_primary_away_without_a_successor() {
     for_all(|all| {
-        let (listed, view) = (
-            all.map(|one| &one.backend.address),
-            view(true, &all.map(|one| one.verdict)),
-        );
-        let mode = Mode::Primary(Some(address(1))).next(&listed, Some(&view));
+        let view = view(true, &all.map(|one| one.verdict));
+        let mut router = ModelRouter::with_saved(Some(address(1)));
+        router.hear(&[0, 1, 2].map(address), &[[(name(), view)].into()]);
+        let mode = router.mode();
         let successor = all
             .iter()
             .position(|one| one.verdict == Some(Passing))
@@ -84,24 +85,15 @@ fn no_verdict_takes_a_primary_away_without_a_successor() {
         let primary = successor.unwrap_or(1);
         assert_eq!(mode.order(all, None, 1), [(primary, 0)]);
         assert_eq!(mode.awaits_successor(all), successor.is_none() && all[1].fails());
-        assert_eq!(mode.next(&listed, None), mode, "all controllers are down");
-        assert_eq!(Mode::Primary(None).order(all, None, 1).len(), 3);
     });
 }
 
 #[test]
-fn only_the_list_and_all_views_end_a_primary() {
-    let (first, held) = (address(0), Mode::Primary(Some(address(1))));
-    assert_eq!(held.next(&[&first], None), Mode::Primary(None));
-    assert_eq!(
-        held.next(&[&first], Some(&view(false, &[Some(Passing)]))),
-        Mode::Balanced
-    );
-    assert_eq!(Mode::Balanced.next(&[&first], None), Mode::Balanced);
-    assert_eq!(
-        Mode::Balanced.next(&[&first], Some(&view(true, &[]))),
-        Mode::Primary(None)
-    );
+fn without_a_listed_primary_no_server_is_tried() {
+    for_all(|all| {
+        assert_eq!(Mode::Primary(None).order(all, None, 1), []);
+        assert_eq!(Mode::Primary(Some(address(3))).order(all, None, 1), []);
+    });
 }
 
 #[test]
@@ -134,24 +126,6 @@ fn a_drained_or_failing_address_waits_for_better_ones_that_are_not_down() {
     assert_eq!(
         order(&[failing, (Health::Down, Some(Passing), false)]),
         [(1, 0), (0, 0)]
-    );
-}
-
-#[test]
-fn a_new_router_knows_the_named_primary_while_it_fails() {
-    let mut view = view(true, &[Some(Failing); 2]);
-    view.named = Some(Primary {
-        term: 1,
-        address: address(1),
-    });
-    assert_eq!(
-        Mode::Balanced.next(&[&address(0), &address(1)], Some(&view)),
-        Mode::Primary(Some(address(1)))
-    );
-    assert_eq!(
-        Mode::Balanced.next(&[&address(0)], Some(&view)),
-        Mode::Primary(None),
-        "it is not listed"
     );
 }
 
@@ -235,10 +209,6 @@ fn explanation_names_the_primary_the_zone_and_stickiness() {
     }];
     let reason = Mode::Primary(Some(address(0))).explain(&failing, None, 0);
     assert!(reason.contains("fails its health check"), "{reason}");
-    assert_eq!(
-        Mode::Primary(None).explain(&candidates[..1], None, 0),
-        "no primary is known; it is the only server in the router's list"
-    );
     assert_eq!(
         Mode::Balanced.explain(&candidates, Some(&zone), 0),
         "it is the best server; h1:1 is not this router's sticky server; h2:1 is in another zone"
