@@ -82,6 +82,7 @@ def page_agrees_with_haproxy(network):
     assert "its primary is the backup" in succeed("cluster status").stdout
     assert "backup_in_use" in succeed("check").stdout
     began = time.monotonic()
+    succeed("cluster services set db --failback")
     network.on(1).far(Server, site, 1, (host(1), 3306))
     both_reach(7306, 1)
     assert time.monotonic() - began >= 30

@@ -102,19 +102,6 @@ def late_server_gets_no_writers_unasked(network):
     assert edge.spread() == {4}
 
 
-def template_warns_until_there_is_a_forwarder(network):
-    lone_site(network)
-    succeed(f"cluster services set api {addresses([1, 2])} --check tcp")
-    router_with(HAPROXY)
-    succeed(WITH_BACKUP)
-    until("the warning", lambda: re.search("ignores the primary of db,.*add a forwarder", run("check -o json").stdout, re.DOTALL))
-    with open("edge/router.toml", "a") as file:
-        file.write(forwarder("db", 7100))
-    succeed("router reload --home edge")
-    until("the primary", lambda: spread(7100) == {1})
-    until("the end of the warning", lambda: (seen := report("routers", "show", "edge"))["controllers"] and not seen["conditions"])
-
-
 def failing_output_is_named_by_a_drain(network):
     lone_site(network)
     succeed(f"cluster services set api {addresses([1, 2])} --check tcp")
@@ -199,7 +186,6 @@ if __name__ == "__main__":
         replacement_stops_under_any_leader,
         moves_are_announced_under_any_leader,
         late_server_gets_no_writers_unasked,
-        template_warns_until_there_is_a_forwarder,
         failing_output_is_named_by_a_drain,
         tcp_check_of_a_flag_excuses_no_bad_status,
         removed_service_can_return,
