@@ -63,6 +63,8 @@ def operator_follows_one_client(network):
     site.unready = {3}
     edge = Edge(1, "api")
     edge.until_only(1, 2)
+    # Clients also avoid a server that has no verdict yet, but for another reason than the example's.
+    until("its verdict", lambda: "failing" in [one["verdict"] for one in edge.status()["outputs"][0]["addresses"]])
     earlier = edge.connect()
     assert server_of(earlier)
     assert "DEBUG" not in log_of(edge.home) and "forward{" not in log_of(edge.home)

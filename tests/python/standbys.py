@@ -433,7 +433,10 @@ def older_snapshot_is_refused(network):
 
 
 def until_cluster_names(service, number):
-    until(f"the primary of {service}", lambda: numbers_in(str([one for one in report("cluster", "services")["services"][service] if one["primary"]])) == {number})
+    def named():
+        return [one["address"] for one in report("cluster", "services")["services"][service] if one["primary"]]
+
+    until(f"the primary of {service}", lambda: numbers_in(str(named())) == {number})
 
 
 def older_snapshot_is_accepted(network):
@@ -562,7 +565,8 @@ def metrics_name_servers_only_to_known_clients(network):
     assert re.fullmatch(r"server-[0-9a-f]{8}", *alias)
     assert host("") not in scrape()
     assert report("cluster", "status")["cluster_id"] not in scrape()
-    known = scrape("edge/tls/cert.pem", "edge/tls/key.pem")
+    succeed("pki issue viewer prometheus --out viewer")
+    known = scrape("viewer/certificate.pem", "viewer/key.pem")
     assert re.findall(failing, known) == [ldap([2])]
     assert names(known) == names(scrape())
     world.restart(1, ROLE_CHECK)
@@ -580,14 +584,14 @@ def start_database(network):
     return database
 
 
-def start_fronts():
+def start_fronts(binary=BINARY, forwarder_port=7100, proxy_port=7200):
     """One router with a forwarder, and one with HAProxy from the built-in template."""
     here = os.getcwd()
-    pathlib.Path("haproxy.cfg").write_text(HAPROXY)
+    pathlib.Path("haproxy.cfg").write_text(HAPROXY.replace("7200", str(proxy_port)))
     reload = f"haproxy -D -f {here}/haproxy.cfg -f {here}/backends.cfg -p {here}/pid -sf $(cat {here}/pid 2>/dev/null)"
-    enroll("forwarder", forwarder("db", 7100))
+    enroll("forwarder", forwarder("db", forwarder_port))
     enroll("proxy", f'[[output.template]]\nsource = "builtin:haproxy"\ndestination = "{here}/backends.cfg"\nreload = "{reload}"\n')
-    return {home: start(home, BINARY, "router", "run", "--home", home) for home in ("forwarder", "proxy")}
+    return {home: start(home, binary, "router", "run", "--home", home) for home in ("forwarder", "proxy")}
 
 
 FRONTS = {"forwarder": 7100, "HAProxy": 7200}
@@ -658,7 +662,7 @@ def no_client_reaches_a_standby_of_postgresql(network):
         succeed("controller reset --home c2 --yes")
         cluster.add_controller(2)
         for home in routers:
-            until("the restored list", lambda home=home: not report("status", "--home", home)["held"]["version"].startswith("1."))
+            until("the restored list", lambda home=home: report("status", "--home", home)["held"]["version"]["epoch"] > 1)
     return "\n".join(lines)
 
 
@@ -681,13 +685,12 @@ def switchover_fails_no_more_requests_than_the_last_release(network):
     with operator_in("older"):
         Cluster(older=NUMBERS, peer=lambda number: f"127.0.0.1:{9000 + 10 * number}")
         succeed(define)
-        enroll("forwarder", forwarder("db", 7300))
-        start("forwarder", OLDER, "router", "run", "--home", "forwarder")
+        start_fronts(OLDER, 7300, 7400)
     Cluster()
     succeed(define)
     start_fronts()
     both_write()
-    fronts = FRONTS | {"older forwarder": 7300}
+    fronts = FRONTS | {"older forwarder": 7300, "older HAProxy": 7400}
     failed = collections.defaultdict(list)
     for _ in range(5):
         former = database.primary()
@@ -700,7 +703,8 @@ def switchover_fails_no_more_requests_than_the_last_release(network):
         for front in fronts:
             failed[front].append(load.failed(front, "new") + load.failed(front, "kept"))
     # The phases of two clusters' checks differ by up to an interval, in which 40 requests are due.
-    assert sum(failed["forwarder"]) <= sum(failed["older forwarder"]) + 40, failed
+    for front in FRONTS:
+        assert sum(failed[front]) <= sum(failed[f"older {front}"]) + 40, failed
     return f"failed requests in each switchover, at 40 a second: {dict(failed)}"
 
 

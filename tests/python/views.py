@@ -100,7 +100,9 @@ def assert_dashboard(name):
 
 def assert_metric(line, number=1):
     def metrics():
-        return urllib.request.urlopen(f"https://{host(number)}:7004/metrics", timeout=30, context=ssl._create_unverified_context()).read()
+        # Without a certificate, the metrics have only aliases of the servers.
+        context = ssl._create_unverified_context(certfile=".config/pilothouse/tls/certificate.pem", keyfile=".config/pilothouse/tls/key.pem")
+        return urllib.request.urlopen(f"https://{host(number)}:7004/metrics", timeout=30, context=context).read()
 
     until(line, lambda: line.encode() in metrics())
 

@@ -82,6 +82,13 @@ def moves_are_announced_under_any_leader(network):
     assert edge.spread() == {1}
     assert announced(DRAIN) == [(1, 2)]
     assert edge.spread() == {2}
+    assert announced(f"{UNDRAIN} --dry-run") == []
+    if not OLDER:
+        assert_failback_is_announced()
+
+
+def assert_failback_is_announced():
+    succeed("cluster services set db --failback")
     assert announced(f"{UNDRAIN} --dry-run") == [(2, 1)]
     assert announced("cluster drain 1 --yes") == []
     assert announced(f"{UNDRAIN} --wait") == []

@@ -32,7 +32,7 @@ use pilothouse_proto::admin::{DefineServiceResponse, Definition};
 use pilothouse_raft::codec::definitions::encode;
 use pilothouse_rpc::errors::AdminError;
 
-/// Longest wait for the controllers to tell their routers that a service has a primary.
+/// Longest wait for the controllers to tell their routers whether a service has a primary.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -98,10 +98,13 @@ pub(crate) async fn serve(changes: &MembershipChanges, request: Request) -> Resu
             return Err(AdminError::ChangeInProgress);
         }
         changes.leader.propose(Change::Define(Arc::new(next.clone()))).await?;
-        if let Edit::Set(name, _) = &request.edit
-            && next.services[name].primary
-        {
-            let _ = timeout(ANNOUNCEMENT_TIMEOUT, until_announced(&changes.sessions, name)).await;
+        if let Edit::Set(name, _) = &request.edit {
+            let has_primary = next.services[name].primary;
+            let had_primary = survey.overview.service(name).is_some_and(|service| service.primary);
+            if has_primary || had_primary {
+                let announced = until_announced(&changes.sessions, name, has_primary);
+                let _ = timeout(ANNOUNCEMENT_TIMEOUT, announced).await;
+            }
         }
     }
     // This also runs without a change, because an earlier request may have committed its definitions and ended before
@@ -126,19 +129,18 @@ fn after_unset(state: &ClusterState, name: &ServiceName, files: &Configured) -> 
     all
 }
 
-/// Waits until the controllers tell their routers that the service has a primary. A router that got the addresses first
-/// would spread writes over them. A controller that does not respond, or reports no verdicts, is not waited for.
-async fn until_announced(sessions: &Sessions, name: &ServiceName) {
+/// Waits until the controllers tell their routers whether the service has a primary. A router before 0.13 that got the
+/// addresses first would spread writes over them. And a controller that missed a definition without a primary, because
+/// `unset` followed at once, would keep that primary. A controller that does not respond is not waited for.
+async fn until_announced(sessions: &Sessions, name: &ServiceName, has_primary: bool) {
     loop {
         let answers = sessions.ask_all(count_request()).await;
         let mut verdicts = answers
             .into_values()
             .filter_map(|answer| answer?.applications?.verdicts);
         if verdicts.all(|verdicts_of_member| {
-            verdicts_of_member
-                .services
-                .iter()
-                .any(|service| service.name == name.as_str() && service.primary)
+            let mut services = verdicts_of_member.services.iter();
+            services.any(|service| service.name == name.as_str() && service.primary) == has_primary
         }) {
             return;
         }
