@@ -536,6 +536,25 @@ def only_the_operator_makes_a_service_plain(network):
     expect(db=set(NUMBERS))
 
 
+def lost_check_is_repaired_after_a_switchover(network):
+    world = World(network).serve()
+    world.restart(1)
+    until("the hint", lambda: "services set db --check URL" in run("check -o json").stdout)
+    world.primaries = {3}
+    refused("cluster services set db --check tcp://{host}:1", "could take the service db down")
+    succeed(f"cluster services set db {check('primary')}")
+    expect(db={3})
+
+
+def new_service_takes_the_primary_from_the_check_of_a_file(network):
+    world = World(network)
+    world.restart(1, ROLE_CHECK, ROLE_CHECK.replace("=db=", "=other="))
+    until("a leader", lambda: run("cluster services set web --check tcp").returncode == 0)
+    assert "+ primary" in succeed(f"cluster services set other {addresses()}").stdout
+    until_cluster_names("other", 2)
+    assert "primary" not in succeed(f"cluster services set plain {addresses()}").stdout
+
+
 def clients_leave_a_backup_on_request(network):
     world = World(network).serve()
     world.fail_over()
@@ -659,8 +678,9 @@ def no_client_reaches_a_standby_of_postgresql(network):
     with phase("restore without the check"):
         restore(cluster)
         until("the refusals", lambda: all("offer_refused" in read(f"{home}.log") for home in routers))
-        succeed("controller reset --home c2 --yes")
-        cluster.add_controller(2)
+        for number in 2, 3:
+            succeed(f"controller reset --home c{number} --yes")
+            cluster.add_controller(number)
         for home in routers:
             until("the restored list", lambda home=home: report("status", "--home", home)["held"]["version"]["epoch"] > 1)
     return "\n".join(lines)
@@ -713,6 +733,8 @@ if __name__ == "__main__":
     OTHERS = [
         new_primary_ends_a_wait_and_a_standby_causes_no_reload,
         only_the_operator_makes_a_service_plain,
+        lost_check_is_repaired_after_a_switchover,
+        new_service_takes_the_primary_from_the_check_of_a_file,
         clients_leave_a_backup_on_request,
         metrics_name_servers_only_to_known_clients,
     ]

@@ -33,6 +33,8 @@ pub(crate) struct Overview {
     pub(crate) outdated: Option<RouterGroup>,
     /// Routers whose connections are not all counted.
     pub(crate) unreporting: Option<RouterGroup>,
+    /// The names for which a controller expects a primary. A check in a file can come before its service.
+    pub(crate) with_primary: BTreeSet<String>,
     /// The services whose checks differ between controllers.
     pub(crate) differing: BTreeSet<ServiceName>,
     /// The controllers whose results differ from the decisions, and how.
@@ -54,7 +56,7 @@ pub(crate) struct Service {
     /// Whether it sends all clients to one server, its primary.
     pub(crate) primary: bool,
     /// See [`Problem::CheckLost`].
-    has_lost_check: bool,
+    pub(crate) has_lost_check: bool,
     /// Its verdicts do not rest on a majority.
     pub(super) is_unconfirmed: bool,
     pub(crate) health: ServiceHealth,
@@ -109,6 +111,7 @@ impl Overview {
                 .map(|(name, members)| Service::of(name, &members, services, definitions, &known))
                 .collect(),
             outdated: largest(known.iter().map(|applications| &applications.outdated)),
+            with_primary: with_primary(&known),
             differing: differing_checks(&known),
             ..Self::default()
         };
@@ -267,6 +270,12 @@ impl Overview {
             }
         }
     }
+}
+
+fn with_primary(known: &[&Applications]) -> BTreeSet<String> {
+    let all = known.iter().flat_map(|applications| &applications.verdicts);
+    let views = all.flat_map(|verdicts| &verdicts.services).filter(|view| view.primary);
+    views.map(|view| view.name.clone()).collect()
 }
 
 /// The services for which the controllers have different checks.

@@ -112,6 +112,11 @@ impl Service {
                  {backup} && pilothouse cluster services undrain {backup}`",
                 backup = shell_word(&self.addresses[index].address)
             ),
+            Problem::BackupInUse(index) if self.addresses[index].facts.has_failback => {
+                "the clients return by themselves once a regular server that is not drained has passed for 30 s"
+                    .to_owned()
+            }
+            Problem::CheckLost => self.event(problem).hint().replace("NAME", self.name.as_str()),
             _ => self.event(problem).hint().to_owned(),
         }
     }

@@ -718,7 +718,8 @@ pub enum Event {
     )]
     #[strum(
         message = "give the controllers the check with `primary = true` again, or store one with `pilothouse cluster \
-                   services set NAME --check URL`; if all servers may take writes, use `--no-primary` instead"
+                   services set NAME --check URL`; if all servers may take writes, use `--no-primary --accept-risk \
+                   strand-routers` instead"
     )]
     CheckLost { service: String },
 

@@ -62,12 +62,6 @@ pub(super) async fn begin(address: &Address, asked: &DrainFlags, console: Consol
     } else {
         draining.finish().await?
     };
-    let mut with_primary = before.definitions.iter().filter(|stored| stored.primary);
-    if open.unreporting.is_some() && with_primary.any(|stored| stored.addresses.contains(&address)) {
-        console.note(&format!(
-            "warning: templates still list {address}, because a service with a primary keeps its drained servers"
-        ));
-    }
     let line = format!("{}; {open}", outcome(&response, flags, &address, "drained"));
     print(
         &response,

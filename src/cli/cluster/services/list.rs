@@ -146,6 +146,7 @@ fn state_cell(service: &ServiceStatus, server: &AddressStatus, state: ServerStat
 
 fn check_cell(service: &ServiceStatus, server: &AddressStatus, state: ServerState) -> String {
     let verdict = match state {
+        _ if server.verdict.is_empty() && server.primary => return "unknown, primary".to_owned(),
         _ if server.verdict.is_empty() => return or_hyphen(service.checked.then_some("unknown")),
         ServerState::Standby if service.primary => "standby",
         ServerState::Standby => "not a replica",

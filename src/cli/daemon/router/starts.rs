@@ -32,7 +32,8 @@ pub(super) fn log(counted: io::Result<DataAge>) {
     match counted {
         Ok(DataAge::Current) => {}
         Ok(DataAge::Outdated) => tracing::warn!(
-            hint = "if the disk of data_dir is not mounted, mount it and restart the router",
+            hint = "a controller names the primaries again; if the disk of data_dir is not mounted, also mount it and restart \
+                    the router",
             "data_dir has missed the router's last start; its list is used, but not its primaries"
         ),
         Err(error) => tracing::warn!(%error, "cannot count this start, so an outdated data_dir may go unnoticed"),

@@ -273,11 +273,10 @@ impl Edit {
         match self {
             Self::Set(name, given) => {
                 // A first definition starts from what the controllers' files say about the service.
-                let current = before
-                    .services
-                    .get(name)
-                    .cloned()
-                    .unwrap_or_else(|| overview.of_files(name));
+                let current = before.services.get(name).cloned().unwrap_or_else(|| Definition {
+                    primary: overview.with_primary.contains(name.as_str()),
+                    ..overview.of_files(name)
+                });
                 if current.addresses.is_empty() && given.addresses.is_empty() {
                     return Err(invalid(
                         format!("there is no service {name}, and a new one needs addresses"),

@@ -151,7 +151,7 @@ impl Review<'_> {
         response: &mut DefineServiceResponse,
     ) -> Result<(), AdminError> {
         let current = self.survey.in_effect(name);
-        let (before, tried) = tokio::join!(
+        let (mut before, tried) = tokio::join!(
             self.survey.try_out(name, &current),
             self.survey.try_out(name, &definition)
         );
@@ -188,6 +188,17 @@ impl Review<'_> {
         // The situation after the change is that of the trial, with the drains that will then apply.
         let mut after = tried.situation;
         after.has_primary = definition.primary;
+        // The database may have switched over since the check was lost, so the last primary need not pass a new one.
+        if self
+            .survey
+            .overview
+            .service(name)
+            .is_some_and(|service| service.has_lost_check)
+        {
+            for server in before.situation.servers.iter_mut().chain(&mut after.servers) {
+                server.facts.is_primary = false;
+            }
+        }
         let has_new_check = current.check != definition.check;
         for server in &mut after.servers {
             // The verdicts of the former check say nothing about the new one.
