@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 #[cfg(feature = "http")]
 #[doc(hidden)]
 pub use server::{AliasKey, Client};
+#[cfg(feature = "http")]
 pub use server::{CONNECTIONS_MAX, HttpService, Incoming, serve, serve_callers, tcp, unix};
 
 /// A connection of any transport.
