@@ -2,7 +2,7 @@
 
 standbys.py BINARY [WORD…] [--long --older=BINARY]
 
-`STATES` is the oracle. With `--long`, the states are put before a real PostgreSQL under Patroni instead.
+`STATES` is the oracle. The cases of `--long` need PostgreSQL under Patroni, and Prometheus.
 """
 
 import collections
@@ -17,6 +17,7 @@ import ssl
 import sys
 import threading
 import time
+import urllib.parse
 import urllib.request
 
 import hosts
@@ -592,6 +593,26 @@ def metrics_name_servers_only_to_known_clients(network):
     assert until("the failing server", lambda: re.findall(failing, scrape())) == alias
 
 
+def shipped_alert_and_panels_work_with_aliases(network):
+    world = World(network).serve()
+    world.unready = {2}
+    shipped = pathlib.Path(__file__).parents[2] / "docker/observability"
+    scraped = {"job_name": "pilothouse", "scheme": "https", "tls_config": {"insecure_skip_verify": True}}
+    scraped["static_configs"] = [{"targets": [f"{host(1)}:{PORTS['http']}"]}]
+    settings = {"global": {"scrape_interval": "1s", "evaluation_interval": "1s"}, "rule_files": [str(shipped / "rules.yaml")]}
+    pathlib.Path("prometheus.yaml").write_text(json.dumps(settings | {"scrape_configs": [scraped]}))
+    start("prometheus", "prometheus", "--config.file=prometheus.yaml", "--storage.tsdb.path=series", "--web.listen-address=127.0.0.1:9090")
+
+    def series(expression):
+        return get("http://127.0.0.1:9090/api/v1/query?" + urllib.parse.urlencode({"query": expression}))["data"]["result"]
+
+    (alert,) = until("the alert", lambda: series('ALERTS{alertname="PilothouseAddressFailing",alertstate="firing"}'), 180)
+    assert alert["metric"]["service"] == "ldap" and alert["metric"]["address"].startswith("server-"), alert
+    panels = re.findall(r'"expr": (".*?pilothouse_service_address.*?"), "legend', read(shipped / "grafana/dashboards/pilothouse.json"))
+    # One panel has a line for each service, and the others for each server.
+    assert [len(series(json.loads(panel).replace("$job", "pilothouse"))) for panel in panels] == [3, 8, 8]
+
+
 def writes(ports):
     """A load whose requests fail on a standby, with an error that says so."""
     return Load(ports, lambda port, timeout_s: Postgres("127.0.0.1", port, timeout_s), lambda client: client.query("insert into t values (1)"), 20, 8)
@@ -741,7 +762,11 @@ if __name__ == "__main__":
     CASES = {row[0]: state(*row) for row in ROWS} | {case.__name__: case for case in OTHERS}
     hosts.CASES_AT_ONCE = 6
     if "--long" in sys.argv:
-        LONG = [no_client_reaches_a_standby_of_postgresql, switchover_fails_no_more_requests_than_the_last_release]
+        LONG = [
+            shipped_alert_and_panels_work_with_aliases,
+            no_client_reaches_a_standby_of_postgresql,
+            switchover_fails_no_more_requests_than_the_last_release,
+        ]
         CASES = {case.__name__: case for case in LONG}
         hosts.CASES_AT_ONCE = 1
     hosts.enter_case(CASES, hosts.Switch)
