@@ -43,7 +43,8 @@ use tokio::time::Instant;
 pub use case::{Case, Dialect};
 pub use identities::Identities;
 pub use liar::lie;
-pub use report::{CaseReport, Outcome, Report, escaped as xml_escaped};
+pub use pilothouse_domain::text::xml_escaped;
+pub use report::{CaseReport, Outcome, Report};
 
 use self::harness::{Harness, TEXT_CHARS_MAX};
 use self::lists::{CLUSTER, FIRST_EPOCH};

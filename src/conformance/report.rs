@@ -3,6 +3,8 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use pilothouse_domain::text::xml_escaped;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Pass,
@@ -80,14 +82,14 @@ impl Report {
         let took: Duration = self.findings.iter().map(|finding| finding.took).sum();
         let mut xml = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"pilothouse conformance router {}\" tests=\"{}\" failures=\"{}\" errors=\"0\" skipped=\"{skipped}\" time=\"{:.3}\">\n",
-            escaped(&self.router),
+            xml_escaped(&self.router),
             self.findings.len(),
             self.count(Outcome::Fail),
             took.as_secs_f64(),
         );
         for finding in &self.findings {
-            let seen = escaped(&finding.seen);
-            let expected = escaped(finding.expected);
+            let seen = xml_escaped(&finding.seen);
+            let expected = xml_escaped(finding.expected);
             let content = match finding.outcome {
                 Outcome::Pass => format!("<system-out>{seen}</system-out>"),
                 Outcome::Fail => format!("<failure message=\"{seen}\">expected: {expected}; seen: {seen}</failure>"),
@@ -104,13 +106,6 @@ impl Report {
         }
         xml + "</testsuite>\n"
     }
-}
-
-/// Escapes text for XML elements and attributes. Characters that XML forbids become question marks.
-pub fn escaped(text: &str) -> String {
-    // This is a function instead of a re-export, because cargo-semver-checks does not follow a re-export into another
-    // crate.
-    pilothouse_domain::text::xml_escaped(text)
 }
 
 #[cfg(test)]

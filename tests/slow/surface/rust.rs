@@ -1,5 +1,4 @@
-//! The public Rust paths. This file does not compile if one of the last release disappears; `.ci/long` also compares
-//! fields and signatures.
+//! The public Rust paths. This file does not compile if one of the last release disappears.
 #![allow(deprecated, unused_imports, reason = "an alias keeps a path")]
 
 use pilothouse::{cli, conformance, controller, domain, guide, net, ops, proto, raft, router, rpc, storage, tls};
