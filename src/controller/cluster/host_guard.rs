@@ -7,7 +7,8 @@
 
 use super::all_sessions::Sessions;
 use super::trials::Survey;
-use crate::services::overview::{ListedServer, Overview, Service};
+use crate::services::overview::Overview;
+use crate::services::service::{ListedServer, Service};
 use crate::services::situation::before_drain;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::Address;

@@ -7,7 +7,7 @@ use super::findings::usage;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::Leader;
 use crate::cluster::maintenance::{membership, tolerance};
-use crate::services::overview::{ListedServer, Service};
+use crate::services::service::{ListedServer, Service};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::services::judgement::{ServerState, ServiceState};

@@ -16,6 +16,7 @@ pub(crate) mod checks;
 pub(crate) mod overview;
 mod reachability;
 mod recent;
+pub(crate) mod service;
 pub(crate) mod situation;
 #[cfg(test)]
 mod tests;

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::overview::{Overview, Service};
+use super::overview::Overview;
 use super::recent::Recent;
+use super::service::Service;
 use pilothouse_domain::services::judgement::{ServerState, ServiceState};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 

@@ -4,7 +4,7 @@
 //! The numbers in a `Problem` are indexes into `Service::addresses`. A mute server accepts connections but sends
 //! nothing.
 
-use super::overview::{ListedServer, Service};
+use super::service::{ListedServer, Service};
 use pilothouse_domain::services::judgement::{MajorityResult, Port, Problem, ServerState};
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::text::{counted, shell_word, time_span};
