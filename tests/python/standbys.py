@@ -363,7 +363,7 @@ def no_server_has_ever_passed(network):
     until("the condition", lambda: "no_primary" in conditions())
     answer = run("check")
     assert answer.returncode == 1 and "no primary" in answer.stdout, answer
-    assert "no_primary" in run("routers show edge -o json").stdout
+    until("the router's report", lambda: "no_primary" in run("routers show edge -o json").stdout)
 
 
 def no_server_passes_any_more(network):
