@@ -233,6 +233,8 @@ class World(Cluster):
         succeed(f"cluster services set ldap {servers} {check('ready')} {ldap_flags}")
         if self.primaries:
             until("the primary of db", lambda: any(one["primary"] for one in report("cluster", "services")["services"]["db"]))
+            if ldap_flags:
+                until_cluster_names("ldap", 1)
         here = os.getcwd()
         pathlib.Path("own.j2").write_text(OWN_TEMPLATE)
         pathlib.Path("haproxy.cfg").write_text(HAPROXY)
