@@ -5,8 +5,9 @@ use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
+use pilothouse::domain::ids::ControllerId;
 use pilothouse::domain::timing::Timing;
-use pilothouse::raft::{Node, ProposeError};
+use pilothouse::raft::{ChangeError, Node, ProposeError};
 use tokio::time::{Instant, sleep};
 
 pub mod application;
@@ -70,4 +71,15 @@ pub async fn hands_over(leader: &Node) {
         })
     })
     .await;
+}
+
+/// Begins a transfer, and pauses it once the successor has answered. Awaiting the result sends the request.
+pub async fn prepared_transfer(leader: &Node, to: ControllerId) -> impl Future<Output = Result<(), ChangeError>> {
+    let mut transfer = leader.transfer_leadership(to);
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(transfer.as_mut().poll(&mut context).is_pending());
+    let asked = Some(tokio::time::Instant::now());
+    let answered = leader.await_status(|status| status.members[&to].contact >= asked);
+    tokio::time::timeout(SOON, answered).await.unwrap();
+    transfer
 }

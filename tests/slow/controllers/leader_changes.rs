@@ -8,7 +8,7 @@ use pilothouse::proto::admin::change_request::Change;
 use tokio::time::timeout;
 
 use support::controllers::cluster::{Cluster, eventually};
-use support::hands_over;
+use support::{hands_over, prepared_transfer};
 
 /// Runs `command`, which must still wait when `mend` is called.
 async fn waits_until<T: std::fmt::Debug>(command: impl Future<Output = T>, mend: impl FnOnce()) -> T {
@@ -29,6 +29,7 @@ async fn during_a_transfer<T: std::fmt::Debug>(cluster: &Cluster, command: impl 
     );
     node.await_status(|status| status.caught_up(Duration::MAX).count() == 3)
         .await;
+    let transfer = prepared_transfer(node, heir.id().unwrap()).await;
     cluster.network.cut(heir.peer.port());
     let asked = async {
         hands_over(node).await;
@@ -37,7 +38,7 @@ async fn during_a_transfer<T: std::fmt::Debug>(cluster: &Cluster, command: impl 
         })
         .await
     };
-    let (transferred, outcome) = tokio::join!(node.transfer_leadership(heir.id().unwrap()), asked);
+    let (transferred, outcome) = tokio::join!(transfer, asked);
     transferred.unwrap();
     outcome
 }

@@ -12,7 +12,7 @@ use pilothouse::raft::{ChangeError, ProposeError, RaftRole};
 use tokio::time::{sleep, timeout};
 
 use support::raft::nodes::{Nodes, brisk, registrations, without_elections};
-use support::{SOON, STEADY, eventually, expect, hands_over};
+use support::{SOON, STEADY, eventually, expect, hands_over, prepared_transfer};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn returning_follower_does_not_depose_the_leader() {
@@ -87,6 +87,7 @@ async fn transfer_is_repeated_until_the_successor_receives_it() {
     let (leader, heir) = (nodes.leader().await, nodes.followers().await[0]);
     let (from, to) = (&nodes.controllers[leader], &nodes.controllers[heir]);
     nodes.heard_by_the_leader().await;
+    let transfer = prepared_transfer(from.node(), to.id()).await;
     nodes.cut(heir);
     let returns = async {
         hands_over(from.node()).await;
@@ -98,7 +99,7 @@ async fn transfer_is_repeated_until_the_successor_receives_it() {
         .await;
         nodes.heal(heir);
     };
-    let transfer = timeout(SOON, from.node().transfer_leadership(to.id()));
+    let transfer = timeout(SOON, transfer);
     assert_eq!(tokio::join!(transfer, returns).0, Ok(Ok(())));
 }
 

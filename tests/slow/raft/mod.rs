@@ -12,3 +12,4 @@ mod stale_copies;
 mod streams;
 mod swapped_addresses;
 mod terms;
+mod transfers;
