@@ -241,6 +241,7 @@ async fn send_snapshot(
     vote: &Vote,
     file: &SnapshotFile,
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+    channel.snapshot_refusals.wait().await;
     let attempt = channel.backoff.wait().await;
     let sent = match snapshot_pieces::send(pool, channel, vote, file).await {
         Err(status) if status.code() == Code::Unimplemented => snapshot_stream::send(channel, vote, file).await,
@@ -249,6 +250,7 @@ async fn send_snapshot(
     match sent {
         Ok(mut response) => {
             attempt.succeeded();
+            channel.snapshot_refusals.installed(channel.member());
             // Another vote in the response means that the member rejects this leader.
             if response.vote != *vote {
                 response.vote = channel.deposing_vote(response.vote);
@@ -257,7 +259,13 @@ async fn send_snapshot(
         }
         Err(status) => {
             let reason = channel.describe_and_maybe_reconnect(&status);
-            attempt.failed(&reason);
+            if snapshot_pieces::is_transient(&status) {
+                attempt.failed(&reason);
+            } else {
+                attempt.succeeded();
+                let random = (channel.backoff.random)();
+                channel.snapshot_refusals.refused(channel.member(), &reason, random);
+            }
             Err(convert::unreachable(format!("the snapshot was not installed: {reason}")).into())
         }
     }

@@ -20,6 +20,7 @@ pub mod peer_record;
 #[doc(hidden)]
 pub mod reencode;
 mod snapshot_pieces;
+mod snapshot_refusals;
 pub(crate) mod snapshot_stream;
 
 pub use crate::peer_port::service;

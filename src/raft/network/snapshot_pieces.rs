@@ -95,7 +95,7 @@ pub(super) async fn send(
 }
 
 /// Whether the link failed, as opposed to a rejection by the member.
-fn is_transient(status: &Status) -> bool {
+pub(super) fn is_transient(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown

@@ -139,7 +139,7 @@ impl Directory {
         if orderly {
             write_marker(path, &marker)?;
         }
-        let snapshots = open_snapshots(path)?;
+        let snapshots = open_snapshots(path, settings.free_space.clone())?;
         let log_files = watch_files(path).map_err(failed(path, "find the files in", &log_path))?;
         settings.on_fatal = unless_lost(settings.on_fatal, log_files.clone());
         let on_fatal = settings.on_fatal.clone();
@@ -420,8 +420,8 @@ fn log_failed(directory: &Path) -> impl FnOnce(LogError) -> OpenError {
     }
 }
 
-pub(super) fn open_snapshots(path: &Path) -> Result<SnapshotFiles, OpenError> {
-    SnapshotFiles::open(&path.join(SNAPSHOT_DIRECTORY)).map_err(|error| match error {
+pub(super) fn open_snapshots(path: &Path, free_space: FreeSpace) -> Result<SnapshotFiles, OpenError> {
+    SnapshotFiles::open_with(&path.join(SNAPSHOT_DIRECTORY), free_space).map_err(|error| match error {
         SnapshotError::Io {
             operation,
             path: file,

@@ -22,6 +22,7 @@ use crate::directory::starts::{self, STARTS_FILE};
 use crate::directory::{Directory, DirectoryOptions};
 use crate::error::OpenError;
 use crate::fatal::OnFatal;
+use crate::files::free_space::FreeSpace;
 use crate::log::Log;
 use crate::log::journaled_log;
 use crate::log::sled_log::SledLog;
@@ -143,7 +144,7 @@ impl Stopped {
         let marker = directory::read_marker(copy.path()).map_err(moved)?;
         let path = self.path.clone();
         let marker = marker.ok_or(OpenError::NoMarker { path })?;
-        let snapshots = directory::open_snapshots(copy.path()).map_err(moved)?;
+        let snapshots = directory::open_snapshots(copy.path(), FreeSpace::of_disk()).map_err(moved)?;
         let log_path = copy.path().join(LOG_DIRECTORY);
         for mark in [log_end_mark::FILE, vote_mark::FILE] {
             // These files record the last entry and the newest vote that the store must have. Without them, a log that

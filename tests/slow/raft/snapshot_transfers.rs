@@ -1,11 +1,15 @@
 //! Snapshot transfers over slow links: they complete while writes continue, and resume after an interruption.
+//! A transfer that the member refuses is repeated slowly.
 
 use std::cell::Cell;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use pilothouse::domain::ids::ControllerId;
 use pilothouse::domain::membership_change::Step;
+use pilothouse::raft::ProposeError;
+use pilothouse::storage::FreeSpace;
 
 use support::network::Distance;
 use support::raft::nodes::{Nodes, endpoint, registrations};
@@ -28,20 +32,18 @@ const SLOW: Distance = Distance {
     bytes_per_second: 125_000,
 };
 
-#[tokio::test(flavor = "multi_thread")]
-async fn snapshot_over_a_slow_link_resumes_after_an_interruption() {
-    let mut nodes = Nodes::tuned(1, |settings| settings.snapshot_every_entries = SNAPSHOT_EVERY).await;
-    let write = async |nodes: &Nodes, name: &str, count, bytes| {
-        nodes.controllers[0]
-            .node()
-            .propose(registrations(name, count, bytes))
-            .await
-            .map(drop)
-    };
+const SMALL_ROUTERS: usize = 3 * SNAPSHOT_EVERY as usize;
+
+async fn write(nodes: &Nodes, name: &str, count: usize, bytes: usize) -> Result<(), ProposeError> {
+    let node = nodes.controllers[0].node();
+    node.propose(registrations(name, count, bytes)).await.map(drop)
+}
+
+/// A sole voter whose first entries are only in its snapshot.
+async fn leader_with_a_snapshot() -> Nodes {
+    let nodes = Nodes::tuned(1, |settings| settings.snapshot_every_entries = SNAPSHOT_EVERY).await;
     write(&nodes, "large", LARGE_ROUTERS, LABEL_BYTES).await.unwrap();
-    let names: Vec<_> = (0..3 * SNAPSHOT_EVERY)
-        .map(|number| format!("small-{number}"))
-        .collect();
+    let names: Vec<_> = (0..SMALL_ROUTERS).map(|number| format!("small-{number}")).collect();
     // The log starts at the older of two snapshots. One burst of all writes may cause only one.
     let snapshot = || nodes.controllers[0].status().snapshot;
     for burst in names.chunks(SNAPSHOT_EVERY as usize) {
@@ -59,7 +61,35 @@ async fn snapshot_over_a_slow_link_resumes_after_an_interruption() {
         expect(status.purged.is_some(), || format!("{:?}", status.snapshot))
     })
     .await;
+    nodes
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_snapshot_is_resent_slowly_until_there_is_room() {
+    const REFUSALS: usize = 3;
+    let mut nodes = leader_with_a_snapshot().await;
+    let refused_at = Arc::new(Mutex::new(Vec::new()));
+    let record = Arc::clone(&refused_at);
+    nodes.free_space = FreeSpace::from_fn(move |path| {
+        let mut refused_at = record.lock().unwrap();
+        if path.extension() != Some("partial".as_ref()) || refused_at.len() == REFUSALS {
+            return Ok(u64::MAX);
+        }
+        refused_at.push(Instant::now());
+        Ok(0)
+    });
+    let learner = nodes.newcomer().await;
+    nodes.add(learner, 2).await;
+    let refused_at = refused_at.lock().unwrap();
+    assert_eq!(refused_at.len(), REFUSALS);
+    for pair in refused_at.windows(2) {
+        assert!(pair[1] - pair[0] >= Duration::from_millis(250), "{refused_at:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_over_a_slow_link_resumes_after_an_interruption() {
+    let mut nodes = leader_with_a_snapshot().await;
     let learner = nodes.newcomer().await;
     let port = nodes.controllers[learner].port();
     nodes.network.set_distance(SLOW);
@@ -82,7 +112,7 @@ async fn snapshot_over_a_slow_link_resumes_after_an_interruption() {
         }
         let transfer = nodes.controllers[0].node().links().transfers().to(id);
         shown.set(shown.get() || transfer.is_some_and(|transfer| transfer.received_bytes > 0));
-        let (has, had) = (routers(learner), LARGE_ROUTERS + names.len());
+        let (has, had) = (routers(learner), LARGE_ROUTERS + SMALL_ROUTERS);
         expect(has >= had, || {
             format!("{has} of {had}, {:?}", nodes.controllers[learner].status())
         })

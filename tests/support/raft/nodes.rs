@@ -65,6 +65,8 @@ impl Controller {
 pub struct Nodes {
     pub controllers: Vec<Controller>,
     pub network: Network,
+    /// What the disks of later nodes report.
+    pub free_space: storage::FreeSpace,
     directory: TempDir,
     tune: fn(&mut NodeSettings),
     found_at: FeatureLevel,
@@ -119,6 +121,7 @@ impl Nodes {
         Self {
             controllers: Vec::new(),
             network,
+            free_space: storage::FreeSpace::of_disk(),
             directory,
             tune: |_| {},
             found_at: FeatureLevel::SUPPORTED,
@@ -139,6 +142,7 @@ impl Nodes {
         let opened = storage::DirectoryOptions {
             on_fatal,
             sync_delay: disk.delay(),
+            free_space: self.free_space.clone(),
             ..storage::DirectoryOptions::default()
         };
         let directory = Directory::open_with(&path, opened).unwrap();
