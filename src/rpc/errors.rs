@@ -84,6 +84,9 @@ pub enum RegisterError {
     NoRoom(Shortage),
     #[error("router {router} registers too often")]
     TooFast { router: RouterId, retry_after_ms: u64 },
+    /// The registration is stale, but the router must not draw a new boot id, because its twin still runs.
+    #[error("another process runs as router {router}, and has registered later")]
+    Superseded { router: RouterId },
     /// The registration was forwarded too often, because the controllers disagree about the leader.
     #[error("the registration was forwarded {hops} times without reaching the leader")]
     TooManyHops { hops: u32 },

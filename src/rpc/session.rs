@@ -117,6 +117,8 @@ pub struct Facts {
     pub zone: Option<Zone>,
     /// What its forwarders have observed; `None` if it does not report that.
     pub forwarding: Option<Arc<Forwarding>>,
+    /// Whether the session was admitted with a superseded boot id, because the later start has gone.
+    pub is_readmitted: bool,
 }
 
 /// Why a session ends.
@@ -162,6 +164,7 @@ impl LiveSession {
             outputs: None,
             zone: None,
             forwarding: None,
+            is_readmitted: false,
             conditions: Vec::new(),
         };
         Self {

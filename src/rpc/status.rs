@@ -199,6 +199,12 @@ impl From<RegisterError> for Status {
                  themselves",
             ),
             RegisterError::TooFast { retry_after_ms, .. } => temporary_refusal("too_fast", &message, retry_after_ms),
+            RegisterError::Superseded { .. } => refusal(
+                Code::AlreadyExists,
+                "superseded",
+                message,
+                "keep this boot id, and try again later; give each router its own id",
+            ),
             RegisterError::TooManyHops { .. } => refusal(
                 Code::Unavailable,
                 "too_many_hops",

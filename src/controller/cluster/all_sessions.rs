@@ -231,6 +231,7 @@ fn describe_session(session: &Arc<Session>, request: &SessionsRequest, with_prim
         }
     } else {
         described.forwarding = session.read(|facts| facts.forwarding.as_deref().cloned());
+        described.boot_id = session.boot.map(|boot| boot.to_bytes().to_vec()).unwrap_or_default();
     }
     described
 }

@@ -340,6 +340,7 @@ impl Controller {
             traces: self.traces.clone(),
             certificates: self.sessions.certificates.clone(),
             applications: self.sessions.applications.clone(),
+            sessions: self.sessions.clone(),
             timeouts,
         }))
     }

@@ -252,6 +252,10 @@ impl ListPublisher {
         self.occupancy.lock().twins.found(Instant::now())
     }
 
+    pub(crate) fn forget_twins(&self, router: &RouterId) {
+        self.occupancy.lock().twins.forget(router);
+    }
+
     /// Ends every session and accepts no new one.
     pub fn close(&self, farewell: Farewell) {
         // A removed controller that is then stopped keeps its first reason.

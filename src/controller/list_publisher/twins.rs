@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use pilothouse_domain::ids::RouterId;
 
-/// An id is forgotten after this long without such a session. It is twice the longest pause of a superseded router.
+/// An id is forgotten after this long without such a session. A superseded router of 0.12 pauses for up to half of it.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(20 * 60);
 /// Most ids that are tracked.
 const TWINS_MAX: usize = 64;
@@ -22,6 +22,10 @@ impl Twins {
         if is_known || self.0.len() < TWINS_MAX {
             self.0.insert(router.clone(), (is_known, now));
         }
+    }
+
+    pub(super) fn forget(&mut self, router: &RouterId) {
+        self.0.remove(router);
     }
 
     /// Forgets the expired ids, and returns those whose superseded process has opened a session repeatedly. A single

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use tokio::sync::broadcast::error::RecvError;
 
-use crate::list_publisher::ListPublisher;
+use crate::list_publisher::{ListPublisher, send_away};
+use pilothouse_domain::ids::{BootId, RouterId};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_raft::Node;
 use pilothouse_rpc::session::LiveSession;
@@ -20,7 +21,11 @@ pub(crate) async fn end_duplicates(node: Node, publisher: Arc<ListPublisher>) {
     let mut registered = node.registrations();
     loop {
         let sessions = match registered.recv().await {
-            Ok(Some(router)) => publisher.session_of(&router).into_iter().collect(),
+            Ok(Some(router)) => {
+                // The superseded process may be the one that has registered. A twin that still runs shows itself again.
+                publisher.forget_twins(&router);
+                publisher.session_of(&router).into_iter().collect()
+            }
             // Registrations were missed, or a whole state was installed: any session may be outdated.
             Ok(None) | Err(RecvError::Lagged(_)) => publisher.sessions(),
             Err(RecvError::Closed) => return,
@@ -32,11 +37,14 @@ pub(crate) async fn end_duplicates(node: Node, publisher: Arc<ListPublisher>) {
 /// Whether a session's router has registered from a later start of its process. Each start has a random boot id, and
 /// the router's record keeps the ids of starts that were superseded. A session without a boot id is not outdated.
 pub(crate) fn is_outdated(state: &ClusterState, session: &LiveSession) -> bool {
-    let record = state.routers.get(&session.router);
     session
         .boot
-        .zip(record)
-        .is_some_and(|(boot, record)| record.history.superseded_boots.contains(&boot))
+        .is_some_and(|boot| is_superseded(state, &session.router, boot))
+}
+
+pub(super) fn is_superseded(state: &ClusterState, router: &RouterId, boot: BootId) -> bool {
+    let record = state.routers.get(router);
+    record.is_some_and(|record| record.history.superseded_boots.contains(&boot))
 }
 
 fn end_outdated(node: &Node, publisher: &ListPublisher, sessions: &[Arc<LiveSession>]) {
@@ -48,7 +56,13 @@ fn end_outdated(node: &Node, publisher: &ListPublisher, sessions: &[Arc<LiveSess
                 .cloned()
                 .collect()
         });
-        // `ListPublisher::outdated` ends the session, and raises an event.
-        outdated.iter().for_each(|session| publisher.outdated(session));
+        for session in outdated {
+            if session.read(|facts| facts.is_readmitted) {
+                // This is probably its own registration. Its next hello has the new boot id, and needs no pause.
+                send_away(&[session], None);
+            } else {
+                publisher.outdated(&session);
+            }
+        }
     }
 }

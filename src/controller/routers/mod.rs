@@ -9,6 +9,7 @@ pub(crate) mod bans;
 pub(crate) mod duplicate_sessions;
 pub mod enrolment;
 pub(crate) mod forgotten;
+mod readmission;
 pub(crate) mod registrar;
 pub mod service;
 pub(crate) mod session;
@@ -22,6 +23,7 @@ use self::registrar::Registrar;
 use self::traces::Traces;
 use super::list_publisher::{ListPublisher, Subscription};
 use super::metrics::Metrics;
+use crate::cluster::all_sessions::Sessions;
 use crate::cluster::certificates::Certificates;
 use crate::cluster::serving::Serving;
 use crate::events::feed::EventFeed;
@@ -50,6 +52,9 @@ pub struct SessionTimeouts {
     pub send: Duration,
     /// Time until a rejected list is offered again.
     pub offer_again: Duration,
+    /// A superseded router gets its id back once its twin has been silent for this long. That is longer than the longest
+    /// heartbeat interval.
+    pub twin_gone: Duration,
 }
 
 impl Default for SessionTimeouts {
@@ -59,6 +64,7 @@ impl Default for SessionTimeouts {
             heartbeat: Duration::from_secs(1),
             send: Duration::from_secs(10),
             offer_again: Duration::from_secs(30),
+            twin_gone: Duration::from_secs(15),
         }
     }
 }
@@ -77,6 +83,7 @@ pub(super) struct Routers {
     pub(super) certificates: Certificates,
     /// The health checks of the services, and the sums of what routers report about the servers.
     pub(super) applications: Arc<Applications>,
+    pub(super) sessions: Sessions,
     pub(super) timeouts: SessionTimeouts,
 }
 
@@ -108,8 +115,8 @@ impl Routers {
     }
 
     /// Adds a session until the subscription is dropped, and ends an older session of the same router. If the router
-    /// has registered from a later start of its process, the new session is the one that is told to end.
-    pub(super) fn subscribe(&self, session: Arc<LiveSession>) -> Result<Subscription, NotServing> {
+    /// has registered from a later start of its process that still runs, the new session is the one that is told to end.
+    pub(super) async fn subscribe(&self, session: Arc<LiveSession>) -> Result<Subscription, NotServing> {
         let node = self.serving.node();
         self.serving.check()?;
         bans::check(node, &session.router)?;
@@ -119,7 +126,12 @@ impl Routers {
                 retry_after_ms: why.retry_after_ms,
             })?;
         if node.read(|state| is_outdated(state, &session)) {
-            return self.publisher.subscribe_outdated(session);
+            if !readmission::may_return(&self.sessions, &session, self.timeouts.twin_gone).await {
+                return self.publisher.subscribe_outdated(session);
+            }
+            tracing::info!(router = %session.router, "a superseded router gets its id back, because its twin has gone");
+            session.hear(|facts| facts.is_readmitted = true);
+            self.publisher.forget_twins(&session.router);
         }
         let subscription = self.publisher.subscribe(session.clone())?;
         // A ban that was applied in the meantime may have missed this session.

@@ -12,6 +12,8 @@ use tracing::Instrument as _;
 
 use super::Routers;
 use super::bans;
+use super::readmission::has_live_twin;
+use super::registrar::is_stale;
 use super::session;
 use crate::list_publisher::Subscription;
 use crate::transport::guard::wrong_identity;
@@ -19,7 +21,7 @@ use crate::transport::server::{Call, Replies, connection_task};
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::command::Registration;
 use pilothouse_domain::controller_list::LIST_BYTES_MAX;
-use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::ids::{BootId, RouterId};
 use pilothouse_domain::negotiation::{ProtocolSupport, ProtocolVersion, negotiate};
 use pilothouse_domain::principal::Role;
 use pilothouse_proto::router::{RegisterRequest, RegisterResponse, WatchRequest};
@@ -73,8 +75,21 @@ async fn register(routers: Arc<Routers>, caller: Caller, request: RegisterReques
         span.in_scope(|| tracing::debug!(reason = refusal.message(), "refused the registration"));
         return Err(refusal);
     }
-    let (registered, cluster) = routers.registrar.register(registration).instrument(span).await?;
-    Ok(registration::answer(registered, cluster))
+    let router = registration.router.clone();
+    let boot = registration.boot;
+    match routers.registrar.register(registration).instrument(span).await {
+        Ok((registered, cluster)) => Ok(registration::answer(registered, cluster)),
+        // Boxed, because this future is copied for each call.
+        Err(error) => Err(Box::pin(refusal_for(&routers, router, boot, error)).await.into()),
+    }
+}
+
+/// A router that is told that its registration is stale draws a new boot id, and would take the id from a live twin.
+async fn refusal_for(routers: &Routers, router: RouterId, boot: BootId, error: RegisterError) -> RegisterError {
+    if is_stale(&error, &router) && has_live_twin(&routers.sessions, &router, boot, routers.timeouts.twin_gone).await {
+        return RegisterError::Superseded { router };
+    }
+    error
 }
 
 /// Checks that the caller may register this router here, and counts the attempt against the router's rate limit.

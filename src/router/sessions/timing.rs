@@ -23,7 +23,7 @@ pub struct Timing {
     pub stable: Duration,
     /// Longest delay that a controller may ask for.
     pub retry_after_max: Duration,
-    /// Delay after another router with the same id has opened a session. Long, so that the two do not keep displacing
+    /// Delay after another router with the same id has opened a session. The controllers keep the two from displacing
     /// each other.
     pub superseded: Backoff,
     /// Leave a controller that has had no leader contact for this long, if another one has leader contact.
@@ -74,10 +74,10 @@ impl Timing {
         stable: Duration::from_secs(10),
         retry_after_max: Duration::from_secs(60),
         // The first delays are short, because the router's early returns show the controllers that two hosts have this
-        // id.
+        // id. The cap lets the router have its id back within a minute after the other host has gone.
         superseded: Backoff {
             base: Duration::from_secs(2),
-            cap: Duration::from_secs(600),
+            cap: Duration::from_secs(30),
         },
         // Several elections at the longest common election timeout.
         leader_contact_age_max: Duration::from_secs(10),

@@ -138,6 +138,7 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
         alike: Vec::new(),
         forwarding: None,
         drained: None,
+        boot_id: Vec::new(),
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tonic::{Code, Status, Streaming};
+use tracing::{Instrument as _, Span};
 
 use super::decisions::{log_protocol, session_span};
 use crate::list_publisher::Subscription;
@@ -73,10 +74,9 @@ pub(super) async fn open(
         .await
         .inspect_err(Refusal::log)?;
     // A malformed id stays out of the span. The refusal quotes it.
-    let _span = RouterId::new(hello.router_id.as_str())
-        .ok()
-        .map(|router| session_span(&router).entered());
-    accept(service, caller, hello).inspect_err(Refusal::log)
+    let span = RouterId::new(hello.router_id.as_str()).map_or_else(|_| Span::none(), |router| session_span(&router));
+    let accepting = async { accept(service, caller, hello).await.inspect_err(Refusal::log) };
+    accepting.instrument(span).await
 }
 
 async fn receive_hello(timeout: Duration, incoming: &mut Streaming<RouterMessage>) -> Result<Hello, Refusal> {
@@ -92,7 +92,7 @@ async fn receive_hello(timeout: Duration, incoming: &mut Streaming<RouterMessage
     Err(convert::invalid(problem, "send Hello first").into())
 }
 
-fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened, Refusal> {
+async fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened, Refusal> {
     let outputs = hello.outputs.take().map(bounded);
     let zone = hello.zone.parse().ok();
     let used_primaries = std::mem::take(&mut hello.primaries);
@@ -126,7 +126,7 @@ fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened
     // A router that has outputs and understands verdicts will report what its forwarders observe. Until then it gets an
     // empty report, because a missing report would mean that its build is too old to send one.
     live.hear(|facts| facts.forwarding = (has_verdicts && facts.outputs.is_some()).then(Arc::default));
-    let subscription = service.subscribe(live.clone()).map_err(convert::not_serving)?;
+    let subscription = service.subscribe(live.clone()).await.map_err(convert::not_serving)?;
     let is_own = held.is_some_and(|held| held.cluster == info.cluster);
     if let Some(newest) = service
         .publisher

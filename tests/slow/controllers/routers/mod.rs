@@ -5,3 +5,4 @@ mod enrolment;
 mod event_feed;
 mod fleet;
 mod registrations;
+mod twins;
