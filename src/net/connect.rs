@@ -110,7 +110,12 @@ pub async fn connect_to(at: SocketAddr) -> io::Result<TcpStream> {
 }
 
 async fn try_address<T>(at: SocketAddr, within: Duration, handshake: &Handshake<T>) -> Result<T, Failure> {
-    let failed = |stage, reason| Failure { at, stage, reason };
+    let failed = |stage, reason| Failure {
+        at,
+        stage,
+        reason,
+        hangs: false,
+    };
     let silent = |stage| failed(stage, format!("no answer within {} ms", within.as_millis()));
     let began = Instant::now();
     let stream = match timeout(within, connect_to(at)).await {
@@ -123,6 +128,7 @@ async fn try_address<T>(at: SocketAddr, within: Duration, handshake: &Handshake<
             // The certificates of a TLS handshake are the first packets of full size, so a wrong MTU shows here.
             let mut failure = silent(Stage::Tls);
             failure.reason += ", although TCP connects: unless that process hangs, check the MTU of the path";
+            failure.hangs = true;
             Err(failure)
         }
     }

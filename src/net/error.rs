@@ -23,6 +23,8 @@ pub struct Failure {
     pub at: SocketAddr,
     pub stage: Stage,
     pub reason: String,
+    /// Whether the host accepted the connection and then stayed silent, as it does for a stalled process.
+    pub hangs: bool,
 }
 
 impl fmt::Display for Failure {
@@ -62,6 +64,13 @@ impl DialError {
                 .unwrap_or(Stage::Connect),
         }
     }
+
+    /// Whether the process at any address [hangs](Failure::hangs).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hangs(&self) -> bool {
+        matches!(self, Self::Unreached { failures, .. } if failures.iter().any(|failure| failure.hangs))
+    }
 }
 
 fn failures_in_words(failures: &[Failure], unresolved: Option<&str>) -> String {
@@ -94,6 +103,7 @@ mod tests {
             at: at.parse().unwrap(),
             stage,
             reason: reason.into(),
+            hangs: false,
         };
         let error = DialError::Unreached {
             failures: vec![

@@ -184,6 +184,21 @@ impl NodeSettings {
         }
     }
 
+    /// Checks what matters only until the cluster exists. Later, a founder may move to an address that another founder
+    /// had, and the entries of the others are no longer used.
+    pub(crate) fn check_for_founding(&self) -> Result<(), InvalidSettings> {
+        let Bootstrap::InitialMembers(members) = &self.bootstrap else {
+            return Ok(());
+        };
+        let mut seen = BTreeSet::new();
+        match members.iter().find(|member| !seen.insert(&member.peer)) {
+            Some(member) => Err(InvalidSettings::Duplicate {
+                what: member.peer.to_string(),
+            }),
+            None => Ok(()),
+        }
+    }
+
     fn check_initial(&self, members: &[InitialMember]) -> Result<(), InvalidSettings> {
         if members.is_empty() {
             return Err(InvalidSettings::NoMembers);
@@ -202,11 +217,7 @@ impl NodeSettings {
         }
         let mut seen = BTreeSet::new();
         for member in members {
-            for what in [
-                format!("id {}", member.id),
-                format!("name {}", member.name.as_str()),
-                member.peer.to_string(),
-            ] {
+            for what in [format!("id {}", member.id), format!("name {}", member.name.as_str())] {
                 if !seen.insert(what.clone()) {
                     return Err(InvalidSettings::Duplicate { what });
                 }

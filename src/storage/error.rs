@@ -49,6 +49,12 @@ pub enum OpenError {
         needed_bytes: u64,
     },
     #[error(
+        "the disk of data directory {} has no free inodes, so no file can be created: nothing is lost, delete some \
+         other files there and start again",
+        path.display()
+    )]
+    NoInodes { path: PathBuf },
+    #[error(
         "data directory {} is in use by another process{}: stop it, or give this controller a directory of its own",
         path.display(), holder.as_ref().map_or_else(String::new, |holder| format!(" ({holder})"))
     )]
@@ -124,11 +130,30 @@ pub enum OpenError {
 }
 
 impl OpenError {
+    /// Names the cause if a file could not be written for lack of inodes, which the system reports as a full disk.
+    pub(super) fn or_no_inodes(self, directory: &Path) -> Self {
+        let has_failed_to_write = matches!(
+            self,
+            Self::DiskFull { .. }
+                | Self::Log {
+                    source: LogError::Engine { .. },
+                    ..
+                }
+        );
+        if has_failed_to_write && disk::free_inodes(directory) == Some(0) {
+            return Self::NoInodes {
+                path: directory.to_path_buf(),
+            };
+        }
+        self
+    }
+
     /// Rewrites the path in an error about the copy at `from`, so that the error names the original directory at `to`.
     pub(super) fn moved(mut self, from: &Path, to: &Path) -> Self {
         let (Self::Io { path, .. }
         | Self::ReadOnly { path, .. }
         | Self::DiskFull { path, .. }
+        | Self::NoInodes { path }
         | Self::Locked { path, .. }
         | Self::NewerFormat { path, .. }
         | Self::DamagedMarker { path, .. }

@@ -50,6 +50,8 @@ pub use self::snapshots::{snapshot_file, snapshot_files};
 
 pub use self::directory::format::{Assignment, Marker};
 pub use self::files::append_file::AppendFile;
+#[doc(hidden)]
+pub use self::files::disk::free_inodes;
 pub use self::files::free_space::{FreeSpace, SyncDelay};
 pub use self::files::side_file::SideFile;
 pub use self::files::stored_vote::StoredVote;

@@ -9,15 +9,18 @@ import itertools
 import pathlib
 import re
 import shutil
+import signal
 import sys
 import time
 
 import hosts
 from cluster import OLDER
-from fleet_on_hosts import RECOVERY, ROUTERS, Fleet, commands_in, said
+from fleet_on_hosts import RECOVERY, ROUTERS, Fleet, commands_in, from_the_manual, said
 from fronts import done, report
 from hosts import Switch, pilothouse, sh, until
 from servers import host
+
+CONTROLLERS = (pathlib.Path(__file__).resolve().parents[2] / "src/guide/controllers.md").read_text()
 
 
 # The shapes.
@@ -131,6 +134,7 @@ TABLE = [
     (init_again, "all", [], start_the_former),
 ]
 IN_THE_GATE = ["grown-wipe_data-first", "three-other_user-in_turn", "three-wipe_data-all", "one_founder_is_missing"]
+IN_THE_GATE += ["two_hosts_swap_their_addresses", "swap_beside_the_longest_log", "all_hosts_are_renumbered", "disk_runs_out_of_inodes"]
 
 
 def row(shape, mistake, scope, founds_again, remedy, network):
@@ -297,6 +301,140 @@ def home_of_the_last_release_gains_the_record(network):
     fleet.await_log(1, "gained members since its founding")
 
 
+def give_address(fleet, number, new):
+    fleet.network.on(number).far(sh, f"ip address flush dev wire && ip address add {host(new)}/16 dev wire")
+    sh("ip neighbour flush all")
+    for other in fleet.network.hosts.values():
+        other.far(sh, "ip neighbour flush all")
+
+
+def edit_address(fleet, number, old, new):
+    """Changes `advertise`, and the controller's own entry in `initial_members`. Its name stays."""
+    config = fleet.home(number) / "controller.toml"
+    config.write_text(config.read_text().replace(f"//{host(old)}:", f"//{host(new)}:"))
+
+
+def await_clean_check():
+    until("check has no finding", lambda: all(line["result"] == "ok" for line in report("check")["checks"]), 90)
+
+
+def write_on_the_first_alone(fleet):
+    """Stalls the followers, and lets a router register. Returns whether that was within the leader's lease."""
+    for number in 2, 3:
+        fleet.processes[number].send_signal(signal.SIGCONT)
+    until("controller 1 leads", lambda: pilothouse("cluster", "transfer", "--to", "1").returncode == 0)
+    fleet.stop("edge-2")
+    for number in 2, 3:
+        fleet.processes[number].send_signal(signal.SIGSTOP)
+    fleet.start_router("edge-2")
+    time.sleep(4)
+    return report("cluster", "status")["members"][0]["lag_entries"] > 0
+
+
+def two_hosts_swap_their_addresses(network, is_first_ahead=False):
+    fleet = three(network)
+    fleet.start_routers()
+    # This is a typing error as long as the owner answers there.
+    assert "is taken by controller 3" in said("cluster", "set-address", "2", "--peer", f"https://{host(3)}:7001")
+    if is_first_ahead:
+        # Only controller 1 can then be elected, and it must find the others at addresses that it does not list.
+        until("an entry that only controller 1 has", lambda: write_on_the_first_alone(fleet), 120)
+        for number in 2, 3:
+            fleet.processes[number].kill()
+    fleet.stop(2, 3)
+    now_at = {2: 3, 3: 2}
+    for number, new in now_at.items():
+        give_address(fleet, number, new)
+    for number in now_at:
+        fleet.start(number)
+    steps = []
+
+    def follow_the_next_hint():
+        text = said("check")
+        if command := re.search("`pilothouse (cluster set-address \\d [^`]*)`", text):
+            if pilothouse(*command[1].split()).returncode == 0:
+                steps.append("command")
+        elif edit := re.search(r"edit controller.toml on (\S+): .*? entry of controller (\d)", text):
+            number = int(edit[2])
+            assert edit[1] == host(now_at[number])
+            if number not in steps:
+                fleet.stop(number)
+                edit_address(fleet, number, number, now_at[number])
+                fleet.start(number)
+                steps.append(number)
+        elif edit := re.search(r"controller (\d) is configured to advertise .*? in its controller.toml", text):
+            number = int(edit[1])
+            fleet.stop(number)
+            edit_address(fleet, number, number, now_at[number])
+            fleet.start(number)
+            steps.append(number)
+        return {2, 3, "command"} <= set(steps)
+
+    until("the hints lead to both files and one command", follow_the_next_hint, 120)
+    assert steps[0] != "command" and steps.count("command") == 1, steps
+    fleet.await_routers()
+    await_clean_check()
+    assert [member["peer"] for member in report("cluster", "status")["members"]] == [[f"https://{host(at)}:7001"] for at in (1, 3, 2)]
+
+
+def all_hosts_are_renumbered(network):
+    """The four steps of the manual. No command that `check` prints may undo one."""
+    fleet = three(network)
+    fleet.start_routers()
+
+    def type_step(name, number):
+        block = from_the_manual(name, {1: number}, page=CONTROLLERS)
+        sh(block.replace("10.0.1.1", host(number + 10)).replace("set-address 1", f"set-address {number}"))
+
+    def await_reminders(offset):
+        spare = [f"also lists controller {number} at https://{host(number + offset)}:7001" for number in fleet.members]
+
+        def has_only_reminders():
+            findings = [line for line in report("check")["checks"] if line["result"] != "ok"]
+            assert not re.search(r"set-address \d", str(findings))
+            return len(findings) == len(spare) and all(reminder in str(findings) for reminder in spare)
+
+        until("the reminders", has_only_reminders)
+        done("check")
+
+    for number in fleet.members:
+        type_step("list-both", number)
+    await_reminders(10)
+    type_step("await-routers", 1)
+    fleet.stop(1, 2, 3)
+    client = pathlib.Path(".config/pilothouse/client.toml")
+    for number in fleet.members:
+        give_address(fleet, number, number + 10)
+        edit_address(fleet, number, number, number + 10)
+        client.write_text(client.read_text().replace(f"//{host(number)}:", f"//{host(number + 10)}:"))
+        fleet.start(number)
+    fleet.await_routers()
+    await_reminders(0)
+    for number in fleet.members:
+        type_step("keep-new", number)
+    fleet.await_routers()
+    await_clean_check()
+
+
+def disk_runs_out_of_inodes(network):
+    sh("mkdir host-1 && mount -t tmpfs -o size=1g,nr_inodes=2000 none host-1")
+    # This file system reports no inodes at all, as btrfs does.
+    sh("mkdir host-2 && mount -t tmpfs -o size=1g,nr_inodes=0 none host-2")
+    fleet = three(network)
+    await_clean_check()
+    sh("mkdir host-1/litter && cd host-1/litter && (seq 2000 | xargs touch || true)")
+    until("the warning", lambda: re.search(r"disk of controller 1 is filling up: \d+ MiB and only 0 inodes", said("check")))
+    assert "controller 2 is filling up" not in said("check")
+    assert "only 0 inodes are free" in fleet.ask(1, "check", "--pre").stdout
+    fleet.processes[1].kill()
+    fleet.processes[1].wait()
+    fleet.start(1)
+    fleet.await_log(1, "^error: .*has no free inodes")
+    shutil.rmtree("host-1/litter")
+    fleet.start(1)
+    await_clean_check()
+
+
 def cases():
     others = [
         one_founder_is_missing,
@@ -304,10 +442,14 @@ def cases():
         slow_rolling_restart_raises_no_warning,
         routers_cannot_reach_a_new_address,
         operator_gives_the_cluster_up,
+        two_hosts_swap_their_addresses,
+        all_hosts_are_renumbered,
+        disk_runs_out_of_inodes,
     ]
     if OLDER:
         others.append(home_of_the_last_release_gains_the_record)
     found = {case.__name__: case for case in others}
+    found["swap_beside_the_longest_log"] = functools.partial(two_hosts_swap_their_addresses, is_first_ahead=True)
     for mistake in "wipe_data", "wipe_home", "other_user", "reset":
         found[f"restored-{mistake}"] = functools.partial(invitation_of_a_restore_is_used_again, mistake)
     for shape, (mistake, scope, unprotected, remedy) in itertools.product(SHAPES, TABLE):

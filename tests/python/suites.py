@@ -48,6 +48,7 @@ SUITES = [
     Suite("gate", "standbys"),
     Suite("gate", "outages"),
     Suite("gate", "mistakes"),
+    Suite("gate", "copies"),
     Suite("gate", "recovery"),
     Suite("release", "alarms", is_one_test=True, launcher="alertmanager.sh"),
     Suite("release", "applications"),
@@ -55,6 +56,7 @@ SUITES = [
     Suite("release", "changes", "--long"),
     # This also runs golden.py, check.py, grpc_clients.py and grpc_by_hand.py, which need the same packages.
     Suite("release", "conformance", is_one_test=True, launcher="python.sh"),
+    Suite("release", "copies", "--long --older={older}"),
     Suite("release", "dashboard", is_one_test=True),
     Suite("release", "data_planes", is_one_test=True),
     Suite("release", "day_two"),

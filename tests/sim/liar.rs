@@ -294,6 +294,7 @@ impl Liar {
                     vote: vote(false),
                     last_log_id: Some(at),
                     leadership_transfer: rng.random(),
+                    ..VoteRequest::default()
                 };
                 let response = within(500, client.vote(request)).await;
                 term = response

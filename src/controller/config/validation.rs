@@ -18,6 +18,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, ControllerName};
 use pilothouse_domain::timing::{Profile, Timing};
 use pilothouse_ops::config::{InvalidConfig, Problems, check_socket};
+use pilothouse_storage::recovery::assignment_of;
 use pilothouse_tls::TlsConfig;
 
 pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, InvalidConfig> {
@@ -32,6 +33,10 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
     }
     let tls = file.tls.resolve(&mut problems);
     let listen = listen(&file.listen, tls.as_ref(), &mut problems);
+    // Once the cluster exists, a founder may move to an address that another founder had.
+    if file.data_dir.as_deref().and_then(assignment_of).is_none() {
+        check_founders_addresses(file.initial_members.as_deref().unwrap_or_default(), &mut problems);
+    }
     let bootstrap = bootstrap(
         file.id,
         file.join,
@@ -236,10 +241,24 @@ fn founding(
     Some(Bootstrap::Found { id, members: parsed })
 }
 
+fn check_founders_addresses(members: &[InitialMemberFile], problems: &mut Problems) {
+    let mut seen = BTreeSet::new();
+    for (place, member) in members.iter().enumerate() {
+        if let Ok(peer) = member.peer.parse::<Endpoint>()
+            && !seen.insert(peer.clone())
+        {
+            problems.add(
+                format!("initial_members[{place}].peer"),
+                format!("{peer} is listed twice"),
+                "give each controller its own address",
+            );
+        }
+    }
+}
+
 fn initial_members(members: Vec<InitialMemberFile>, tls: Tls<'_>, problems: &mut Problems) -> Vec<InitialMember> {
     let mut ids = BTreeSet::new();
     let mut names = BTreeSet::new();
-    let mut peers = BTreeSet::new();
     let mut parsed = Vec::new();
     for (place, member) in members.into_iter().enumerate() {
         let key = |field: &str| format!("initial_members[{place}].{field}");
@@ -266,13 +285,6 @@ fn initial_members(members: Vec<InitialMemberFile>, tls: Tls<'_>, problems: &mut
                 key("name"),
                 format!("{name} is listed twice"),
                 "give each controller its own name",
-            );
-        }
-        if !peers.insert(peer.clone()) {
-            problems.add(
-                key("peer"),
-                format!("{peer} is listed twice"),
-                "give each controller its own address",
             );
         }
         parsed.push(InitialMember { id, name, peer });

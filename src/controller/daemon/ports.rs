@@ -31,7 +31,7 @@ use pilothouse_domain::access::{self, Bearer, IdentityStatus};
 use pilothouse_ops::http::{Client, serve_callers};
 use pilothouse_ops::{HttpService, descriptors};
 use pilothouse_proto::DESCRIPTORS;
-use pilothouse_raft::{Node, Threads};
+use pilothouse_raft::{Accepted, Node, Threads};
 use pilothouse_tls::ListenerKind;
 
 /// Most connections of one controller to the peer port. This is several times what streams, votes and requests need. It
@@ -239,8 +239,11 @@ fn serve_peers(
     let incoming = peers
         .incoming(listener, SecuredTcp(controller.security.clone(), ListenerKind::Peer))
         .map_ok(|connection| {
-            let caller = connection.caller().clone();
-            (connection, caller)
+            let peer = Accepted {
+                caller: connection.caller().clone(),
+                source: connection.address(),
+            };
+            (connection, peer)
         });
     controller.tasks.spawn("peer port", async move {
         if let Err(error) = node.serve_peers_on(incoming, routes, stop.cancelled_owned()).await {

@@ -41,6 +41,7 @@ use crate::health::findings::{Arrivals, Checks, Patience};
 use crate::health::follower_links;
 use crate::health::gauges;
 use crate::health::inspection::Inspector;
+use crate::health::taken_addresses::report_taken_addresses;
 use crate::health::tls_failures::report_tls_failures;
 use crate::list_publisher::ListPublisher;
 use crate::metrics::Metrics;
@@ -284,6 +285,8 @@ impl Controller {
         tasks.spawn_until_stop("links", broken_links);
         let tls_failures = report_tls_failures(serving.clone(), self.security.clone(), events.clone());
         tasks.spawn_until_stop("TLS failures", tls_failures);
+        let taken_addresses = report_taken_addresses(serving.clone(), self.security.clone(), events.clone());
+        tasks.spawn_until_stop("taken addresses", taken_addresses);
     }
 
     /// Starts the tasks that act without an operator: they move leadership and sessions, admit invited controllers, and

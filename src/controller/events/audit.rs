@@ -76,6 +76,9 @@ impl Action {
                 Request::Remove(id) => Self::about_controller("remove_controller", *id, "remove"),
                 Request::SetZone(id, _) => Self::about_controller("set_zone", *id, "change the zone of"),
                 Request::SetServices(_) => Self::new("set_services", "cluster", "change the services"),
+                Request::SwapAddresses(pair) => {
+                    Self::about_controller("readdress_controller", pair[0].id, "change the addresses of")
+                }
                 Request::Readdress { id, .. } => {
                     Self::about_controller("readdress_controller", *id, "change the addresses of")
                 }

@@ -3,7 +3,7 @@
 //!
 //! A controller that was restarted with other ports stays a member, but no peer or router can find it. A configured
 //! address that does not lead back here may still work for others, because some networks do not route a host to its own
-//! external address.
+//! external address. Before and after a renumbering, the membership has a *spare* address beside the one in use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::text::shell_word;
 use pilothouse_ops::events::Finding;
 use pilothouse_ops::join_all;
-use pilothouse_raft::Node;
+use pilothouse_raft::{Node, Twin};
 use pilothouse_tls::Security;
 
 /// Delay of the first round. A start takes time, and the membership on disk may be out of date.
@@ -42,12 +42,47 @@ pub(crate) struct AddressCheck {
 /// The addresses of one port.
 struct PortAddresses {
     name: &'static str,
-    /// Addresses in the membership that do not lead to this controller.
-    lost: Vec<Endpoint>,
-    /// Configured addresses that the membership lacks.
-    unlisted: Vec<Endpoint>,
+    /// Addresses in the membership.
+    listed: Vec<Endpoint>,
     /// Addresses in this controller's configuration.
     own: Vec<Endpoint>,
+    /// Addresses of either kind that do not lead to this controller.
+    silent: Vec<Endpoint>,
+    /// A listed address at which another process runs as this controller.
+    twin: Option<(Endpoint, Twin)>,
+}
+
+/// Where an address leads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Destination {
+    Here,
+    Twin(Twin),
+    Elsewhere,
+}
+
+impl PortAddresses {
+    /// The configured addresses that the membership lacks.
+    fn unlisted(&self) -> impl Iterator<Item = &Endpoint> {
+        self.own.iter().filter(|address| !is_among(address, &self.listed))
+    }
+
+    /// The listed addresses that neither lead here nor are configured.
+    fn unused(&self) -> impl Iterator<Item = &Endpoint> {
+        let listed = self.listed.iter();
+        listed.filter(|address| self.silent.contains(address) && !self.own.contains(address))
+    }
+
+    fn has_moved(&self) -> bool {
+        self.unused().count() == self.listed.len()
+    }
+
+    fn has_working_own(&self) -> bool {
+        self.own.iter().any(|address| !self.silent.contains(address))
+    }
+}
+
+fn is_among(address: &Endpoint, others: &[Endpoint]) -> bool {
+    others.iter().any(|other| other.place() == address.place())
 }
 
 impl AddressCheck {
@@ -82,8 +117,8 @@ impl AddressCheck {
             *self.found.lock() = found.clone().filter(|_| lasts);
             let pause = match found {
                 None => TRY_EVERY,
-                // Only a change of the membership ends this finding, and such a change starts a round anyway.
-                Some(Finding::AddressUnlisted { .. }) if lasts => TRY_EVERY,
+                // These usually end with a restart or a change of the membership, and both start a round anyway.
+                Some(Finding::AddressUnlisted { .. } | Finding::AddressSpare { .. }) if lasts => TRY_EVERY,
                 Some(_) => AGAIN_AFTER,
             };
             before = found;
@@ -134,68 +169,92 @@ impl AddressCheck {
         listed: Vec<Endpoint>,
         own: &[Endpoint],
     ) -> PortAddresses {
-        let leads_here = join_all(listed.iter().map(|address| self.leads_here(me, name, address))).await;
-        let mut unlisted = own.to_vec();
-        unlisted.retain(|address| listed.iter().all(|known| known.place() != address.place()));
-        let lost = listed
-            .into_iter()
-            .zip(leads_here)
-            .filter(|(_, here)| !here)
-            .map(|(address, _)| address)
-            .collect();
+        let unlisted = own.iter().filter(|address| !is_among(address, &listed));
+        let tried = Vec::from_iter(listed.iter().chain(unlisted));
+        let destinations = join_all(tried.iter().map(|address| self.destination(me, name, address))).await;
+        let mut silent = Vec::new();
+        let mut twin = None;
+        for (address, destination) in tried.into_iter().zip(destinations) {
+            match destination {
+                Destination::Here => {}
+                Destination::Twin(other) => twin = Some((address.clone(), other)),
+                Destination::Elsewhere => silent.push(address.clone()),
+            }
+        }
         PortAddresses {
             name,
-            lost,
-            unlisted,
+            listed,
             own: own.to_vec(),
+            silent,
+            twin,
         }
     }
 
-    /// Whether an address leads to this controller. Without TLS, only the peer port reveals its identity, so on the
-    /// other ports any listener counts.
-    async fn leads_here(&self, me: ControllerId, port: &str, address: &Endpoint) -> bool {
+    /// Only the peer port tells two processes of one controller apart. Without TLS, any listener counts on the others.
+    async fn destination(&self, me: ControllerId, port: &str, address: &Endpoint) -> Destination {
         if port == "peer" {
-            let record = self.node().identify(address, Some(me)).await;
-            return record.is_ok_and(|record| record.incarnation == self.node().me().incarnation);
+            return match self.node().identify(address, Some(me)).await {
+                Ok(record) if record.incarnation == self.node().me().incarnation => self
+                    .node()
+                    .twin_in(&record)
+                    .map_or(Destination::Here, Destination::Twin),
+                _ => Destination::Elsewhere,
+            };
         }
         let dialed = self
             .security
             .dial_expecting(address, ANSWERS_WITHIN, pilothouse_tls::expect_controller(Some(me)));
-        tokio::time::timeout(ANSWERS_WITHIN, dialed)
-            .await
-            .is_ok_and(|dialed| dialed.is_ok())
+        match tokio::time::timeout(ANSWERS_WITHIN, dialed).await {
+            Ok(Ok(_)) => Destination::Here,
+            _ => Destination::Elsewhere,
+        }
     }
 }
 
-/// Returns the gravest problem of the addresses. That is an address in the membership that neither leads here nor is
-/// configured. Next comes a configured address that the membership lacks, and last a configured address that does not
-/// lead here.
-fn judge(me: ControllerId, ports: &[PortAddresses]) -> Option<Finding> {
-    let moved: Vec<_> = ports
-        .iter()
-        .filter(|port| port.lost.iter().any(|address| !port.own.contains(address)))
-        .collect();
-    let edited: Vec<_> = ports.iter().filter(|port| !port.unlisted.is_empty()).collect();
-    if moved.is_empty() && !edited.is_empty() {
+/// Returns the gravest problem of the addresses.
+fn judge(controller: ControllerId, ports: &[PortAddresses]) -> Option<Finding> {
+    if let Some((address, twin)) = ports.iter().find_map(|port| port.twin.as_ref()) {
+        return Some(runs_twice(controller, address, *twin));
+    }
+    let moved = Vec::from_iter(ports.iter().filter(|port| port.has_moved()));
+    if !moved.is_empty() {
+        return Some(Finding::AddressDiffers {
+            controller,
+            listed: joined(moved.iter().flat_map(|port| &port.listed)),
+            own: joined(moved.iter().flat_map(|port| &port.own)),
+            command: configured_command(controller, &moved),
+        });
+    }
+    let edited = Vec::from_iter(ports.iter().filter(|port| port.unlisted().next().is_some()));
+    if !edited.is_empty() {
+        // If the file names only dead addresses, the file is outdated, and the command would list them again.
+        let works = edited.iter().all(|port| port.has_working_own());
         return Some(Finding::AddressUnlisted {
-            controller: me,
-            addresses: joined(edited.iter().flat_map(|port| &port.unlisted)),
-            command: set_address(me, &edited),
+            controller,
+            addresses: joined(edited.iter().flat_map(|port| port.unlisted())),
+            command: works.then(|| configured_command(controller, &edited)),
         });
     }
-    if moved.is_empty() {
-        let lost = joined(ports.iter().flat_map(|port| &port.lost));
-        return (!lost.is_empty()).then_some(Finding::AddressSilent {
-            controller: me,
-            addresses: lost,
-        });
+    let addresses = joined(ports.iter().flat_map(PortAddresses::unused));
+    if !addresses.is_empty() {
+        return Some(Finding::AddressSpare { controller, addresses });
     }
-    Some(Finding::AddressDiffers {
-        controller: me,
-        listed: joined(moved.iter().flat_map(|port| &port.lost)),
-        own: joined(moved.iter().flat_map(|port| &port.own)),
-        command: set_address(me, &moved),
-    })
+    let addresses = joined(ports.iter().flat_map(|port| &port.silent));
+    (!addresses.is_empty()).then_some(Finding::AddressSilent { controller, addresses })
+}
+
+/// This process keeps running even if it is the original, because the copy may have taken over its name in DNS.
+fn runs_twice(controller: ControllerId, address: &Endpoint, twin: Twin) -> Finding {
+    let here = "the host that reports this".to_owned();
+    let (member, copy) = match twin {
+        Twin::Copy => (here, address.authority()),
+        Twin::Original => (address.authority(), here),
+    };
+    Finding::MemberTwice {
+        controller,
+        member,
+        copy,
+    }
 }
 
 fn joined<'a>(addresses: impl Iterator<Item = &'a Endpoint>) -> String {
@@ -203,11 +262,19 @@ fn joined<'a>(addresses: impl Iterator<Item = &'a Endpoint>) -> String {
 }
 
 /// The command that gives these ports their configured addresses.
-fn set_address(me: ControllerId, ports: &[&PortAddresses]) -> String {
-    let mut command = format!("pilothouse cluster set-address {me}");
-    for port in ports {
-        for address in &port.own {
-            command += &format!(" --{} {}", port.name, shell_word(address));
+fn configured_command(controller: ControllerId, ports: &[&PortAddresses]) -> String {
+    set_address(controller, ports.iter().map(|port| (port.name, &port.own[..])))
+}
+
+/// The command that gives each named port of a controller these addresses.
+pub(super) fn set_address<'a>(
+    controller: ControllerId,
+    ports: impl IntoIterator<Item = (&'a str, &'a [Endpoint])>,
+) -> String {
+    let mut command = format!("pilothouse cluster set-address {controller}");
+    for (name, addresses) in ports {
+        for address in addresses {
+            command += &format!(" --{name} {}", shell_word(address));
         }
     }
     command
@@ -216,34 +283,88 @@ fn set_address(me: ControllerId, ports: &[&PortAddresses]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use pilothouse_domain::fixtures::id;
+
+    fn port(name: &'static str, listed: &[u16], own: &[u16], silent: &[u16]) -> PortAddresses {
+        let at = |ports: &[u16]| Vec::from_iter(ports.iter().map(|port| format!("http://h:{port}").parse().unwrap()));
+        PortAddresses {
+            name,
+            listed: at(listed),
+            own: at(own),
+            silent: at(silent),
+            twin: None,
+        }
+    }
 
     #[test]
     fn names_the_command_that_updates_moved_addresses() {
-        let at = |port: u16| format!("http://127.0.0.1:{port}").parse::<Endpoint>().unwrap();
-        let kind = |name, lost: &[u16], own: u16| PortAddresses {
-            name,
-            lost: lost.iter().copied().map(at).collect(),
-            unlisted: Vec::new(),
-            own: vec![at(own)],
-        };
-        let me = ControllerId::new(3).unwrap();
-        assert_eq!(judge(me, &[kind("peer", &[], 1), kind("router", &[], 2)]), None);
-        let Some(Finding::AddressDiffers { listed, command, .. }) = judge(
-            me,
-            &[kind("peer", &[7], 1), kind("router", &[8], 2), kind("admin", &[3], 3)],
-        ) else {
+        let ports = [
+            port("peer", &[7], &[1], &[7]),
+            port("router", &[8], &[2], &[8]),
+            port("admin", &[3], &[3], &[3]),
+        ];
+        let Some(Finding::AddressDiffers { listed, command, .. }) = judge(id(3), &ports) else {
             panic!("it moved")
         };
-        assert_eq!(listed, "http://127.0.0.1:7, http://127.0.0.1:8");
-        let expected = "pilothouse cluster set-address 3 --peer http://127.0.0.1:1 --router http://127.0.0.1:2";
+        assert_eq!(listed, "http://h:7, http://h:8");
+        let expected = "pilothouse cluster set-address 3 --peer http://h:1 --router http://h:2";
         assert_eq!(command, expected);
-        let silent = judge(me, &[kind("router", &[2], 2)]);
-        assert_eq!(
-            silent,
-            Some(Finding::AddressSilent {
-                controller: me,
-                addresses: "http://127.0.0.1:2".into()
-            })
-        );
+    }
+
+    #[test]
+    fn prints_a_command_only_if_it_undoes_nothing() {
+        // The old address is 1, and the new one is 2.
+        let table: [(&str, [&[u16]; 3], &str, bool); 11] = [
+            ("all is well", [&[1], &[1], &[]], "", false),
+            ("behind NAT", [&[1], &[1], &[1]], "address_silent", false),
+            ("before a renumbering", [&[1, 2], &[1], &[2]], "address_spare", false),
+            ("the same behind NAT", [&[1, 2], &[1], &[1, 2]], "address_spare", false),
+            ("after a renumbering", [&[1, 2], &[2], &[1]], "address_spare", false),
+            ("moved without notice", [&[1], &[2], &[1]], "address_differs", true),
+            ("the same behind NAT", [&[1], &[2], &[1, 2]], "address_differs", true),
+            (
+                "moved to a third address",
+                [&[1, 2], &[3], &[1, 2]],
+                "address_differs",
+                true,
+            ),
+            (
+                "a further address in the file",
+                [&[1], &[1, 2], &[]],
+                "address_unlisted",
+                true,
+            ),
+            (
+                "the same for a load balancer",
+                [&[1], &[1, 2], &[2]],
+                "address_unlisted",
+                true,
+            ),
+            (
+                "a dead address in the file",
+                [&[2], &[1], &[1]],
+                "address_unlisted",
+                false,
+            ),
+        ];
+        for (situation, [listed, own, silent], code, has_command) in table {
+            let found = judge(id(3), &[port("peer", listed, own, silent)]);
+            assert_eq!(found.as_ref().map_or("", Finding::code), code, "{situation}");
+            let message = found.map(|found| found.to_string()).unwrap_or_default();
+            assert_eq!(message.contains("set-address 3"), has_command, "{situation}");
+        }
+    }
+
+    #[test]
+    fn names_the_copy_from_either_side() {
+        for (twin, end) in [
+            (Twin::Copy, "a copy at h:1"),
+            (Twin::Original, "a copy at the host that reports this"),
+        ] {
+            let mut peer = port("peer", &[1], &[1], &[]);
+            peer.twin = Some((peer.listed[0].clone(), twin));
+            let message = judge(id(3), &[peer]).unwrap().to_string();
+            assert!(message.ends_with(end), "{message}");
+        }
     }
 }

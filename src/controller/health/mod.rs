@@ -7,4 +7,5 @@ pub(crate) mod follower_links;
 pub(crate) mod gauges;
 pub(crate) mod inspection;
 pub(crate) mod status_line;
+pub(crate) mod taken_addresses;
 pub(crate) mod tls_failures;

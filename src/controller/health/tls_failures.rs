@@ -30,7 +30,7 @@ pub(crate) async fn report_tls_failures(serving: Serving, security: Security, ev
 }
 
 /// A leader knows which members are missing. Without a leader, any other member may be.
-fn missing_members(serving: &Serving) -> Vec<Member> {
+pub(super) fn missing_members(serving: &Serving) -> Vec<Member> {
     let raft = serving.node().status();
     let is_following = !raft.leads() && serving.leader().leader.is_some();
     if is_following || serving.is_removed() {

@@ -26,6 +26,18 @@ pub const fn is_low(before: bool, free_bytes: u64) -> bool {
     free_bytes < if before { LOW_UNTIL_BYTES } else { LOW_BELOW_BYTES }
 }
 
+/// A controller warns below this many free inodes. It needs only a few, so other programs have used them up.
+const LOW_BELOW_INODES: u64 = 1_000;
+/// The warning ends at this many free inodes.
+const LOW_UNTIL_INODES: u64 = 1_250;
+
+/// Whether to warn about few inodes. `before` is the previous result.
+#[doc(hidden)]
+#[must_use]
+pub const fn lacks_inodes(before: bool, free_inodes: u64) -> bool {
+    free_inodes < if before { LOW_UNTIL_INODES } else { LOW_BELOW_INODES }
+}
+
 /// A member whose disk is nearly full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Shortage {
@@ -109,6 +121,9 @@ mod tests {
         let warns =
             [(false, 512), (false, 511), (true, 639), (true, 640)].map(|(before, free)| is_low(before, free * MIB));
         assert_eq!(warns, [false, true, true, false]);
+        let lacks = [(false, 1_000), (false, 999), (true, 1_249), (true, 1_250)]
+            .map(|(before, free)| lacks_inodes(before, free));
+        assert_eq!(lacks, warns);
         const { assert!(LOW_BELOW_BYTES > ACCEPTED_FROM_BYTES) };
     }
 }

@@ -198,6 +198,7 @@ fn print(plan: &Plan) -> String {
             Step::SetVoters(voters) => writeln!(text, "set voters {}", commas(voters)),
             Step::AwaitApplied(id) => writeln!(text, "wait until {id} has applied it"),
             Step::ReplaceMember(member) => writeln!(text, "replace the record of {}", record(member)),
+            Step::SwapAddresses(pair) => writeln!(text, "swap to {} and {}", record(&pair[0]), record(&pair[1])),
             Step::ConfirmAddresses {
                 id,
                 incarnation,

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::phrases::{acknowledged, elsewhere, expiry, in_use, led_before, named, unanswered};
+use super::phrases::{acknowledged, elsewhere, expiry, in_use, led_before, named, room, unanswered, unlisted};
 use super::subject::Subject;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::feature::FeatureLevel;
@@ -356,9 +356,17 @@ pub enum Event {
     #[strum(message = "its disk was restored or rolled back: replace it as `pilothouse help recovery` describes")]
     MemberWentBack { controller: ControllerId },
     /// Two processes use the identity of one member.
-    #[error("two processes run as controller {controller}, and the cluster rejects the second")]
-    #[strum(message = "its data directory was copied: stop the process that runs on the copy")]
-    MemberTwice { controller: ControllerId },
+    #[error("two processes run as controller {controller}: the member at {member}, and a copy at {copy}")]
+    #[strum(
+        message = "stop the controller on the copy's host, and delete its files there; if the member is gone for good, \
+                   replace it as `pilothouse help recovery` describes"
+    )]
+    MemberTwice {
+        controller: ControllerId,
+        /// Where the original runs.
+        member: String,
+        copy: String,
+    },
     /// The round trip to a member is too long for the configured profile.
     #[error("controller {controller} answers in {round_trip_ms} ms, and elections may fail above {allowed_ms} ms")]
     #[strum(
@@ -407,7 +415,7 @@ pub enum Event {
     /// The membership has outdated addresses of this controller.
     #[error("the cluster lists controller {controller} at {listed}, but it listens at {own}: run `{command}`")]
     #[strum(
-        message = "run that command, or configure the previous addresses again; if most controllers have moved, use \
+        message = "run that command, or configure the previous addresses again; if no leader is elected, use \
                    `pilothouse controller recover` as `pilothouse help recovery` describes"
     )]
     AddressDiffers {
@@ -465,12 +473,17 @@ pub enum Event {
         receives: bool,
     },
     /// The disk of this controller is filling up.
-    #[error("the disk of controller {controller} is filling up: {free_mib} MiB are left")]
+    #[error("the disk of controller {controller} is filling up: {} are left", room(*.free_mib, *.free_inodes))]
     #[strum(
         message = "free space on the disk of its data directory; below 128 MiB, it has no room to register new \
                    routers"
     )]
-    DiskLow { controller: ControllerId, free_mib: u64 },
+    DiskLow {
+        controller: ControllerId,
+        free_mib: u64,
+        /// `None` while there are enough.
+        free_inodes: Option<u64>,
+    },
     /// Two scheduled backups are missing.
     #[error("no backup was completed for {age_s} s; one is due every {every_s} s")]
     #[strum(message = "see the event backup_failed; meanwhile save one by hand: `pilothouse snapshot save`")]
@@ -651,7 +664,8 @@ pub enum Event {
     #[error("{message}")]
     HomeDiffers { message: String, remedy: String },
     #[error(
-        "controller {controller} is configured to advertise {addresses}, which the cluster does not list: run `{command}`"
+        "controller {controller} is configured to advertise {addresses}, which the cluster does not list{}",
+        unlisted(.command.as_deref())
     )]
     #[strum(
         message = "run that command, or set `advertise` to the addresses in `pilothouse cluster members` and restart it"
@@ -659,7 +673,8 @@ pub enum Event {
     AddressUnlisted {
         controller: ControllerId,
         addresses: String,
-        command: String,
+        /// `None` if those addresses do not lead to the controller.
+        command: Option<String>,
     },
 
     #[error(
@@ -796,5 +811,23 @@ pub enum Event {
         controller: ControllerId,
         name: ControllerName,
         reason: String,
+    },
+
+    #[error("controller {other} answers at {at}, which the cluster lists for controller {controller}")]
+    AddressTaken {
+        controller: ControllerId,
+        other: ControllerId,
+        at: String,
+        remedy: String,
+    },
+
+    #[error("the cluster also lists controller {controller} at {addresses}, where it does not answer")]
+    #[strum(
+        message = "if you are about to move it there, go on; if it has moved away from there, run `pilothouse cluster \
+                   set-address` with only its new addresses; see \"Renumber all controllers\" in `pilothouse help controllers`"
+    )]
+    AddressSpare {
+        controller: ControllerId,
+        addresses: String,
     },
 }

@@ -117,7 +117,7 @@ kinds! {
          expired.";
     RouterTwice: Both, Lasting, Warning,
         "Two hosts run under one router id, and the one that started first gets no session. Ends when it has one, \
-         and on a controller after 20 minutes without it.";
+         or after 20 minutes without its attempts.";
     AlertsUndelivered: Both, Measured, Warning,
         "Four posts in a row to a webhook failed. It must speak TLS 1.3 or plain text, and alerts use no HTTP \
          proxy. Ends when a post succeeds.";
@@ -149,7 +149,7 @@ kinds! {
          registered. Ends when there is space.";
     MemberWentBack: Controller, Measured, Error,
         "A member runs on an older copy of its data directory. Ends when it is replaced.";
-    MemberTwice: Controller, Measured, Error, "Two processes run as the same member. Ends when one of them stops.";
+    MemberTwice: Controller, Measured, Error, "Two processes run as the same member. The event names both hosts. Ends when the copy stops.";
     DescriptorsShort: Controller, Measured, Warning,
         "Nearly all file descriptors are in use. Ends when some are free.";
     SecondVoterNeeded: Controller, Measured, Error,
@@ -160,13 +160,13 @@ kinds! {
         "The membership has wrong addresses for the controller. The event names the command that corrects them. \
          Ends when both are equal.";
     AddressUnlisted: Controller, Lasting, Warning,
-        "The controller is configured to advertise an address that the membership lacks. The event names the command \
-         that applies it. Ends when the address is listed.";
+        "The controller is configured to advertise an address that the membership lacks. If the address works, the event \
+         names the command that applies it. Ends when the address is listed, or no longer configured.";
     // Some networks do not route a host to its own public address, although it works for others.
     AddressSilent: Controller, Measured, Info,
         "The controller does not reach itself at one of its configured addresses. Ends when it does.";
     DiskLow: Controller, Measured, Warning,
-        "The disk of the controller has less than 512 MiB left. Ends when there is space.";
+        "The disk of the controller has less than 512 MiB or 1,000 inodes left. Ends when there is room.";
     BackupOld: Controller, Measured, Error,
         "No backup was completed for two of its intervals. Ends with the next one.";
     LimitNear: Controller, Measured, Warning,
@@ -305,4 +305,10 @@ kinds! {
     MemberTlsFailed: Cluster, Lasting, Warning,
         "A member accepts connections, but one side refuses the other's certificate, as with a wrong clock. Ends when TLS \
          works, or the member stops.";
+    AddressTaken: Cluster, Lasting, Warning,
+        "Another member answers at the address of a member, as after two hosts have swapped their addresses. The hint \
+         names the file or the command that repairs it. Ends when the address is right.";
+    AddressSpare: Controller, Lasting, Warning,
+        "The membership has a further address for the controller that is neither configured nor working, as during a \
+         renumbering. Ends when the address is removed, or works.";
 }

@@ -76,3 +76,19 @@ pub(super) fn listed(controllers: &[ControllerId]) -> String {
         ids.join(", ")
     }
 }
+
+/// The end of "… which the cluster does not list".
+pub(super) fn unlisted(command: Option<&str>) -> String {
+    match command {
+        Some(command) => format!(": run `{command}`"),
+        None => ", and where it does not reach itself".to_owned(),
+    }
+}
+
+/// What is left on a disk.
+pub(super) fn room(free_mib: u64, free_inodes: Option<u64>) -> String {
+    match free_inodes {
+        Some(inodes) => format!("{free_mib} MiB and only {}", counted(inodes, "inode")),
+        None => format!("{free_mib} MiB"),
+    }
+}

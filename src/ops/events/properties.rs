@@ -158,6 +158,8 @@ impl Event {
             | Self::AddressDiffers { controller, .. }
             | Self::AddressUnlisted { controller, .. }
             | Self::AddressSilent { controller, .. }
+            | Self::AddressSpare { controller, .. }
+            | Self::AddressTaken { controller, .. }
             | Self::MemberDown { controller, .. }
             | Self::MemberBehind { controller, .. }
             | Self::DiskLow { controller, .. }
@@ -212,7 +214,17 @@ impl Event {
     #[must_use]
     pub fn hint(&self) -> &str {
         match self {
-            Self::HomeDiffers { remedy, .. } => remedy,
+            Self::HomeDiffers { remedy, .. } | Self::AddressTaken { remedy, .. } => remedy,
+            Self::AddressUnlisted { command: None, .. } => {
+                "in its controller.toml, set `advertise` to the addresses in `pilothouse cluster members`, and restart \
+                 it; only if others do reach it there, list the address with `pilothouse cluster set-address`"
+            }
+            Self::DiskLow {
+                free_inodes: Some(_), ..
+            } => {
+                "delete files on the disk of its data directory, because each file needs an inode (`df -i`); without \
+                 inodes, it can neither write a snapshot nor start again"
+            }
             Self::OfferRefused { late: true, .. } | Self::RouterRefused { late: true, .. } => {
                 "no action needed: a newer list overtook the offer, and the slower controller will receive it too"
             }
@@ -236,7 +248,8 @@ impl Event {
             }
             Self::AlertsUndelivered { .. } => "check alerts.url, and the network to it; alerts use no HTTP proxy",
             Self::RouterTwice { .. } => {
-                "a disk was cloned: delete the router's files on one host and enroll it again; restart the other"
+                "a disk was cloned: stop the router on the clone, which is usually the host that has the sessions, and \
+                 the original returns by itself; then follow `pilothouse help routers`"
             }
             Self::ClockWrong { by_s: 1.. } => {
                 "set the clock, and turn on NTP; if it is right and the controllers were suspended, as on a laptop, wait: \
@@ -302,16 +315,16 @@ impl Event {
             DiskSlow { sync_ms, allowed_ms },
             DiskFull { controller, free_mib, needed_mib },
             MemberWentBack { controller },
-            MemberTwice { controller },
+            MemberTwice { controller, member, copy },
             LinkSlow { controller, round_trip_ms, allowed_ms },
             ClockOff { controller, by_s },
             TimeAhead { by_s }, ClockWrong { by_s },
             DescriptorsShort { open, limit },
             RoutersAhead { routers, highest, committed }, SecondVoterNeeded { routers },
             AddressDiffers { controller, listed, own, command },
-            AddressSilent { controller, addresses }, AddressUnlisted { controller, addresses, command },
+            AddressSilent { controller, addresses }, AddressSpare { controller, addresses },
+            AddressTaken { controller, other, at },
             MemberDown { controller, urgent },
-            DiskLow { controller, free_mib },
             RouterRegistered { router, others },
             RoutersLost { routers, examples },
             BackupOld { age_s, every_s },
@@ -343,6 +356,10 @@ impl Event {
                 facts![after_s, known, held]
             },
             Self::NoLeader { by, silent } => vec![("by", by.to_string()), ("silent", listed(silent))],
+            Self::AddressUnlisted { controller, addresses, command: None } => facts![controller, addresses],
+            Self::AddressUnlisted { controller, addresses, command: Some(command) } => facts![controller, addresses, command],
+            Self::DiskLow { controller, free_mib, free_inodes: None } => facts![controller, free_mib],
+            Self::DiskLow { controller, free_mib, free_inodes: Some(free_inodes) } => facts![controller, free_mib, free_inodes],
             Self::QuorumLost { silent } => vec![("silent", listed(silent))],
             Self::MemberBehind { controller, receives: receives_snapshot } => facts![controller, receives_snapshot],
             Self::EpochsDiffer { controller, at, theirs, own } => {

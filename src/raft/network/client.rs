@@ -173,7 +173,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let channel = self.control_channel();
-        let message = convert::vote_request(&rpc, channel.header());
+        let message = self.pool.as_candidate(convert::vote_request(&rpc, channel.header()));
         let call = async {
             let answer = channel.client().vote(message).await?.into_inner();
             channel.check_voter(answer.from.as_ref())?;
@@ -188,7 +188,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let channel = self.control_channel();
-        let message = convert::vote_request(&rpc, channel.header());
+        let message = self.pool.as_candidate(convert::vote_request(&rpc, channel.header()));
         let call = async {
             let answer = channel.client().pre_vote(message).await?.into_inner();
             channel.check_voter(answer.from.as_ref())?;

@@ -205,6 +205,7 @@ pub(crate) fn vote_request(request: &VoteRequest<TypeConfig>, header: Header) ->
         vote: Some(vote(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(encode_log_id),
         leadership_transfer: request.leadership_transfer_from.is_some(),
+        ..peer::VoteRequest::default()
     }
 }
 

@@ -12,10 +12,11 @@ use tonic::{Code, Status};
 use super::peer_record::PeerRecord;
 use crate::errors::PeerError;
 use crate::peers::dial;
-use crate::peers::dial::Dial;
+use crate::peers::dial::{DIAL_MS_MAX, Dial};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_net::DialError;
 use pilothouse_proto::peer::{EnlistRequest, Header, IdentifyRequest};
 
 const IDENTIFY_MS_MAX: u64 = 2_000;
@@ -31,6 +32,35 @@ pub(crate) async fn identify(
     let mut client = super::client_with_limits(connected(dialer, expected, at).await?);
     let answer = ask_within(IDENTIFY_MS_MAX, at, client.identify(IdentifyRequest {})).await?;
     PeerRecord::from_wire(answer.into_inner()).map_err(|what| PeerError::Unusable { at: at.clone(), what })
+}
+
+/// Why [`probe`] has no record.
+pub(crate) enum Silence {
+    /// The host accepts the connection, and its process says nothing.
+    Hangs,
+    Absent,
+}
+
+/// Like [`identify`], for a caller that must tell a stalled process from a missing one.
+pub(crate) async fn probe(
+    dialer: &Arc<dyn Dial>,
+    expected: ControllerId,
+    at: &Endpoint,
+) -> Result<PeerRecord, Silence> {
+    let channel = match dial::connected(dialer, Some(expected), at)
+        .await
+        .map_err(|error| error.downcast::<DialError>())
+    {
+        Ok(channel) => channel,
+        Err(Ok(error)) if error.hangs() => return Err(Silence::Hangs),
+        Err(_) => return Err(Silence::Absent),
+    };
+    let mut client = super::client_with_limits(channel);
+    match tokio::time::timeout(Duration::from_millis(DIAL_MS_MAX), client.identify(IdentifyRequest {})).await {
+        Ok(Ok(answer)) => PeerRecord::from_wire(answer.into_inner()).map_err(|_| Silence::Absent),
+        Ok(Err(_)) => Err(Silence::Absent),
+        Err(_) => Err(Silence::Hangs),
+    }
 }
 
 /// Asks these addresses one after the other, and returns the first record, or else the last error.

@@ -1,6 +1,7 @@
 //! [`PeerRecord`]: how a controller identifies itself to its peers.
 
 use crate::codec::{decode_keys, encode_endpoints, encode_keys};
+use crate::peers::claim::Claim;
 use crate::peers::identity::{earlier_boots, parse_start};
 use crate::peers::links::{timing_from_wire, timing_to_wire};
 use crate::settings::InitialMember;
@@ -53,6 +54,8 @@ pub struct PeerRecord {
     /// The number and the random id of this start of the controller, and the ids of its recent earlier starts. They
     /// reveal a process on an older copy of the data directory. `None` for builds that do not count starts.
     pub start: Option<Lineage>,
+    /// How many votes and pre-votes this start has asked for; 0 for older builds.
+    pub vote_requests: u64,
     /// The configured initial members; empty if the controller joins, or has an older build.
     pub initial_members: Vec<InitialMember>,
 }
@@ -60,6 +63,14 @@ pub struct PeerRecord {
 impl PeerRecord {
     pub const fn is_blank(&self) -> bool {
         self.cluster.is_none()
+    }
+
+    /// `None` for a build that does not count its starts.
+    pub(crate) fn claim(&self) -> Option<Claim> {
+        Some(Claim {
+            lineage: self.start.clone()?,
+            vote_requests: self.vote_requests,
+        })
     }
 
     /// The controller's record for the membership, under this id and without a zone.
@@ -135,6 +146,7 @@ impl PeerRecord {
                 .as_ref()
                 .map_or_else(Vec::new, |start| start.start.boot.to_bytes().to_vec()),
             earlier_boots: self.start.as_ref().map_or_else(Vec::new, earlier_boots),
+            vote_requests: self.vote_requests,
             initial_members: self.initial_members.iter().map(InitialMember::to_wire).collect(),
         }
     }
@@ -167,6 +179,7 @@ impl PeerRecord {
             free_bytes: wire.free_mib.checked_sub(1).map(|free| free.saturating_mul(MIB)),
             timing: timing_from_wire(wire.timing.as_ref()),
             start: parse_start(wire.start, &wire.boot, &wire.earlier_boots).map_err(|_| "boot id")?,
+            vote_requests: wire.vote_requests,
             initial_members: wire
                 .initial_members
                 .into_iter()

@@ -83,6 +83,9 @@ impl Node {
             Step::ReplaceMember(member) => {
                 change_members(self, MemberChanges::SetNodes(records([member], &current)), last).await
             }
+            Step::SwapAddresses(pair) => {
+                change_members(self, MemberChanges::SetNodes(records(pair.iter(), &current)), last).await
+            }
             Step::ConfirmAddresses {
                 id,
                 incarnation,

@@ -199,6 +199,13 @@ impl Node {
         self.inner.seams.free_space.free_bytes(self.inner.directory.path()).ok()
     }
 
+    /// Free inodes on the same disk; `None` if it has no such limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn free_inodes(&self) -> Option<u64> {
+        pilothouse_storage::free_inodes(self.inner.directory.path())
+    }
+
     /// Checks the files of the log, and returns one that was deleted or replaced under this process. The controller
     /// then takes no part in Raft. The result stays even if the file comes back.
     #[doc(hidden)]
@@ -275,6 +282,13 @@ impl Node {
     /// Asks the controller at an address for its record. With TLS, its certificate must be that of `expected`, if given.
     pub async fn identify(&self, peer: &Endpoint, expected: Option<ControllerId>) -> Result<PeerRecord, PeerError> {
         discovery::identify(self.dialer(), expected, peer).await
+    }
+
+    /// Whether this very member answers at a peer address.
+    #[doc(hidden)]
+    pub async fn answers_at(&self, member: &Member, peer: &Endpoint) -> bool {
+        let record = self.identify(peer, Some(member.id)).await;
+        record.is_ok_and(|record| record.id == Some(member.id) && record.incarnation == member.incarnation)
     }
 
     /// Opens a new connection to a port of a controller, and closes it. Without TLS that does not prove who accepted it,
@@ -367,6 +381,7 @@ impl Node {
             free_bytes: self.free_bytes(),
             timing: Some(settings.timing()),
             start: Some(self.inner.peers.own().clone()),
+            vote_requests: self.inner.peers.vote_requests(),
             initial_members: match &settings.bootstrap {
                 Bootstrap::InitialMembers(members) => members.clone(),
                 Bootstrap::Join => Vec::new(),

@@ -3,11 +3,15 @@
 //! A *start* is one run of a controller on its data directory. Each peer message with a header names the start of its
 //! sender, which reveals a member that runs on an older copy of that directory. `peers::tracker` compares the starts.
 
+use std::net::IpAddr;
+use std::time::Duration;
+
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::Node;
+use crate::network::peer_record::PeerRecord;
 use crate::peers::identity;
 use crate::peers::identity::{MembershipView, PeerRejected};
 use crate::peers::links::timing_from_wire;
@@ -17,6 +21,16 @@ use pilothouse_domain::access::Caller;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::peer::{AppendRequest, Header, Party};
 
+/// Another process that runs as this controller.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Twin {
+    /// It started from a copy that was made while this process ran.
+    Copy,
+    /// This process runs on the copy.
+    Original,
+}
+
 impl Node {
     /// Checks that a peer message is meant for this controller, and that its sender is the member that it claims to be.
     /// Returns the sender's id, and records the timing settings in the header. A rejection is logged.
@@ -25,20 +39,24 @@ impl Node {
     /// `Identify` has no header, and `Enlist` has its own checks.
     #[allow(clippy::result_large_err, reason = "tonic's error type")]
     pub fn admit(&self, caller: &Caller, header: Option<&Header>) -> Result<ControllerId, Status> {
-        match self.check_sender(caller, header) {
-            Ok(id) => {
-                let timing = header.and_then(|header| header.timing.as_ref());
-                self.links().record_timing(id, timing_from_wire(timing));
-                Ok(id)
-            }
-            Err(rejection) => {
-                self.inner.peers.log_rejection(&rejection);
-                Err(rejection.into())
-            }
-        }
+        self.check_sender(caller, header)
+            .map_err(|rejection| self.refuse(rejection, None))
     }
 
-    fn check_sender(&self, caller: &Caller, header: Option<&Header>) -> Result<ControllerId, PeerRejected> {
+    /// Logs a rejection, and returns it for the sender. `source` is the IP address that the request came from, by which
+    /// operators find a copy.
+    pub(crate) fn refuse(&self, rejection: PeerRejected, source: Option<IpAddr>) -> Status {
+        if let PeerRejected::OlderCopy { id } | PeerRejected::SecondProcess { id } = rejection
+            && let Some(source) = source
+        {
+            self.inner.peers.note_rejected_host(id, source);
+        }
+        self.inner.peers.log_rejection(&rejection);
+        rejection.into()
+    }
+
+    /// [`Node::admit`], without the log line.
+    pub(crate) fn check_sender(&self, caller: &Caller, header: Option<&Header>) -> Result<ControllerId, PeerRejected> {
         let me = self.me();
         let live_leader = self.live_leader();
         // `announced` is the sender's latest start that the log records, and `start` is the one that the header claims.
@@ -50,6 +68,8 @@ impl Node {
         self.inner
             .peers
             .check_request(id, start.as_ref(), announced, Instant::now())?;
+        let timing = header.and_then(|header| header.timing.as_ref());
+        self.links().record_timing(id, timing_from_wire(timing));
         Ok(id)
     }
 
@@ -58,6 +78,29 @@ impl Node {
     #[must_use]
     pub fn rejected_members(&self) -> Vec<RejectedMember> {
         self.inner.peers.rejected(Instant::now())
+    }
+
+    /// How long ago a member last answered at its address; `None` if it never has. Every controller asks each member
+    /// every few seconds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn silence_of(&self, member: ControllerId) -> Option<Duration> {
+        Some(self.inner.peers.last_response(member)?.elapsed())
+    }
+
+    /// Whether a record is that of another process on this controller's data directory, or on a copy of it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn twin_in(&self, record: &PeerRecord) -> Option<Twin> {
+        let own = self.inner.peers.own();
+        let other = record.start.as_ref()?;
+        if record.incarnation != self.me().incarnation || other.start == own.start {
+            None
+        } else if other.earlier.contains(&own.start.boot) {
+            Some(Twin::Copy)
+        } else {
+            Some(Twin::Original)
+        }
     }
 
     /// Returns a leader whose log contradicts entries that are committed here. It is unknown which of the two logs is

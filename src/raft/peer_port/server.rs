@@ -12,11 +12,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Sleep;
 use tokio_stream::wrappers::TcpListenerStream;
+use tonic::body::Body;
+use tonic::codegen::http::Request;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
+use tower::util::MapRequestLayer;
 
-use super::service::PeerService;
+use super::service::{Accepted, PeerService};
 use crate::network::PEER_MESSAGE_BYTES_MAX;
 use crate::node::Node;
 use crate::peers::dial::{Io, KEEPALIVE_MS, KEEPALIVE_TIMEOUT_MS};
@@ -55,7 +58,11 @@ impl Node {
             let permit = Arc::clone(&permits).try_acquire_owned();
             let permit = permit.map_err(|_| io::Error::other(format!("it has {PEER_CONNECTIONS_MAX} already")))?;
             let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream))?;
-            Ok(Connection::new(stream, Caller::Plain, Some(permit)))
+            let peer = Accepted {
+                caller: Caller::Plain,
+                source: stream.peer_addr().ok().map(|address| address.ip()),
+            };
+            Ok(Connection::new(stream, peer, Some(permit)))
         };
         let incoming = TcpListenerStream::new(listener).map(admit);
         self.serve_connections(incoming, Routes::new(self.peer_service()), stop)
@@ -66,11 +73,11 @@ impl Node {
     /// limits. Otherwise like [`Node::serve_peers`].
     pub async fn serve_peers_on<S: Io>(
         &self,
-        incoming: impl Stream<Item = io::Result<(S, Caller)>> + Send + 'static,
+        incoming: impl Stream<Item = io::Result<(S, Accepted)>> + Send + 'static,
         routes: Routes,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), tonic::transport::Error> {
-        let incoming = incoming.map(|accepted| accepted.map(|(stream, caller)| Connection::new(stream, caller, None)));
+        let incoming = incoming.map(|accepted| accepted.map(|(stream, peer)| Connection::new(stream, peer, None)));
         self.serve_connections(incoming, routes, stop).await
     }
 
@@ -110,16 +117,24 @@ async fn serve<S: Io>(
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .layer(MapRequestLayer::new(with_caller))
         .add_routes(routes)
         .serve_with_incoming_shutdown(admitted, stop)
         .await
 }
 
+/// Adds the `Caller` as an extension of its own, which is how all ports pass it to their guards.
+fn with_caller(mut request: Request<Body>) -> Request<Body> {
+    if let Some(peer) = request.extensions().get::<Accepted>().cloned() {
+        request.extensions_mut().insert(peer.caller);
+    }
+    request
+}
+
 /// A connection that times out if the peer sends nothing.
 struct Connection<S> {
     stream: S,
-    /// The identity that the peer has proved, which each request gets as an extension. `Plain` without TLS.
-    caller: Caller,
+    peer: Accepted,
     /// `None` once the first read has completed.
     first_byte_timeout: Option<Pin<Box<Sleep>>>,
     /// Counts the connection towards `PEER_CONNECTIONS_MAX`; `None` if the code that accepted it limits connections.
@@ -127,11 +142,11 @@ struct Connection<S> {
 }
 
 impl<S> Connection<S> {
-    fn new(stream: S, caller: Caller, permit: Option<OwnedSemaphorePermit>) -> Self {
+    fn new(stream: S, peer: Accepted, permit: Option<OwnedSemaphorePermit>) -> Self {
         let timeout = tokio::time::sleep(Duration::from_millis(FIRST_BYTE_TIMEOUT_MS));
         Self {
             stream,
-            caller,
+            peer,
             first_byte_timeout: Some(Box::pin(timeout)),
             _permit: permit,
         }
@@ -139,10 +154,10 @@ impl<S> Connection<S> {
 }
 
 impl<S: Io> Connected for Connection<S> {
-    type ConnectInfo = Caller;
+    type ConnectInfo = Accepted;
 
-    fn connect_info(&self) -> Caller {
-        self.caller.clone()
+    fn connect_info(&self) -> Accepted {
+        self.peer.clone()
     }
 }
 

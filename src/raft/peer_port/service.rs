@@ -4,6 +4,7 @@
 //! `proto/peer.proto` defines the calls. A *blank* controller belongs to no cluster yet, and runs no Raft. An
 //! *incarnation* is the random id of a data directory. A *committed* vote is the vote of an elected leader.
 
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::call_back::{CallBacks, Candidate};
 use super::snapshot_pieces;
 use super::snapshot_pieces::IncomingSnapshot;
 use super::snapshot_stream;
@@ -26,6 +28,7 @@ use crate::node::inner::RaftHandle;
 use crate::peers::identity::PeerRejected;
 use crate::types::{TypeConfig, Vote};
 use pilothouse_domain::access::Caller;
+use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::peer::raft_peer_server::RaftPeer;
 use pilothouse_proto::peer::{
     AppendRequest, AppendResponse, EnlistRequest, EnlistResponse, Header, IdentifyRequest, IdentifyResponse, Party,
@@ -36,8 +39,18 @@ use pilothouse_proto::peer::{
 /// An append stream is closed when it is idle for this long. The leader opens another one when it needs it.
 const APPEND_IDLE_MS_MAX: u64 = 60_000;
 
+/// The other end of a connection to the peer port. Each request gets this as an extension.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct Accepted {
+    /// The identity that the peer has proved; `Plain` without TLS.
+    pub caller: Caller,
+    pub source: Option<IpAddr>,
+}
+
 pub struct PeerService {
     node: Node,
+    call_backs: CallBacks,
     /// The snapshot that is arriving through `SnapshotPiece`.
     incoming: IncomingSnapshot,
     /// The number of the newest `Snapshot` stream, with which older builds send snapshots. A newer stream aborts an
@@ -54,6 +67,7 @@ impl PeerService {
         );
         Self {
             node,
+            call_backs: CallBacks::default(),
             incoming,
             newest_stream: watch::Sender::new(0),
         }
@@ -68,7 +82,16 @@ impl PeerService {
         header: Option<&Header>,
         vote: Option<&pilothouse_proto::store::Vote>,
     ) -> Result<(RaftHandle, Vote, TermAndIndexBounds), Status> {
-        let sender = self.node.admit(caller, header)?;
+        self.admitted_vote(self.node.admit(caller, header)?, vote)
+    }
+
+    /// The part of `admitted` that follows the check of the sender.
+    #[allow(clippy::result_large_err, reason = "tonic's error type")]
+    fn admitted_vote(
+        &self,
+        sender: ControllerId,
+        vote: Option<&pilothouse_proto::store::Vote>,
+    ) -> Result<(RaftHandle, Vote, TermAndIndexBounds), Status> {
         let bounds = self.node.inner.log.advance_bounds(vote);
         let vote = convert::parse_vote(vote, &bounds)?;
         check_own_vote(sender.get(), &vote)?;
@@ -77,6 +100,31 @@ impl PeerService {
             pool.reset_backoff(sender);
         }
         Ok((self.running()?, vote, bounds))
+    }
+
+    /// Checks a request for a vote or a pre-vote, and calls its candidate back if that may be a copy.
+    async fn admitted_candidate(
+        &self,
+        request: Request<VoteRequest>,
+    ) -> Result<(RaftHandle, openraft::raft::VoteRequest<TypeConfig>), Status> {
+        let source = request
+            .extensions()
+            .get::<Accepted>()
+            .and_then(|accepted| accepted.source);
+        let refuse = |rejection| self.node.refuse(rejection, source);
+        let (caller, message) = split(request);
+        let sender = self
+            .node
+            .check_sender(&caller, message.header.as_ref())
+            .map_err(refuse)?;
+        if let Some(candidate) = Candidate::of(&message).map_err(refuse)? {
+            self.call_backs.confirm(&self.node, &candidate).await.map_err(refuse)?;
+        }
+        let (raft, _, bounds) = self.admitted_vote(sender, message.vote.as_ref())?;
+        let request = convert::parse_vote_request(&message, self.node.inner.log.vote(), &bounds)?;
+        // If the leader has been silent for the configured lease, openraft's own longer lease must not block the vote.
+        self.node.inner.end_lapsed_lease(&raft).await;
+        Ok((raft, request))
     }
 
     /// openraft's handle. A blank controller returns an error with its incarnation, so that the leader's log
@@ -167,20 +215,13 @@ impl RaftPeer for PeerService {
     }
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
-        let (caller, message) = split(request);
-        let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
-        let request = convert::parse_vote_request(&message, self.node.inner.log.vote(), &bounds)?;
-        // If the leader has been silent for the configured lease, openraft's own longer lease must not block the vote.
-        self.node.inner.end_lapsed_lease(&raft).await;
+        let (raft, request) = self.admitted_candidate(request).await?;
         let answer = await_answer(raft.vote(request)).await?;
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
     }
 
     async fn pre_vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
-        let (caller, message) = split(request);
-        let (raft, _, bounds) = self.admitted(&caller, message.header.as_ref(), message.vote.as_ref())?;
-        let request = convert::parse_vote_request(&message, self.node.inner.log.vote(), &bounds)?;
-        self.node.inner.end_lapsed_lease(&raft).await;
+        let (raft, request) = self.admitted_candidate(request).await?;
         let candidate = request.vote.leader_id.voted_for;
         let last_log = request.last_log_id;
         let mut answer = await_answer(raft.pre_vote(request)).await?;

@@ -141,6 +141,17 @@ pub enum PeerRejected {
     )]
     OlderCopy { id: ControllerId },
     #[error(
+        "another process already runs as controller {id}, so the sender runs on a copy of its data directory: stop \
+         the sender"
+    )]
+    SecondProcess { id: ControllerId },
+    #[error(
+        "controller {id} gets no vote, because the process that asks for it does not answer at {tried}: if it has \
+         moved, correct `advertise` in its configuration, and follow `pilothouse check`; if it is a copy, stop it; \
+         otherwise repair the network to it"
+    )]
+    Unconfirmed { id: ControllerId, tried: String },
+    #[error(
         "controller {id} acknowledged log entry {index} and does not have it any more: its disk went back in time; \
          remove controller {id}, and replace it as `pilothouse help recovery` describes"
     )]
@@ -169,6 +180,7 @@ impl From<PeerRejected> for tonic::Status {
         match rejection {
             PeerRejected::Incomplete { .. } => Self::invalid_argument(rejection.to_string()),
             PeerRejected::Blank { .. } => Self::failed_precondition(rejection.to_string()),
+            PeerRejected::Unconfirmed { .. } => Self::unavailable(rejection.to_string()),
             _ => Self::permission_denied(rejection.to_string()),
         }
     }

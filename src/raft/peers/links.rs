@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::snapshot_transfers::SnapshotTransfers;
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
+use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::timing::{Timing, median, millis, steady};
 use pilothouse_proto::peer;
@@ -29,6 +30,16 @@ pub struct Links {
     observed: Mutex<BTreeMap<ControllerId, Link>>,
     broken: Mutex<Vec<[ControllerId; 2]>>,
     strangers: Mutex<BTreeMap<ControllerId, Stranger>>,
+    moves: Mutex<BTreeMap<ControllerId, Move>>,
+}
+
+/// Where a member has answered a call back, although the membership does not list it there. This controller dials it
+/// there too. Otherwise it could not be elected, and its log may be the only one that is long enough.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Move {
+    /// The member's listed addresses at that time. The move is void once they change.
+    pub(crate) listed: Vec<Endpoint>,
+    pub(crate) found_at: Vec<Endpoint>,
 }
 
 /// A controller that answers at the address of a member, without belonging to the member's cluster.
@@ -87,6 +98,27 @@ impl Links {
         // The lowest id is the most likely to be a former member.
         if strangers.len() > LINKS_MAX {
             strangers.pop_first();
+        }
+    }
+
+    pub(crate) fn record_move(&self, member: ControllerId, moved: Move) {
+        let mut moves = self.moves.lock();
+        moves.insert(member, moved);
+        if moves.len() > LINKS_MAX {
+            moves.pop_first();
+        }
+    }
+
+    /// The addresses at which to dial a member that is `listed` at these. A new address goes first, because without TLS
+    /// another member at the old one would accept the connection.
+    pub(crate) fn addresses_of(&self, member: ControllerId, listed: Vec<Endpoint>) -> Vec<Endpoint> {
+        let mut moves = self.moves.lock();
+        match moves.get(&member) {
+            Some(moved) if moved.listed == listed => [moved.found_at.clone(), listed].concat(),
+            _ => {
+                moves.remove(&member);
+                listed
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! What a controller knows about the other members, and how it dials them.
 
+pub(crate) mod claim;
 pub mod dial;
 pub(crate) mod disk_space;
 pub mod identity;

@@ -48,6 +48,9 @@ impl Node {
     /// has joined or formed a cluster.
     pub async fn start(settings: NodeSettings, directory: Directory, seams: Seams) -> Result<Self, StartError> {
         settings.check()?;
+        if directory.marker().assignment.is_none() {
+            settings.check_for_founding()?;
+        }
         directory.check_owner(settings.id, None)?;
         let node = Self {
             inner: NodeInner::new(settings, directory, seams)?.into(),

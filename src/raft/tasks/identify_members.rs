@@ -2,16 +2,18 @@
 //!
 //! Every controller runs this task, whether it leads or not. The responses reveal a *stranger*, which is a controller
 //! of another cluster or of none at a member's address. They also show which run of the member is the valid one, so
-//! that a process on an older copy of its data directory can be rejected.
+//! that a process on a copy of its data directory can be rejected.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use tokio::time::Instant;
 
 use crate::network::peer_channel::{ChannelPool, Traffic};
 use crate::network::peer_record::PeerRecord;
 use crate::peers::links::{Links, Stranger};
+use crate::peers::tracker::PeerTracker;
 use crate::state::machine::AppliedState;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
@@ -41,6 +43,7 @@ pub(super) struct MemberChecks {
     pub(super) id: ControllerId,
     pub(super) cluster: Option<ClusterId>,
     pub(super) links: Arc<Links>,
+    pub(super) peers: Arc<PeerTracker>,
     pub(super) applied: Arc<AppliedState>,
     pub(super) pool: Arc<ChannelPool>,
 }
@@ -81,6 +84,8 @@ impl MemberChecks {
 
     /// Returns the member's process, or `None` if the member does not respond at its address.
     async fn identify(&self, member: &Member) -> Option<Process> {
+        // Only a request from before the question can be compared with the answer.
+        let claim = self.peers.take_claim(member.id);
         let record = self.pool.identify(member, Traffic::Relay, IDENTIFY_TIMEOUT).await;
         let stranger = record.as_ref().and_then(|record| self.stranger_in(record));
         self.links.record_stranger(member.id, stranger);
@@ -89,6 +94,9 @@ impl MemberChecks {
         // the record, it also notes the member's run as the valid one.
         if !self.pool.confirm(member, &record) {
             return None;
+        }
+        if let Some((claim, answer)) = claim.zip(record.claim()) {
+            self.peers.compare(member.id, &claim, &answer, Instant::now());
         }
         Some(Process {
             member: member.id,

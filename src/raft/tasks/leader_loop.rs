@@ -18,7 +18,8 @@ use openraft::raft::ChangeMembershipRequest;
 use openraft::{ChangeMembers, Precondition, ServerState};
 use tokio::time::Instant;
 
-use crate::network::discovery;
+use crate::network::peer_channel::Traffic;
+use crate::network::peer_record::PeerRecord;
 use crate::node::Node;
 use crate::node::inner::RaftHandle;
 use crate::types::TypeConfig;
@@ -35,6 +36,8 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a new cluster waits for initial members that do not respond, before it starts at the oldest feature level.
 const INITIAL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for a member's response to `Identify`, including a new connection.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(4);
 /// Longest time to commit one entry.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -198,20 +201,26 @@ async fn announce_builds(node: &Node) {
     futures::future::join_all(members(node).into_iter().map(|member| announce_member(node, member))).await;
 }
 
+/// Asks over the usual connection. A new one might lead to a copy that has taken over the member's name in DNS, and its
+/// announcement would lock the original out.
+async fn identify(node: &Node, member: &Member) -> Option<PeerRecord> {
+    node.pool()?.identify(member, Traffic::Relay, IDENTIFY_TIMEOUT).await
+}
+
 /// Asks a member for its build, and proposes an announcement if the state has a different one or none. It also records
 /// the member's free disk space and timing settings.
 async fn announce_member(node: &Node, member: Member) {
     let is_this_controller = node.me().id == Some(member.id);
     let record = if is_this_controller {
-        Ok(node.record())
+        Some(node.record())
     } else {
-        discovery::identify_any(node.dialer(), member.id, &member.peer).await
+        identify(node, &member).await
     };
     node.inner
         .disk_space
-        .record(member.id, record.as_ref().ok().and_then(|record| record.free_bytes));
+        .record(member.id, record.as_ref().and_then(|record| record.free_bytes));
     // The member is asked again after `ANNOUNCEMENT_INTERVAL`.
-    let Ok(record) = record else { return };
+    let Some(record) = record else { return };
     if !is_this_controller {
         // Neither a copy of the member's directory nor an outdated start may be announced.
         let is_valid = node

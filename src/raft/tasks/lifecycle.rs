@@ -63,6 +63,7 @@ impl Node {
             peers: Arc::clone(&inner.peers),
         };
         let context = ChannelContext {
+            advertised: inner.settings.peer.clone(),
             timing: inner.settings.timing(),
             links: Arc::clone(&inner.links),
             clocks: Arc::clone(&inner.clocks),
@@ -107,6 +108,7 @@ impl Node {
             id,
             cluster: self.me().cluster.map(|(cluster, _)| cluster),
             links: Arc::clone(&inner.links),
+            peers: Arc::clone(&inner.peers),
             applied,
             pool,
         };

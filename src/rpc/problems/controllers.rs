@@ -180,9 +180,14 @@ fn returned_member<'a>(condition: &ReportedEvent, status: &'a StatusResponse) ->
 
 /// Whether a condition says why a member is out, although a process answers at its address.
 fn explains_an_absence(condition: &ReportedEvent) -> bool {
-    [Kind::MemberBlank, Kind::MemberForeign, Kind::MemberTlsFailed]
-        .map(Kind::as_str)
-        .contains(&condition.code.as_str())
+    [
+        Kind::MemberBlank,
+        Kind::MemberForeign,
+        Kind::MemberTlsFailed,
+        Kind::AddressTaken,
+    ]
+    .map(Kind::as_str)
+    .contains(&condition.code.as_str())
 }
 
 fn is_about(condition: &ReportedEvent, member: &MemberStatus) -> bool {

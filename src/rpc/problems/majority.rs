@@ -1,6 +1,6 @@
 //! Why a cluster has no leader, and what to do about it.
 
-use super::is_reported;
+use super::{conditions, is_reported};
 use crate::convert::status::MemberState;
 use crate::status::SAVE_FIRST;
 use pilothouse_domain::text::counted;
@@ -23,11 +23,14 @@ pub fn cause(status: &StatusResponse) -> String {
 }
 
 #[must_use]
-pub fn hint(status: &StatusResponse) -> &'static str {
+pub fn hint(status: &StatusResponse) -> &str {
+    let taken_address = conditions(status).find(|condition| condition.code == Kind::AddressTaken.as_str());
     if status.members.iter().any(has_lost_its_data) {
         SAVE_FIRST
     } else if status.members.iter().any(has_withdrawn) {
         "restart each controller for which `pilothouse check` reports storage_returned"
+    } else if let Some(taken_address) = taken_address {
+        &taken_address.hint
     } else if is_reported(status, Kind::MemberTlsFailed) {
         "TLS fails between some controllers: compare the clocks of their hosts, and run `pilothouse check`"
     } else if shortage(status).is_some() {

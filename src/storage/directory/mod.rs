@@ -96,7 +96,7 @@ impl Directory {
     }
 
     pub fn open_with(path: &Path, settings: DirectoryOptions) -> Result<Self, OpenError> {
-        Self::lock_and_open(path, settings).map_err(|error| explain_denied_access(path, error))
+        Self::lock_and_open(path, settings).map_err(|error| explain_denied_access(path, error).or_no_inodes(path))
     }
 
     fn lock_and_open(path: &Path, mut settings: DirectoryOptions) -> Result<Self, OpenError> {

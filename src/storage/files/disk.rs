@@ -16,6 +16,18 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     rename_durably(&temporary, path).map_err(|error| error.why)
 }
 
+/// How many more files the file system of `path` can hold. `None` if that is unknown, or has no fixed limit, as on btrfs.
+#[doc(hidden)]
+#[must_use]
+pub fn free_inodes(path: &Path) -> Option<u64> {
+    let stat = nix::sys::statvfs::statvfs(path).ok()?;
+    #[allow(
+        clippy::useless_conversion,
+        reason = "the width of this field depends on the platform"
+    )]
+    (stat.files() > 0).then(|| u64::from(stat.files_available()))
+}
+
 /// Free space, in bytes, of the file system that contains `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     let stat = nix::sys::statvfs::statvfs(path)?;

@@ -6,7 +6,8 @@ use pilothouse::domain::controller_list::ListState;
 use pilothouse::domain::ids::{ClusterId, ControllerId};
 use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
 use pilothouse::proto::peer::{EnlistRequest, Header, Party};
-use pilothouse::raft::{Bootstrap, NodeSettings, RaftRole};
+use pilothouse::raft::{Bootstrap, Node, NodeSettings, RaftRole, Seams};
+use pilothouse::storage::Directory;
 use tokio::net::TcpListener;
 use tonic::Code;
 
@@ -244,4 +245,20 @@ async fn controller_joins_although_its_enlist_request_is_canceled() {
         })
     };
     eventually("Raft runs", SOON, runs).await;
+}
+
+#[tokio::test]
+async fn blank_founder_refuses_two_founders_at_one_address() {
+    let (_listeners, addresses) = listeners(2).await;
+    let settings = NodeSettings {
+        peer: vec![endpoint(addresses[0])],
+        router: vec![endpoint(addresses[1])],
+        admin: vec!["http://127.0.0.3:1".parse().unwrap()],
+        ..founder(1, &[addresses[0], addresses[0]])
+    };
+    let folder = tempfile::tempdir().unwrap();
+    let directory = Directory::open(folder.path()).unwrap();
+    let refusal = Node::start(settings, directory, Seams::default()).await.err().unwrap();
+    let message = refusal.to_string();
+    assert!(message.contains(&format!("{} twice", addresses[0])), "{message}");
 }

@@ -239,7 +239,9 @@ fn own_commands(topics: &[&str]) -> String {
 
 /// The life of the controllers and of the routers, with loopback addresses for the hosts of the pages.
 fn lives_of_controllers_and_routers() -> String {
-    let controllers = script_of(include_str!("../../../src/guide/controllers.md"), "# Run", "");
+    let page = include_str!("../../../src/guide/controllers.md");
+    // `mistakes.py` runs the steps of a renumbering, on separate hosts.
+    let controllers = script_of(page, "# Run", "## Renumber all") + &script_of(page, "## Where the files are", "");
     let start = |n: u8| format!("pilothouse controller run --invitation 10.0.0.{n}.invitation");
     let until_up = |id: u8| format!("until pilothouse cluster status | grep '^{id} .* up '; do sleep 0.2; done");
     let move_port = "sed -i s/14:7001/14:7005/ c4/controller.toml; kill $fourth; wait $fourth; start 4";

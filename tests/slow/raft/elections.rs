@@ -143,7 +143,7 @@ async fn follower_protects_its_leader_after_a_missed_contact() {
                 committed: false,
             }),
             last_log_id: Some(LogId { term, index: 1_000 }),
-            leadership_transfer: false,
+            ..VoteRequest::default()
         };
         let mut client = nodes.controllers[voter].peer_client().await;
         client.pre_vote(request).await.unwrap().into_inner().granted

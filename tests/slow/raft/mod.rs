@@ -1,5 +1,6 @@
 //! Raft under faults, which take election timeouts to show: real Raft, real TCP, real files.
 
+mod call_backs;
 mod disks;
 mod elections;
 mod interrupted_changes;

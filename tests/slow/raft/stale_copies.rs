@@ -1,9 +1,11 @@
 //! Members that run on older copies of their data directories: neither their requests nor their responses count.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use pilothouse::domain::command::{Change, Outcome};
 use pilothouse::domain::feature::FeatureLevel;
+use pilothouse::domain::ids::ControllerId;
 use pilothouse::proto::peer::{AppendRequest, Party, VoteRequest, append_response};
 use pilothouse::proto::store::{LogId, Vote};
 use pilothouse::raft::RejectedMember;
@@ -50,21 +52,26 @@ async fn rejects_and_reports_requests_of_a_copy() {
     let named = [RejectedMember {
         controller: id,
         beside_original: true,
+        host: Some(Ipv4Addr::LOCALHOST.into()),
     }];
     eventually("the copy is reported", SOON, async || {
-        let refused = ask(copy.clone()).await.err().ok_or("the copy is accepted")?;
-        assert!(
-            refused.code() == Code::PermissionDenied && refused.message().contains("older copy"),
-            "{refused}"
-        );
+        let refused = ask(copy.clone()).await.unwrap_err();
+        assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+        // Until the voter has seen the original's start, its call back refuses the copy with another message.
+        expect(refused.message().contains("older copy"), || refused.to_string())?;
         if nodes.controllers[other].node().rejected_members() == named {
             Ok(())
         } else {
-            Err("it is not reported")
+            Err("it is not reported".to_owned())
         }
     })
     .await;
     ask(original).await.expect("the original is still accepted");
+}
+
+/// Whether exactly this member is rejected, without an original beside it. Its host is known only once it asks for votes.
+fn is_only_kept_out(rejected: &[RejectedMember], id: ControllerId) -> bool {
+    matches!(rejected, [member] if member.controller == id && !member.beside_original)
 }
 
 /// Puts a liar in the place of a follower. Returns the places of the leader and the follower.
@@ -91,11 +98,7 @@ async fn does_not_count_responses_of_a_copy() {
             .status()
             .live(LIVE_WITHIN)
             .any(|live| live == id);
-        let named = nodes.controllers[leader].node().rejected_members()
-            == [RejectedMember {
-                controller: id,
-                beside_original: false,
-            }];
+        let named = is_only_kept_out(&nodes.controllers[leader].node().rejected_members(), id);
         expect(liar.appends.count() > 0 && !live && named, || {
             format!("{:?}", nodes.controllers[leader].status())
         })
@@ -121,14 +124,7 @@ async fn does_not_count_a_member_that_lost_acknowledged_entries() {
     let id = nodes.controllers[replaced].id();
     eventually("it is reported", SOON, async || {
         let kept_out = nodes.controllers[leader].node().rejected_members();
-        expect(
-            kept_out
-                == [RejectedMember {
-                    controller: id,
-                    beside_original: false,
-                }],
-            || format!("{kept_out:?}"),
-        )
+        expect(is_only_kept_out(&kept_out, id), || format!("{kept_out:?}"))
     })
     .await;
     nodes.controllers[leader]

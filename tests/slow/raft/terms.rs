@@ -40,6 +40,7 @@ async fn rejects_terms_and_indexes_above_their_bounds() {
             vote,
             last_log_id: last,
             leadership_transfer: true,
+            ..VoteRequest::default()
         };
         let append = AppendRequest {
             header: header(),
@@ -127,6 +128,7 @@ async fn member_returns_after_a_year_of_elections() {
             index: status.last_log.unwrap() + 1_000,
         }),
         leadership_transfer: true,
+        ..VoteRequest::default()
     };
     let granted = async || client.clone().vote(request.clone()).await.unwrap().into_inner().granted;
     assert!(!granted().await, "a transfer ends only the lease of the term before");
@@ -176,6 +178,7 @@ async fn member_rejoins_after_a_forged_vote_for_its_leader() {
             index: 1_000,
         }),
         leadership_transfer: true,
+        ..VoteRequest::default()
     };
     let mut client = nodes.controllers[misled].peer_client().await;
     assert!(client.vote(request).await.unwrap().into_inner().granted);

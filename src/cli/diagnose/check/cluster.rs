@@ -6,7 +6,7 @@
 use super::host::grade;
 use crate::cluster::render_daemon::InspectionResult;
 use crate::shell::output::checks::{Findings, Grade};
-use pilothouse_ops::events::Kind;
+use pilothouse_ops::events::{Kind, Subject};
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 use pilothouse_rpc::convert::status::MemberState;
 use pilothouse_tls::{Expiry, Validity};
@@ -68,11 +68,8 @@ pub(super) fn addresses(status: &StatusResponse, inspected: &[InspectionResult],
         let member = status.members.iter().find(|member| member.id == own.id);
         let name = member.map_or_else(|| own.name.clone(), pilothouse_rpc::problems::label);
         for probe in own.addresses.iter().filter(|probe| !probe.failure.is_empty()) {
-            let is_target_down = status
-                .members
-                .iter()
-                .any(|target| target.id == probe.controller && is_down(target));
-            if !is_target_down {
+            let target = status.members.iter().find(|target| target.id == probe.controller);
+            if !target.is_some_and(|target| is_down(target) || is_misplaced(target, status)) {
                 problems.push(format!("{name} does not reach the {}: {}", probe.name, probe.failure));
             }
         }
@@ -85,6 +82,14 @@ pub(super) fn addresses(status: &StatusResponse, inspected: &[InspectionResult],
         Grade::Warn,
         hint,
     );
+}
+
+/// Whether a condition already says that the member is not at its listed addresses.
+fn is_misplaced(member: &MemberStatus, status: &StatusResponse) -> bool {
+    let subject = Subject::Controller(member.id.to_string()).to_string();
+    let codes = [Kind::AddressDiffers, Kind::AddressTaken].map(Kind::as_str);
+    let mut conditions = status.members.iter().flat_map(|reporter| &reporter.conditions);
+    conditions.any(|condition| condition.subject == subject && codes.contains(&condition.code.as_str()))
 }
 
 #[cfg(test)]

@@ -20,11 +20,12 @@ use pilothouse_controller::config::InitialMember;
 use pilothouse_controller::findings::ELECTION_PARTS;
 use pilothouse_controller::list_publisher::SESSIONS_MAX;
 use pilothouse_controller::listeners::backlog_shortage;
+use pilothouse_domain::disk_space::lacks_inodes;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::timing::{Profile, Timing, millis};
 use pilothouse_net::{Handshake, Resolver, Stage};
 use pilothouse_ops::descriptors;
-use pilothouse_storage::FreeSpace;
+use pilothouse_storage::{FreeSpace, free_inodes};
 use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{Credentials, Expiry, TlsConfig};
 
@@ -185,7 +186,7 @@ impl Findings {
 
     /// Fails below `needed_bytes` of free space, and warns below `wanted_bytes`.
     pub(crate) fn space(&mut self, data_dir: &Path, needed_bytes: u64, wanted_bytes: u64) {
-        let (grade, finding) = match FreeSpace::of_disk().free_bytes(existing(data_dir)) {
+        let (result, finding) = match FreeSpace::of_disk().free_bytes(existing(data_dir)) {
             Ok(free) => (
                 grade(free < needed_bytes, free < wanted_bytes),
                 format!("{} MiB are free", free / MIB),
@@ -193,11 +194,20 @@ impl Findings {
             Err(why) => (Grade::Warn, format!("the free space is unknown: {why}")),
         };
         self.push(
-            grade,
+            result,
             "disk space",
             &finding,
             &format!("keep {} MiB free for data_dir", wanted_bytes / MIB),
         );
+        if let Some(free) = free_inodes(existing(data_dir)).filter(|free| lacks_inodes(false, *free)) {
+            let finding = format!("only {free} inodes are free, and each new file needs one");
+            self.push(
+                grade(free == 0, true),
+                "disk space",
+                &finding,
+                "delete files on the disk of data_dir",
+            );
+        }
     }
 
     /// Measures syncs with a temporary file on the disk of the data directory, and compares them with what an election

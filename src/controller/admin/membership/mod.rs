@@ -346,7 +346,7 @@ impl MembershipChange<'_> {
                     .await;
                 Request::Add(newcomer::new_member(self.node(), &peer).await?)
             }
-            RequestedChange::Change(request) => request,
+            RequestedChange::Change(request) => new_addresses::as_swap(self.node(), &request).await.unwrap_or(request),
         };
         let plan = self.plan(&request)?;
         if plan
@@ -461,6 +461,7 @@ fn subject(request: &Request) -> Option<ControllerId> {
         | Request::Remove(id)
         | Request::SetZone(id, _)
         | Request::Readdress { id, .. } => Some(*id),
+        Request::SwapAddresses(pair) => Some(pair[0].id),
         Request::SetServices(_) => None,
     }
 }

@@ -1,12 +1,46 @@
-//! Has other members confirm the leader's own new addresses. The leader cannot confirm them itself, because it reaches
+//! Finds out who answers at members' new addresses. Other members confirm the leader's own, because the leader reaches
 //! itself even at `localhost`.
 
 use crate::cluster::dialing::{self, Unreached};
 use crate::cluster::leader::LIVE_WITHIN;
-use pilothouse_domain::membership_change::Step;
+use crate::cluster::maintenance::membership;
+use pilothouse_domain::membership::Member;
+use pilothouse_domain::membership_change::{Request, Step, swapped};
 use pilothouse_domain::state::LogPosition;
 use pilothouse_ops::join_all;
 use pilothouse_raft::{ChangeError, Node};
+
+/// Returns a swap if the request gives a member addresses of another member, and each of the two is found at the other's
+/// addresses. Otherwise the request stays as it is, and an address that is taken is refused at once.
+pub(super) async fn as_swap(node: &Node, request: &Request) -> Option<Request> {
+    let Request::Readdress {
+        id,
+        peer,
+        router,
+        admin,
+    } = request
+    else {
+        return None;
+    };
+    let pair = swapped(&node.read(membership), *id, [peer, router, admin])?;
+    let found = join_all(pair.iter().map(|target| is_at_new_addresses(node, target))).await;
+    (!found.contains(&false)).then(|| Request::SwapAddresses(Box::new(pair)))
+}
+
+/// Whether a member answers at each address that its record gains.
+async fn is_at_new_addresses(node: &Node, target: &Member) -> bool {
+    let members = node.read(membership);
+    let known = Vec::from_iter(members.member(target.id).into_iter().flat_map(Member::endpoints));
+    let gained = target.endpoints().filter(|at| !known.contains(at));
+    let answers = join_all(gained.map(async |at| {
+        if target.peer.contains(at) {
+            node.answers_at(target, at).await
+        } else {
+            node.dial(at, target.id).await.is_ok()
+        }
+    }));
+    !answers.await.contains(&false)
+}
 
 /// Executes any step of a plan. `last` is the position of the last membership entry, and the result is that position
 /// after the step.

@@ -80,6 +80,10 @@ pub(super) fn describe(step: &Step, absent: Option<ControllerId>) -> String {
         }
         Step::AwaitApplied(id) => format!("waiting until controller {id} has applied this"),
         Step::ReplaceMember(member) => format!("changing the record of controller {}", member.id),
+        Step::SwapAddresses(pair) => format!(
+            "swapping the addresses of controllers {} and {}",
+            pair[0].id, pair[1].id
+        ),
         Step::ConfirmAddresses { id, .. } => format!("making sure that controller {id} is at its new addresses"),
         Step::SetServices(_) => "changing the services".to_owned(),
         Step::RemoveLearner(id) => format!("removing controller {id}"),

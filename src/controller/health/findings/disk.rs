@@ -13,10 +13,11 @@ use pilothouse_storage::SyncTimes;
 /// and two rounds at 250 ms. At 400 ms, no leader was elected.
 pub const ELECTION_PARTS: u64 = 5;
 
-/// Whether free space was low at the last check.
+/// Whether free space or inodes were low at the last check.
 #[derive(Debug, Default)]
 pub(super) struct Room {
     low: bool,
+    lacks_inodes: bool,
 }
 
 impl Room {
@@ -25,9 +26,14 @@ impl Room {
         let free = node.free_bytes()?;
         // The warning ends at a higher threshold than it starts, so it depends on the last result.
         self.low = disk_space::is_low(self.low, free);
-        self.low.then_some(Finding::DiskLow {
+        let free_inodes = node
+            .free_inodes()
+            .filter(|free| disk_space::lacks_inodes(self.lacks_inodes, *free));
+        self.lacks_inodes = free_inodes.is_some();
+        (self.low || self.lacks_inodes).then_some(Finding::DiskLow {
             controller,
             free_mib: free / (1024 * 1024),
+            free_inodes,
         })
     }
 }

@@ -1,18 +1,27 @@
 //! Finds members that run on the wrong data: an older copy of their directory, none, or that of another cluster.
 
 use crate::cluster::maintenance::membership;
+use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_ops::events::Finding;
 use pilothouse_raft::Node;
 use pilothouse_raft::links::Stranger;
 
-/// Finds logs that contradict each other. A member runs on an older copy of its directory, instead of the original or
+/// Finds logs that contradict each other. A member runs on a copy of its directory, instead of the original or
 /// beside it, or the leader's log contradicts what this controller has committed.
 pub(super) fn histories(node: &Node) -> Vec<Finding> {
     let mut found = Vec::new();
     for member in node.rejected_members() {
         let controller = member.controller;
         if member.beside_original {
-            found.push(Finding::MemberTwice { controller });
+            let members = node.read(membership);
+            let listed = members.member(controller).and_then(|listed| listed.peer.first());
+            found.push(Finding::MemberTwice {
+                controller,
+                member: listed.map_or_else(|| "its usual host".to_owned(), Endpoint::authority),
+                copy: member
+                    .host
+                    .map_or_else(|| "another host".to_owned(), |host| host.to_string()),
+            });
         } else {
             found.push(Finding::MemberWentBack { controller });
         }

@@ -4,6 +4,7 @@
 
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -22,6 +23,8 @@ use pilothouse_domain::access::Caller;
 pub struct Connection<Io> {
     io: Io,
     caller: Caller,
+    /// The peer's IP address; `None` on the local socket.
+    address: Option<IpAddr>,
     /// Completes when the registry closes the connection.
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
     /// The deadline for the first bytes after the handshake; `None` once they have arrived.
@@ -43,7 +46,7 @@ struct Allowance {
 }
 
 impl<Io> Connection<Io> {
-    pub(super) fn new(io: Io, caller: Caller, entry: Entry, limits: &Limits) -> Self {
+    pub(super) fn new(io: Io, caller: Caller, address: Option<IpAddr>, entry: Entry, limits: &Limits) -> Self {
         // This may close the oldest connection with the same certificate, or the oldest one without any.
         entry.identify(&caller);
         // Until it sends something, a connection without a certificate may be closed to make room for a new one. Those
@@ -68,12 +71,17 @@ impl<Io> Connection<Io> {
             stuck: None,
             patience: limits.taken,
             caller,
+            address,
             entry,
         }
     }
 
     pub(crate) fn is_on_loopback(&self) -> bool {
         self.entry.source().is_loopback()
+    }
+
+    pub(crate) const fn address(&self) -> Option<IpAddr> {
+        self.address
     }
 
     pub const fn caller(&self) -> &Caller {

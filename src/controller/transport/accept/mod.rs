@@ -337,6 +337,7 @@ impl Connections {
     async fn open<G: Gate>(&self, gate: G, io: G::From, entry: Entry) -> Option<Connection<G::Io>> {
         let closed = entry.closed();
         let source = entry.source();
+        let address = G::source(&io);
         let opened = tokio::select! {
             () = closed.cancelled() => return None,
             opened = self.handshake(gate, io, &entry) => opened?,
@@ -350,7 +351,7 @@ impl Connections {
                 tokio::select! {
                     () = closed.cancelled() => None,
                     allowed = rate_allows => match allowed {
-                        Ok(()) => Some(Connection::new(io, caller, entry, &self.limits)),
+                        Ok(()) => Some(Connection::new(io, caller, address, entry, &self.limits)),
                         Err(_) => {
                             self.rejections.log("often", source, &format_args!("{caller} connects too often"));
                             None

@@ -3,11 +3,14 @@
 //! `plan` derives the controller list of every membership that the steps would commit, including the joint ones, and
 //! checks these lists before anything is proposed. The caller carries out the steps. A member's record is its `Member`.
 
+mod addresses;
 mod founding;
 mod refusal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+#[doc(hidden)]
+pub use self::addresses::swapped;
 pub use self::founding::{Unfoundable, found};
 pub use self::refusal::Refusal;
 use crate::identity::endpoint::Endpoint;
@@ -49,6 +52,8 @@ pub enum Request {
         /// New admin addresses.
         admin: Option<Vec<Endpoint>>,
     },
+    /// Gives two members these records, which [`swapped`] has made.
+    SwapAddresses(Box<[Member; 2]>),
     /// Changes the zone of a member; `None` takes it out of any zone.
     SetZone(ControllerId, Option<Zone>),
     /// Replaces the services of all members. Only a retired service may lose its last address.
@@ -72,6 +77,8 @@ pub enum Step {
     AwaitApplied(ControllerId),
     /// Replace this member's record with one membership entry.
     ReplaceMember(Member),
+    /// Replace the records of two members with one membership entry.
+    SwapAddresses(Box<[Member; 2]>),
     /// Check that the member responds at all of these addresses, before the ones that they replace are removed. If it
     /// does not, the plan ends here, and the record keeps the old and the new addresses.
     ConfirmAddresses {
@@ -150,12 +157,10 @@ pub fn plan(current: &Current<'_>, request: &Request, judge: &Judge<'_>) -> Resu
             router,
             admin,
         } => {
-            let mut target = member_with(current, *id)?.clone();
-            target.peer = peer.clone().unwrap_or(target.peer);
-            target.router = router.clone().unwrap_or(target.router);
-            target.admin = admin.clone().unwrap_or(target.admin);
-            readdress(current, target)?
+            let target = addresses::with_addresses(member_with(current, *id)?, [peer, router, admin]);
+            addresses::readdress(current, target)?
         }
+        Request::SwapAddresses(pair) => addresses::swap(current, pair)?,
     };
     for (nth, membership) in (1..).zip(&memberships) {
         check_membership(current, membership, nth, judge)?;
@@ -266,73 +271,6 @@ fn set_services(current: &Current<'_>, services: &Services) -> Result<Steps, Ref
         return Err(Refusal::TooManyRetiredServices);
     }
     Ok((vec![Step::SetServices(next.services().clone())], vec![next]))
-}
-
-/// Gives a member the addresses of `target`. An old address goes only after the remaining addresses are confirmed.
-fn readdress(current: &Current<'_>, target: Member) -> Result<Steps, Refusal> {
-    let id = target.id;
-    let known = member_with(current, id)?;
-    if target == *known {
-        return Err(Refusal::NothingToChange { id });
-    }
-    let both = with_both_addresses(known, &target);
-    check_record(current.membership, &target)?;
-    check_record(current.membership, &both)?;
-    let mut steps = Vec::new();
-    let mut memberships = Vec::new();
-    if let Some(confirmed) = confirmation_step(known, &target) {
-        // If a previous change stopped halfway, the record already contains both.
-        if both != *known {
-            memberships.push(current.membership.with_member(both.clone()));
-            steps.push(Step::ReplaceMember(both));
-        }
-        steps.extend([Step::AwaitApplied(id), confirmed]);
-    }
-    memberships.push(current.membership.with_member(target.clone()));
-    steps.push(Step::ReplaceMember(target));
-    Ok((steps, memberships))
-}
-
-/// Adds the new addresses to the old ones, so that clients which only know the old addresses can still connect. The new
-/// ones come last, because they are not confirmed yet.
-fn with_both_addresses(known: &Member, target: &Member) -> Member {
-    let mut both = known.clone();
-    for (both, target) in [
-        (&mut both.peer, &target.peer),
-        (&mut both.router, &target.router),
-        (&mut both.admin, &target.admin),
-    ] {
-        let new = target
-            .iter()
-            .filter(|endpoint| !both.contains(endpoint))
-            .cloned()
-            .collect::<Vec<_>>();
-        both.extend(new);
-    }
-    both
-}
-
-/// Returns the step that confirms addresses before others are removed, because a mistyped address would cut the member
-/// off. Returns `None` if no address is removed.
-fn confirmation_step(known: &Member, target: &Member) -> Option<Step> {
-    let peer = addresses_to_confirm(&known.peer, &target.peer);
-    let mut services = addresses_to_confirm(&known.router, &target.router);
-    services.extend(addresses_to_confirm(&known.admin, &target.admin));
-    if peer.is_empty() && services.is_empty() {
-        return None;
-    }
-    Some(Step::ConfirmAddresses {
-        id: target.id,
-        incarnation: target.incarnation,
-        peer,
-        services,
-    })
-}
-
-/// If a member loses one address of a kind, all its remaining addresses of that kind must be confirmed.
-fn addresses_to_confirm(known: &[Endpoint], target: &[Endpoint]) -> Vec<Endpoint> {
-    let loses_address = known.iter().any(|endpoint| !target.contains(endpoint));
-    if loses_address { target.to_vec() } else { Vec::new() }
 }
 
 fn member_with<'a>(current: &Current<'a>, id: ControllerId) -> Result<&'a Member, Refusal> {

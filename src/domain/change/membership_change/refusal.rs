@@ -130,7 +130,10 @@ impl Refusal {
                 "nothing to do if this is the right controller; otherwise pass the new controller's address to --peer"
             }
             Self::NameTaken { .. } => "give the new controller another name in its configuration, and start it again",
-            Self::EndpointTaken { .. } => "give it an address of its own in `listen` or `advertise`",
+            Self::EndpointTaken { .. } => {
+                "check the id and the address, because each controller needs its own; if the other controller has left \
+                 that address, change its address first"
+            }
             Self::NoEndpoint { .. } => "give at least one address of this kind",
             Self::TooManyEndpoints { .. } => {
                 "use fewer; the old addresses also count while addresses change, so replace fewer at a time"

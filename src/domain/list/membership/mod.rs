@@ -70,7 +70,8 @@ pub struct Member {
 
 impl Member {
     /// All its addresses, of every kind.
-    pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+    #[doc(hidden)]
+    pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.peer.iter().chain(&self.router).chain(&self.admin)
     }
 }

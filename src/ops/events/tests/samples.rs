@@ -154,7 +154,11 @@ fn member_findings() -> Vec<Event> {
             needed_mib: 128,
         },
         Event::MemberWentBack { controller },
-        Event::MemberTwice { controller },
+        Event::MemberTwice {
+            controller,
+            member: "10.0.0.2:7001".into(),
+            copy: "10.0.0.9".into(),
+        },
         Event::ClusterWentBack { leader: controller },
         Event::LinkSlow {
             controller,
@@ -182,7 +186,7 @@ fn member_findings() -> Vec<Event> {
         Event::AddressUnlisted {
             controller,
             addresses: text("a"),
-            command: text("c"),
+            command: Some(text("c")),
         },
         Event::AddressSilent {
             controller,
@@ -206,6 +210,7 @@ fn member_findings() -> Vec<Event> {
         Event::DiskLow {
             controller,
             free_mib: 400,
+            free_inodes: None,
         },
     ]
 }
@@ -435,6 +440,16 @@ fn way_back_events() -> Vec<Event> {
         Event::MemberBlank {
             controller,
             name: "controller-2".parse().unwrap(),
+        },
+        Event::AddressTaken {
+            controller,
+            other: controller,
+            at: "https://10.0.0.2:7001".into(),
+            remedy: "correct the name in DNS".into(),
+        },
+        Event::AddressSpare {
+            controller,
+            addresses: "https://10.0.1.2:7001".into(),
         },
         Event::AddressOutdated {
             at: "http://10.0.0.2:7002".into(),

@@ -1,4 +1,4 @@
-//! Detects members that run on an older copy of their data directory, such as a restored disk image. For that it tracks
+//! Detects members that run on a copy of their data directory, such as a restored disk image or a clone. It tracks
 //! which start of each member is the valid one, and which entries each member has acknowledged.
 //!
 //! A *start* is one run of a controller on its directory, with a number and a random id. A `Lineage` is a start with
@@ -7,15 +7,21 @@
 //!
 //! The valid start of a member is learned only from the process at its member address, or from the log. If requests
 //! counted, an older copy that is heard first could lock out the original.
+//!
+//! A copy that was made during the valid start does continue it. [`super::claim`] says how such a copy is found, and it
+//! is remembered here, so that it stays rejected when its original falls silent.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::claim::{Claim, Responder};
 use super::identity::PeerRejected;
-use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::ids::{BootId, ControllerId};
 use pilothouse_domain::starts::{AcknowledgedLog, Lineage, Start};
 use pilothouse_ops::KeyedLogThrottle;
 
@@ -23,10 +29,14 @@ use pilothouse_ops::KeyedLogThrottle;
 const REJECTED_FOR: Duration = Duration::from_secs(15);
 /// Delay before a rejected member is reported: by then it is known whether the original process still responds.
 const REPORT_DELAY: Duration = Duration::from_secs(4);
+/// Most copies of one member that are remembered.
+const COPIES_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct PeerTracker {
     own: Lineage,
+    /// See [`Claim::vote_requests`].
+    vote_requests: AtomicU64,
     peers: Mutex<BTreeMap<ControllerId, Peer>>,
     /// The last leader whose log contradicted entries committed here.
     conflicting: Mutex<Option<(ControllerId, Instant)>>,
@@ -44,6 +54,18 @@ struct Peer {
     has_lost: bool,
     /// The times of the first and the last rejection in the latest series. A pause of `REJECTED_FOR` ends a series.
     rejected: Option<(Instant, Instant)>,
+    /// Whether the latest series of rejections concerns a process that was proven to run beside its original.
+    ran_twice: bool,
+    /// Where the last rejected request for a vote came from.
+    rejected_host: Option<IpAddr>,
+    /// The last request for a vote, until it is compared with a response from the member's address.
+    claim: Option<Claim>,
+    /// The starts that have run beside an earlier start, oldest first.
+    copies: Vec<BootId>,
+    /// A start that two processes share. Each of its requests for a vote needs a call back.
+    shared: Option<Start>,
+    /// A start of an older build that gets votes although it has not answered. It is not valid for that.
+    tolerated: Option<Start>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,12 +73,15 @@ pub struct RejectedMember {
     pub controller: ControllerId,
     /// Whether the original process of the member runs as well.
     pub beside_original: bool,
+    /// The IP address from which the rejected process has asked for votes, if it has.
+    pub host: Option<IpAddr>,
 }
 
 impl PeerTracker {
     pub(crate) fn new(own: Lineage) -> Self {
         Self {
             own,
+            vote_requests: AtomicU64::default(),
             peers: Mutex::default(),
             conflicting: Mutex::default(),
             rejections: KeyedLogThrottle::new(),
@@ -73,6 +98,67 @@ impl PeerTracker {
     /// The starts of this controller.
     pub(crate) fn own(&self) -> &Lineage {
         &self.own
+    }
+
+    pub(crate) fn vote_requests(&self) -> u64 {
+        self.vote_requests.load(Ordering::SeqCst)
+    }
+
+    /// Counts a request of this controller before it is sent, and returns the new count.
+    pub(crate) fn count_vote_request(&self) -> u64 {
+        self.vote_requests.fetch_add(1, Ordering::SeqCst) + 1
+    }
+
+    pub(crate) fn note_claim(&self, id: ControllerId, claim: Claim) {
+        self.peers.lock().entry(id).or_default().claim = Some(claim);
+    }
+
+    pub(crate) fn take_claim(&self, id: ControllerId) -> Option<Claim> {
+        self.peers.lock().get_mut(&id)?.claim.take()
+    }
+
+    /// Whether a candidate must be called back before it gets a vote. Fails if it is known to be a copy.
+    pub(crate) fn needs_call_back(
+        &self,
+        id: ControllerId,
+        sent: &Lineage,
+        announced: Option<Start>,
+        now: Instant,
+    ) -> Result<bool, PeerRejected> {
+        let mut peers = self.peers.lock();
+        let peer = peers.entry(id).or_default();
+        peer.check(id, Some(sent), announced, now)?;
+        let start = Some(sent.start);
+        let is_known = start == peer.valid(announced) || start == peer.tolerated;
+        Ok(!is_known || start == peer.shared)
+    }
+
+    pub(crate) fn tolerate(&self, id: ControllerId, start: Start) {
+        self.peers.lock().entry(id).or_default().tolerated = Some(start);
+    }
+
+    /// Compares a candidate with the process that has answered after its request, and remembers a proven copy.
+    pub(crate) fn compare(&self, id: ControllerId, claim: &Claim, answer: &Claim, now: Instant) -> Responder {
+        let responder = claim.compare(answer);
+        let start = claim.lineage.start;
+        let mut peers = self.peers.lock();
+        let peer = peers.entry(id).or_default();
+        match responder {
+            Responder::Candidate | Responder::OtherStart => return responder,
+            Responder::EarlierStart => peer.remember_copy(start.boot),
+            Responder::SameStart => peer.shared = Some(start),
+        }
+        peer.reject(PeerRejected::SecondProcess { id }, now);
+        peer.ran_twice = true;
+        responder
+    }
+
+    pub(crate) fn last_response(&self, id: ControllerId) -> Option<Instant> {
+        self.peers.lock().get(&id)?.last_response
+    }
+
+    pub(crate) fn note_rejected_host(&self, id: ControllerId, host: IpAddr) {
+        self.peers.lock().entry(id).or_default().rejected_host = Some(host.to_canonical());
     }
 
     /// Checks the sender of a request. `announced` is the sender's latest start that the log records. `sent` is the
@@ -164,10 +250,12 @@ impl PeerTracker {
         for (id, peer) in self.peers.lock().iter() {
             let Some((first, last)) = peer.rejected else { continue };
             if now.duration_since(last) < REJECTED_FOR && now.duration_since(first) >= REPORT_DELAY {
-                let beside_original = !peer.has_lost && peer.last_response.is_some_and(|at| at > first);
+                let has_answered = peer.last_response.is_some_and(|at| at > first);
+                let beside_original = !peer.has_lost && (peer.ran_twice || has_answered);
                 members.push(RejectedMember {
                     controller: *id,
                     beside_original,
+                    host: peer.rejected_host,
                 });
             }
         }
@@ -202,114 +290,58 @@ impl Peer {
         announced: Option<Start>,
         now: Instant,
     ) -> Result<(), PeerRejected> {
-        // The valid start is the newest one that a response or the log has shown.
-        let valid = match (self.start, announced) {
+        let Some(sent) = sent else { return Ok(()) };
+        let valid = self.valid(announced);
+        if self.is_copy(sent) {
+            if valid != Some(sent.start) {
+                let rejection = self.reject(PeerRejected::SecondProcess { id }, now);
+                self.ran_twice = true;
+                return Err(rejection);
+            }
+            // A leader that never saw the original has accepted the copy, which may have acknowledged entries since.
+            self.copies.clear();
+        }
+        if valid.is_some_and(|valid| !sent.continues(valid)) {
+            return Err(self.reject(PeerRejected::OlderCopy { id }, now));
+        }
+        Ok(())
+    }
+
+    /// The newest start that a response or the log has shown.
+    fn valid(&self, announced: Option<Start>) -> Option<Start> {
+        match (self.start, announced) {
             (Some(seen), Some(announced)) if seen.number > announced.number => Some(seen),
             (seen, announced) => announced.or(seen),
-        };
-        match (sent, valid) {
-            (Some(sent), Some(valid)) if !sent.continues(valid) => {
-                Err(self.reject(PeerRejected::OlderCopy { id }, now))
-            }
-            _ => Ok(()),
+        }
+    }
+
+    /// Whether a start is a known copy, or a restart of one.
+    fn is_copy(&self, sent: &Lineage) -> bool {
+        let mut copies = self.copies.iter();
+        copies.any(|boot| *boot == sent.start.boot || sent.earlier.contains(boot))
+    }
+
+    fn remember_copy(&mut self, boot: BootId) {
+        self.copies.retain(|known| *known != boot);
+        self.copies.push(boot);
+        if self.copies.len() > COPIES_MAX {
+            self.copies.remove(0);
         }
     }
 
     /// Records the time of a rejection, and returns `reason` unchanged.
     fn reject(&mut self, reason: PeerRejected, now: Instant) -> PeerRejected {
-        let first = self
-            .rejected
-            .filter(|(_, last)| now.duration_since(*last) < REJECTED_FOR)
-            .map_or(now, |(first, _)| first);
-        self.rejected = Some((first, now));
+        match &mut self.rejected {
+            Some((_, last)) if now.duration_since(*last) < REJECTED_FOR => *last = now,
+            _ => {
+                self.rejected = Some((now, now));
+                self.rejected_host = None;
+                self.ran_twice = false;
+            }
+        }
         reason
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use pilothouse_domain::fixtures::id;
-    use pilothouse_domain::ids::BootId;
-
-    fn after(last: Option<&Lineage>, boot: u128) -> Lineage {
-        Lineage::next(last.cloned(), BootId::from_u128(boot))
-    }
-
-    fn tracker() -> PeerTracker {
-        PeerTracker::new(after(None, 1))
-    }
-
-    #[test]
-    fn an_older_copy_beside_the_original_is_rejected_and_reported() {
-        let (peers, began) = (tracker(), Instant::now());
-        let before = after(None, 1);
-        let (original, copy) = (after(Some(&before), 2), after(Some(&before), 3));
-        // A request does not decide which start is valid, even if it is the first message.
-        assert_eq!(peers.check_request(id(2), Some(&copy), None, began), Ok(()));
-        assert_eq!(peers.check_answer(id(2), Some(&original), None, began), Ok(()));
-        assert!(peers.check_request(id(2), Some(&copy), None, began).is_err());
-        assert_eq!(peers.check_request(id(2), Some(&original), None, began), Ok(()));
-        assert_eq!(
-            peers.rejected(began),
-            [],
-            "it is not known yet whether the original runs"
-        );
-        let later = began + REPORT_DELAY;
-        assert_eq!(peers.check_answer(id(2), Some(&original), None, later), Ok(()));
-        assert_eq!(
-            peers.rejected(later),
-            [RejectedMember {
-                controller: id(2),
-                beside_original: true
-            }]
-        );
-        assert_eq!(peers.rejected(later + REJECTED_FOR), [], "the copy was stopped");
-    }
-
-    #[test]
-    fn an_older_copy_in_place_of_the_original_is_rejected() {
-        let began = Instant::now();
-        let before = after(None, 1);
-        let (seen, copy) = (after(Some(&before), 2), after(Some(&before), 3));
-        let identified = tracker();
-        assert_eq!(identified.check_answer(id(2), Some(&seen), None, began), Ok(()));
-        for (peers, announced) in [(identified, None), (tracker(), Some(seen.start))] {
-            assert!(peers.check_answer(id(2), Some(&copy), announced, began).is_err());
-            assert!(peers.check_request(id(2), Some(&copy), announced, began).is_err());
-            let later = began + REPORT_DELAY;
-            assert_eq!(
-                peers.rejected(later),
-                [RejectedMember {
-                    controller: id(2),
-                    beside_original: false
-                }]
-            );
-            let restarted = after(Some(&seen), 4);
-            assert_eq!(peers.check_request(id(2), Some(&restarted), announced, later), Ok(()));
-            assert_eq!(
-                peers.check_request(id(2), None, announced, later),
-                Ok(()),
-                "an older build sends no start"
-            );
-        }
-    }
-
-    #[test]
-    fn a_member_that_lost_entries_is_rejected_until_it_has_them_again() {
-        let (peers, now) = (tracker(), Instant::now());
-        peers.acknowledged(id(2), 3, 100, Some(90));
-        assert_eq!(peers.check_missing(id(2), 3, 101, now), Ok(()));
-        assert!(peers.check_missing(id(2), 4, 80, now).is_err());
-        assert!(peers.check_request(id(2), None, None, now).is_err() && peers.check_vote(id(2)).is_err());
-        assert_eq!(
-            peers.check_answer(id(2), None, None, now),
-            Ok(()),
-            "the leader may send it the entries again"
-        );
-        peers.acknowledged(id(2), 4, 50, Some(120));
-        assert!(peers.check_request(id(2), None, None, now).is_err());
-        peers.acknowledged(id(2), 4, 100, Some(120));
-        assert_eq!(peers.check_request(id(2), None, None, now), Ok(()));
-    }
-}
+mod tests;
