@@ -17,7 +17,7 @@ use crate::network::between;
 use crate::plan::{Hardship, pick};
 use crate::stalls::{self, hosts};
 use crate::world::{ADMIN, OPERATOR, SYNC_US, World};
-use crate::{clients, operator};
+use crate::{clients, copies, operator};
 
 /// Unbroken writes renew a leader's lease, and hide that its heartbeats do not.
 const IDLE_MS: u64 = 1_000;
@@ -96,6 +96,7 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
         Hardship::StalledElection => stalls::in_election(world, leader, &others, rng).await,
         Hardship::StalledHandover => stalls::in_handover(world, leader, &voters, rng).await,
         Hardship::SuccessorDies => stalls::kill_successor(world, &status, &voters, rng).await,
+        Hardship::CopiedController => copies::start_beside(world, leader, &others, rng).await,
     }
     repair(world, &voters, rng);
     writes_resume::demand(world, &voters, AFTER_RECOVERY).await;

@@ -8,6 +8,7 @@
 
 mod clients;
 mod clock;
+mod copies;
 mod daemon;
 mod faults;
 mod hardships;

@@ -95,15 +95,18 @@ pub(crate) enum Hardship {
     LeaderDropsLargePackets,
     StuckLeaderIsBusy,
     LeaderFeedsLaggard,
+    CopiedController,
 }
 
 impl Hardship {
-    /// Those that a seed can draw. The last four have seeds of their own, so that the regressions keep their plans.
+    /// Those that a seed can draw. The last five have seeds of their own, so that the regressions keep their plans.
     fn of_seed(seed: u64, choices: &Choices) -> &'static [Self] {
-        let (others, with_backlog) = Self::VARIANTS.split_at(Self::StuckLeaderIsBusy as usize);
+        let (others, with_copy) = Self::VARIANTS.split_at(Self::CopiedController as usize);
+        let (others, with_backlog) = others.split_at(Self::StuckLeaderIsBusy as usize);
         let (usual, without_commits) = others.split_at(Self::LeaderDiskStallsAfterCut as usize);
         match seed % 8 {
             _ if !choices.only.is_empty() => Self::VARIANTS,
+            4 if seed % 16 == 4 => with_copy,
             5 => without_commits,
             6 => with_backlog,
             _ => usual,
@@ -214,8 +217,9 @@ impl Plan {
             self.hardship,
             Some(Hardship::StalledElection | Hardship::StalledHandover)
         );
-        let is_drawn = has_stall && self.choices.older.is_some() && self.seed.is_multiple_of(8);
-        is_drawn || self.episode == Some(Episode::ChangeVersion)
+        let has_copy = self.hardship == Some(Hardship::CopiedController);
+        let is_drawn = (has_stall && self.seed.is_multiple_of(8)) || (has_copy && self.seed.is_multiple_of(3));
+        (is_drawn && self.choices.older.is_some()) || self.episode == Some(Episode::ChangeVersion)
     }
 }
 
