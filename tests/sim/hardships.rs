@@ -98,7 +98,7 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
         Hardship::SuccessorDies => stalls::kill_successor(world, &status, &voters, rng).await,
         Hardship::CopiedController => copies::start_beside(world, leader, &others, rng).await,
     }
-    repair(world, &voters, rng);
+    repair(world, leader, &voters, rng);
     writes_resume::demand(world, &voters, AFTER_RECOVERY).await;
 }
 
@@ -119,8 +119,10 @@ fn voters_min(hardship: Hardship, rng: &mut StdRng) -> usize {
     }
 }
 
-fn repair(world: &World, voters: &[&Daemon], rng: &mut StdRng) {
+fn repair(world: &World, leader: &Daemon, voters: &[&Daemon], rng: &mut StdRng) {
     world.network.heal();
+    // A leader that has finished its own demotion is no voter.
+    leader.host.get().set(Setting::StallAtSync, 0);
     for voter in voters {
         voter.host.get().set(Setting::SyncUs, pick(rng, &SYNC_US));
         voter.host.get().set(Setting::UsedBytes, 0);
