@@ -134,20 +134,10 @@ impl Inspector {
                 ("router", &member.router),
                 ("admin", &member.admin),
             ] {
-                probes.push(self.probe_port(member.id, port, endpoints));
+                probes.extend(endpoints.iter().map(|at| self.probe_address(member.id, port, at)));
             }
         }
-        join_all(probes).await.concat()
-    }
-
-    /// One working address is enough to reach a port. The member itself reports a further one that leads nowhere, as
-    /// during a renumbering.
-    async fn probe_port(&self, id: ControllerId, port: &str, addresses: &[Endpoint]) -> Vec<Probe> {
-        let mut probes = join_all(addresses.iter().map(|at| self.probe_address(id, port, at))).await;
-        if probes.iter().any(|probe| probe.failure.is_empty()) {
-            probes.retain(|probe| probe.failure.is_empty());
-        }
-        probes
+        join_all(probes).await
     }
 
     async fn probe_address(&self, id: ControllerId, port: &str, at: &Endpoint) -> Probe {
