@@ -24,6 +24,8 @@ no tolerance, 1 errs link_down 2                   | tolerance link_down! | reac
 2 lags, 3 lags, 1 errs writes_stalled 1            | writes_stalled!      |
 2 warns routers_lost 0, 1 warns routers_lost 0, 3 warns routers_lost 0 | routers_lost | by controller-1
 2 warns certificate_expires 0, 3 warns certificate_expires 0 | certificate_expires certificate_expires |
+3 errs member_twice 2, 1 errs member_twice 2       | member_twice!        | by controller-1
+1 errs member_twice 2, 1 errs member_twice 3       | member_twice! member_twice! |
 2 errs of_a_newer_build 2                          | of_a_newer_build!    |
 2 holds differs                                    | hashes!              | controller-2 differs
 2 holds unknown                                    | hashes               | not compared
