@@ -322,8 +322,11 @@ def follows_a_name_that_moves(network):
     # A controller looks the name up too, but only the router's questions are to be counted.
     controller.kill()
     controller.wait()
-    kept, doomed, asked = old.pair(), old.pair(), nameserver.questions
-    assert {answer() for _ in range(20)} == {ONE} and nameserver.questions <= asked + 4
+    kept, doomed = old.pair(), old.pair()
+    began, asked = time.monotonic(), nameserver.questions
+    assert {answer() for _ in range(20)} == {ONE}
+    # A look-up is two questions. Time causes look-ups, at most one a second, and clients cause none.
+    assert nameserver.questions - asked <= 2 * (2 + int(time.monotonic() - began))
     nameserver.names["one"] = TWO
     until("the new address", lambda: answer() == TWO)
     assert_works({"kept": kept})
