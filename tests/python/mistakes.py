@@ -399,6 +399,7 @@ def all_hosts_are_renumbered(network):
 
     for number in fleet.members:
         type_step("list-both", number)
+    assert "firewall" not in said("check")
     await_reminders(10)
     type_step("await-routers", 1)
     fleet.stop(1, 2, 3)
@@ -414,6 +415,22 @@ def all_hosts_are_renumbered(network):
         type_step("keep-new", number)
     fleet.await_routers()
     await_clean_check()
+
+
+def firewall_blocks_a_second_address(network):
+    """Unlike the spare address of a renumbering, this one is in use."""
+    fleet = three(network)
+    first, second = (f"https://{host(number)}:7002" for number in (2, 12))
+    network.on(2).far(sh, f"ip address add {host(12)}/16 dev wire")
+    fleet.stop(2)
+    config = fleet.home(2) / "controller.toml"
+    config.write_text(config.read_text().replace(f'"{first}"', f'"{first}", "{second}"'))
+    fleet.start(2)
+    done("check", "--wait")
+    done("cluster", "set-address", "2", "--router", first, "--router", second)
+    await_clean_check()
+    network.on(1).far(sh, f"ip route add blackhole {host(12)}")
+    assert f"{host(1)} does not reach the router port of controller 2 at {second}" in said("check")
 
 
 def disk_runs_out_of_inodes(network):
@@ -444,6 +461,7 @@ def cases():
         operator_gives_the_cluster_up,
         two_hosts_swap_their_addresses,
         all_hosts_are_renumbered,
+        firewall_blocks_a_second_address,
         disk_runs_out_of_inodes,
     ]
     if OLDER:

@@ -16,6 +16,7 @@ use crate::config::ControllerConfig;
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, RouterId};
+use pilothouse_domain::membership::Member;
 use pilothouse_ops::events::Finding;
 use pilothouse_ops::join_all;
 use pilothouse_ops::{Check, log_filter, log_queue};
@@ -127,17 +128,44 @@ impl Inspector {
         let _turn = self.probing.lock().await;
         let node = self.serving.node();
         let members = node.read(membership);
+        let others = members.members().filter(|member| Some(member.id) != node.me().id);
+        join_all(others.map(|member| self.probe_member(member))).await.concat()
+    }
+
+    /// Leaves out the failure of a further address that the member is not configured with, as during a renumbering. The
+    /// member reports such an address itself.
+    async fn probe_member(&self, member: &Member) -> Vec<Probe> {
         let mut probes = Vec::new();
-        for member in members.members().filter(|member| Some(member.id) != node.me().id) {
-            for (port, endpoints) in [
-                ("peer", &member.peer),
-                ("router", &member.router),
-                ("admin", &member.admin),
-            ] {
-                probes.extend(endpoints.iter().map(|at| self.probe_address(member.id, port, at)));
+        for (port, addresses) in [
+            ("peer", &member.peer),
+            ("router", &member.router),
+            ("admin", &member.admin),
+        ] {
+            let has_others = addresses.len() > 1;
+            for at in addresses {
+                probes.push(async move { (at, has_others, self.probe_address(member.id, port, at).await) });
             }
         }
-        join_all(probes).await
+        let (probes, configured) = tokio::join!(join_all(probes), self.configured_record(member));
+        let is_unused = |at: &Endpoint| {
+            let own = configured.as_ref();
+            own.is_some_and(|own| own.endpoints().all(|own| own.place() != at.place()))
+        };
+        probes
+            .into_iter()
+            .filter(|(at, has_others, probe)| probe.failure.is_empty() || !(*has_others && is_unused(at)))
+            .map(|(_, _, probe)| probe)
+            .collect()
+    }
+
+    /// The member with the addresses of its configuration; `None` if it does not respond.
+    async fn configured_record(&self, member: &Member) -> Option<Member> {
+        let node = self.serving.node();
+        let questions = member.peer.iter().map(|at| node.identify(at, Some(member.id)));
+        let answers = join_all(questions.map(|question| tokio::time::timeout(RESPONDS_WITHIN, question))).await;
+        let mut records = answers.into_iter().flatten().flatten();
+        let record = records.find(|record| record.incarnation == member.incarnation)?;
+        Some(record.member(member.id))
     }
 
     async fn probe_address(&self, id: ControllerId, port: &str, at: &Endpoint) -> Probe {

@@ -7,7 +7,7 @@ use super::host::grade;
 use crate::cluster::render_daemon::InspectionResult;
 use crate::shell::output::checks::{Findings, Grade};
 use pilothouse_ops::events::{Kind, Subject};
-use pilothouse_proto::admin::{MemberStatus, Probe, StatusResponse};
+use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 use pilothouse_rpc::convert::status::MemberState;
 use pilothouse_tls::{Expiry, Validity};
 
@@ -69,8 +69,7 @@ pub(super) fn addresses(status: &StatusResponse, inspected: &[InspectionResult],
         let name = member.map_or_else(|| own.name.clone(), pilothouse_rpc::problems::label);
         for probe in own.addresses.iter().filter(|probe| !probe.failure.is_empty()) {
             let target = status.members.iter().find(|target| target.id == probe.controller);
-            if !target.is_some_and(|target| is_down(target) || is_misplaced(target, status) || is_spare(probe, target))
-            {
+            if !target.is_some_and(|target| is_down(target) || is_misplaced(target, status)) {
                 problems.push(format!("{name} does not reach the {}: {}", probe.name, probe.failure));
             }
         }
@@ -93,22 +92,12 @@ fn is_misplaced(member: &MemberStatus, status: &StatusResponse) -> bool {
     conditions.any(|condition| condition.subject == subject && codes.contains(&condition.code.as_str()))
 }
 
-/// Whether the member itself reports the probed address as not in use, as during a renumbering.
-fn is_spare(probe: &Probe, member: &MemberStatus) -> bool {
-    let conditions = member.conditions.iter();
-    let spare = conditions.filter(|condition| condition.code == Kind::AddressSpare.as_str());
-    // A fact is cut too short for the addresses of three ports, so this reads the message.
-    let mut words = spare.flat_map(|condition| condition.message.split([' ', ',']));
-    words.any(|word| probe.name.ends_with(&format!(" at {word}")))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::shell::output::console::Style;
     use crate::shell::output::text::golden;
-    use pilothouse_proto::admin::{Build, Certificate, Inspection, RouterGroup, RouterSummary, UpgradeResponse};
-    use pilothouse_proto::router::ReportedEvent;
+    use pilothouse_proto::admin::{Build, Certificate, Inspection, Probe, RouterGroup, RouterSummary, UpgradeResponse};
     use pilothouse_rpc::problems;
     use pilothouse_rpc::problems::routers::Fleet;
 
@@ -168,37 +157,6 @@ mod tests {
         addresses(&status, &inspected, &mut findings);
         golden("check.txt", &findings.text(Style::PLAIN));
         golden("check.xml", &findings.junit());
-    }
-
-    #[test]
-    fn warns_of_each_blocked_address_that_is_not_spare() {
-        let spare = ReportedEvent {
-            code: "address_spare".into(),
-            message: "it is listed at https://new:7001, https://new:7002, where it does not answer".into(),
-            ..ReportedEvent::default()
-        };
-        let status = StatusResponse {
-            members: vec![MemberStatus {
-                id: 2,
-                state: "up".into(),
-                conditions: vec![spare],
-                ..MemberStatus::default()
-            }],
-            ..StatusResponse::default()
-        };
-        for (address, warns) in [("https://new:7002", false), ("https://second:7002", true)] {
-            let own = Inspection {
-                addresses: vec![Probe {
-                    name: format!("router port of controller 2 at {address}"),
-                    failure: "no response in time".into(),
-                    controller: 2,
-                }],
-                ..Inspection::default()
-            };
-            let mut findings = Findings::default();
-            addresses(&status, &[(String::new(), Ok(own))], &mut findings);
-            assert_eq!(findings.text(Style::PLAIN).contains(address), warns, "{address}");
-        }
     }
 
     #[test]
