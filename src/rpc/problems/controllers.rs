@@ -152,7 +152,8 @@ pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
             }
             // Several members may report the same condition of the cluster. `shown` records the first report, and the
             // others are skipped.
-            let is_shared = Kind::is_of_the_cluster(&condition.code) || condition.code == Kind::MemberTwice.as_str();
+            let copies = [Kind::MemberTwice, Kind::RouterTwice].map(Kind::as_str);
+            let is_shared = Kind::is_of_the_cluster(&condition.code) || copies.contains(&condition.code.as_str());
             if is_shared && !shown.insert((&condition.code, &condition.subject)) {
                 continue;
             }

@@ -26,6 +26,7 @@ no tolerance, 1 errs link_down 2                   | tolerance link_down! | reac
 2 warns certificate_expires 0, 3 warns certificate_expires 0 | certificate_expires certificate_expires |
 3 errs member_twice 2, 1 errs member_twice 2       | member_twice!        | by controller-1
 1 errs member_twice 2, 1 errs member_twice 3       | member_twice! member_twice! |
+1 warns router_twice 0, 2 warns router_twice 0     | router_twice         |
 2 errs of_a_newer_build 2                          | of_a_newer_build!    |
 2 holds differs                                    | hashes!              | controller-2 differs
 2 holds unknown                                    | hashes               | not compared
