@@ -10,9 +10,9 @@ pub const INTERMEDIATES_MAX: usize = 4;
 
 /// The text with each section at the start of a line, and without indentation or comments. The text may be a key, so
 /// the result is wiped on drop.
-pub(crate) fn tidy(bytes: &[u8]) -> Zeroizing<String> {
-    let text = String::from_utf8_lossy(bytes);
+pub(crate) fn tidy(text: &str) -> Zeroizing<String> {
     let mut tidy = Zeroizing::new(String::with_capacity(text.len() * 2));
+    // After `cat`, the byte order mark of the second file stands where that file began.
     let lines = text.split(['\n', '\r', '\u{feff}']).map(str::trim);
     for mut line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         // Ten dashes are the end of one section, directly followed by the beginning of the next.
@@ -27,8 +27,8 @@ pub(crate) fn tidy(bytes: &[u8]) -> Zeroizing<String> {
 }
 
 /// All certificates, in order. Other sections are skipped, but a certificate never is.
-pub(crate) fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let text = tidy(bytes);
+pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    let text = tidy(text);
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let read = read.map_err(|why| why.to_string())?;
     let marked = count_marks(&text, "BEGIN ").max(count_marks(&text, "END "));
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn a_certificate_is_read_or_reported() {
-        let count = |text: String| certificates(text.as_bytes()).map(|all| all.len());
+        let count = |text: String| certificates(&text).map(|all| all.len());
         let (indented, commented) = (ONE.replace('\n', " \r\n  "), ONE.replace('\n', "\n# "));
         for text in [
             format!("{ONE}{ONE}"),

@@ -4,10 +4,11 @@
 //! the file `cluster-id` beside them holds an id. Commands that use their endpoints then skip the controllers of other
 //! clusters.
 
-use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use toml_edit::{Array, DocumentMut, Value, value};
 
 use super::config_layers::quoted;
 use super::homes;
@@ -15,7 +16,7 @@ use super::new_config::write_new;
 use super::output::failure::Failure;
 use super::output::view::View;
 use pilothouse_domain::ids::ClusterId;
-use pilothouse_ops::files::{NewFile, open_regular};
+use pilothouse_ops::files::{NewFile, open_regular, text};
 use pilothouse_rpc::client::AdminClient;
 
 /// The file beside the settings that holds the id of their cluster. It is empty until a leader has responded.
@@ -23,42 +24,47 @@ const CLUSTER_ID: &str = "cluster-id";
 const CLUSTER_ID_BYTES_MAX: u64 = 100;
 /// How long a command waits for the id of the cluster, while the settings are not bound yet.
 const LEARNED_WITHIN: Duration = Duration::from_secs(1);
-const ENDPOINTS: &str = "endpoints = [";
 
 /// Writes new settings, which belong to no cluster yet.
 pub(crate) fn write_settings(path: &Path, endpoints: impl Iterator<Item = String>, tls: &Path) -> Result<(), Failure> {
     let endpoints: String = endpoints.map(|at| format!("    {},\n", quoted(at))).collect();
     replace(&cluster_file(path), "")?;
     let tls = quoted(tls.to_string_lossy());
-    write_new(path, &format!("{ENDPOINTS}\n{endpoints}]\n\ntls.dir = {tls}\n"))
+    write_new(path, &format!("endpoints = [\n{endpoints}]\n\ntls.dir = {tls}\n"))
 }
 
 /// Adds an endpoint to the settings, so that they still work when all founding controllers have been replaced.
 pub(crate) fn add_endpoint(path: &Path, endpoint: &str) -> io::Result<()> {
-    let text = fs::read_to_string(path)?;
-    let endpoint = quoted(endpoint);
-    if text.contains(&endpoint) {
-        return Ok(());
-    }
-    let key_start = text.find(ENDPOINTS).ok_or_else(|| io::Error::other("it was edited"))?;
-    let (before, list) = text.split_at(key_start + ENDPOINTS.len());
-    replace(path, &format!("{before}\n    {endpoint},{list}"))
+    edit_endpoints(path, |endpoints| put_first(endpoints, endpoint))
 }
 
-/// Makes an endpoint the only one in the settings. All other lines stay as they are.
+/// Makes an endpoint the only one in the settings.
 pub(crate) fn set_endpoint(path: &Path, endpoint: &str) -> io::Result<()> {
-    let text = fs::read_to_string(path)?;
-    replace(path, &with_endpoint(&text, endpoint)?)
+    edit_endpoints(path, |endpoints| {
+        // The comments between the entries describe the lost controllers, and go with them.
+        endpoints.clear();
+        endpoints.set_trailing("\n");
+        put_first(endpoints, endpoint);
+    })
 }
 
-fn with_endpoint(text: &str, endpoint: &str) -> io::Result<String> {
-    let text = text.trim_start_matches('\u{feff}');
-    let document = toml_edit::Document::parse(text).map_err(io::Error::other)?;
-    let list = format!("[\n    {},\n]", quoted(endpoint));
-    Ok(match document.get("endpoints").and_then(toml_edit::Item::span) {
-        Some(span) => format!("{}{list}{}", &text[..span.start], &text[span.end..]),
-        None => format!("endpoints = {list}\n{text}"),
-    })
+/// Rewrites the file as UTF-8, with its comments, unless the edit changes nothing.
+fn edit_endpoints(path: &Path, edit: impl FnOnce(&mut Array)) -> io::Result<()> {
+    let text = text::read(open_regular(path)?)?;
+    let mut document: DocumentMut = text.parse().map_err(io::Error::other)?;
+    let before = document.to_string();
+    let endpoints = document.entry("endpoints").or_insert(value(Array::new()));
+    let endpoints = endpoints.as_array_mut();
+    edit(endpoints.ok_or_else(|| io::Error::other("`endpoints` is not a list"))?);
+    let after = document.to_string();
+    if after == before { Ok(()) } else { replace(path, &after) }
+}
+
+fn put_first(endpoints: &mut Array, endpoint: &str) {
+    if endpoints.iter().all(|known| known.as_str() != Some(endpoint)) {
+        endpoints.insert_formatted(0, Value::from(endpoint).decorated("\n    ", ""));
+        endpoints.set_trailing_comma(true);
+    }
 }
 
 /// The file that binds the settings to a cluster.
@@ -85,7 +91,7 @@ pub(crate) fn save_cluster(settings: &Path, cluster: ClusterId) -> io::Result<()
 
 fn read_cluster_id(settings: &Path) -> io::Result<String> {
     let file = open_regular(&cluster_file(settings))?;
-    io::read_to_string(io::Read::take(file, CLUSTER_ID_BYTES_MAX))
+    text::read(io::Read::take(file, CLUSTER_ID_BYTES_MAX))
 }
 
 fn replace(path: &Path, text: &str) -> io::Result<()> {
@@ -124,18 +130,41 @@ pub(crate) async fn bind(mut client: AdminClient, settings: &Path) -> AdminClien
 mod tests {
     use super::*;
 
+    const NEW: &str = "\n    \"https://n:3\",";
+
+    fn edited(before: &[u8], edit: fn(&Path, &str) -> io::Result<()>) -> String {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), before).unwrap();
+        edit(file.path(), "https://n:3").unwrap();
+        std::fs::read_to_string(file.path()).unwrap()
+    }
+
     #[test]
     fn new_endpoint_replaces_only_the_list_of_endpoints() {
-        let list = "[\n    \"https://n:3\",\n]";
         for (before, after) in [
             (
                 "# mine\nendpoints=['https://a:3', # ]\n 'https://b:3']\r\n[tls]\ndir = 't'\n",
-                format!("# mine\nendpoints={list}\r\n[tls]\ndir = 't'\n"),
+                format!("# mine\nendpoints=[{NEW}\n]\n[tls]\ndir = 't'\n"),
             ),
-            ("\u{feff}endpoints = []", format!("endpoints = {list}")),
-            ("[tls]\ndir = 't'\n", format!("endpoints = {list}\n[tls]\ndir = 't'\n")),
+            ("\u{feff}endpoints = []", format!("endpoints = [{NEW}\n]\n")),
+            (
+                "[tls]\ndir = 't'\n",
+                format!("endpoints = [{NEW}\n]\n[tls]\ndir = 't'\n"),
+            ),
         ] {
-            assert_eq!(with_endpoint(before, "https://n:3").unwrap(), after);
+            assert_eq!(edited(before.as_bytes(), set_endpoint), after);
+        }
+    }
+
+    #[test]
+    fn added_endpoint_keeps_comments_and_is_not_misled_by_them() {
+        let comment = "# endpoints = [\"https://n:3\"]\n";
+        let rest = "\n    'https://a:3', # rack 1\n]\n";
+        let before = format!("\u{feff}{comment}endpoints = [{rest}");
+        let wide = Vec::from_iter(before.encode_utf16().flat_map(u16::to_le_bytes));
+        let after = format!("{comment}endpoints = [{NEW}{rest}");
+        for saved in [before.as_bytes(), &wide, after.as_bytes()] {
+            assert_eq!(edited(saved, add_endpoint), after);
         }
     }
 }

@@ -150,11 +150,10 @@ async fn authorization(path: PathBuf) -> Result<HeaderValue, PostError> {
             "it has {length} bytes, the limit is {AUTHORIZATION_BYTES_MAX}"
         )));
     }
-    let text = tokio::fs::read_to_string(&path)
-        .await
-        .map_err(|why| failed(why.to_string()))?;
-    let mut value = HeaderValue::from_str(text.trim_start_matches('\u{feff}').trim())
-        .map_err(|_| failed("it is not a valid header value".to_owned()))?;
+    let bytes = tokio::fs::read(&path).await.map_err(|why| failed(why.to_string()))?;
+    let text = crate::files::text::decode(&bytes).map_err(|why| failed(why.to_string()))?;
+    let mut value =
+        HeaderValue::from_str(text.trim()).map_err(|_| failed("it is not a valid header value".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
 }

@@ -47,7 +47,7 @@ pub enum CertificateError {
 
 /// All certificates of a PEM text, in order. Other sections are skipped.
 pub(super) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, CertificateError> {
-    crate::pem::certificates(pem.as_bytes()).map_err(|_| CertificateError::NotPem)
+    crate::pem::certificates(pem).map_err(|_| CertificateError::NotPem)
 }
 
 /// Parses a certificate; `None` if it is invalid or has trailing bytes.

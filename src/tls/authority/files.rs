@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::PrivateKey;
-use pilothouse_ops::files::NewFile;
+use pilothouse_ops::files::{NewFile, text};
 
 /// Largest key or certificate file that is read, in bytes: room for some hundred certificates.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -42,6 +42,7 @@ fn advice(why: &io::Error) -> &'static str {
     match why.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ", because the disk is full",
         io::ErrorKind::ReadOnlyFilesystem => ", because the disk is read-only",
+        io::ErrorKind::InvalidData => ", because it is no text, and PEM is needed",
         _ => ": check that the directory exists and that this user has access",
     }
 }
@@ -60,15 +61,14 @@ pub fn read_certificates(path: &Path) -> Result<String, FileError> {
     // Reads one byte more than allowed, to detect a file that is too large. The buffer has its full size from the
     // start: this text may be a key, and a growing buffer would leave copies in memory.
     let size = file.metadata().map_or(0, |metadata| metadata.len().min(FILE_BYTES_MAX));
-    let mut text = String::with_capacity(usize::try_from(size).unwrap_or(0) + 1);
+    let mut bytes = zeroize::Zeroizing::new(Vec::with_capacity(usize::try_from(size).unwrap_or(0) + 1));
     file.take(FILE_BYTES_MAX + 1)
-        .read_to_string(&mut text)
+        .read_to_end(&mut bytes)
         .map_err(failed("read", path))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        Err(FileError::TooLarge(path.to_owned()))
-    } else {
-        Ok(text)
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(FileError::TooLarge(path.to_owned()));
     }
+    text::decode(&bytes).map_err(failed("read", path))
 }
 
 pub fn read_key(path: &Path) -> Result<PrivateKey, FileError> {

@@ -302,7 +302,7 @@ fn creation_failed(error: rcgen::Error) -> IssuerError {
 
 /// Finds the private key of `public_key`. The text has two keys while an issuer is being replaced.
 fn find_key(keys: &PrivateKey, public_key: &[u8]) -> Result<KeyPair, IssuerError> {
-    let text = crate::pem::tidy(keys.pem().as_bytes());
+    let text = crate::pem::tidy(keys.pem());
     let sections = text.split_inclusive("END PRIVATE KEY-----\n");
     // The library's error may quote a part of the key, so it is dropped.
     let mut readable = sections

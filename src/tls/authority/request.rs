@@ -52,12 +52,11 @@ impl Request {
         if text.len() > 2 * REQUEST_BYTES_MAX {
             return Err(RequestError::TooLarge { bytes: text.len() });
         }
-        let der =
-            CertificateSigningRequestDer::from_pem_slice(pem::tidy(text.as_bytes()).as_bytes()).map_err(|_| {
-                RequestError::Unreadable {
-                    why: "it has no such section",
-                }
-            })?;
+        let der = CertificateSigningRequestDer::from_pem_slice(pem::tidy(text).as_bytes()).map_err(|_| {
+            RequestError::Unreadable {
+                why: "it has no such section",
+            }
+        })?;
         Self::from_der(&der)
     }
 
@@ -111,7 +110,7 @@ impl Request {
     /// Whether it was made with the key of this certificate (PEM).
     #[must_use]
     pub fn has_key_of(&self, certificate_pem: &str) -> bool {
-        let certificates = pem::certificates(certificate_pem.as_bytes()).unwrap_or_default();
+        let certificates = pem::certificates(certificate_pem).unwrap_or_default();
         let first = certificates.first().and_then(|first| super::parsed(first));
         first.is_some_and(|first| first.public_key().raw == self.key.subject_public_key_info())
     }
@@ -139,7 +138,7 @@ pub fn make_request(principal: &Principal) -> Result<KeyAndRequest, RequestError
 pub fn make_request_with_key(principal: &Principal, key: &PrivateKey) -> Result<KeyAndRequest, RequestError> {
     request_with(
         principal,
-        KeyPair::from_pem(&pem::tidy(key.pem().as_bytes())).map_err(|_| RequestError::OwnKey)?,
+        KeyPair::from_pem(&pem::tidy(key.pem())).map_err(|_| RequestError::OwnKey)?,
     )
 }
 

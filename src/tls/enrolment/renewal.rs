@@ -133,7 +133,7 @@ impl StagedCertificate {
             .statement
             .as_ref()
             .map_or("", |statement| &statement.anchors().routers);
-        let stated = crate::pem::certificates(stated_pem.as_bytes()).unwrap_or_default();
+        let stated = crate::pem::certificates(stated_pem).unwrap_or_default();
         let present_issuers = present.chain().filter(|issuer| has_signed_leaf(issuer, &present));
         let mut known = present_issuers.chain(stated.iter().map(AsRef::as_ref));
         known.any(|issuer| has_signed_leaf(issuer, &new))

@@ -72,7 +72,7 @@ impl Credentials {
         let is_valid = statement.number() > self.anchors_number()
             && statement.is_signed_by(&trusted)
             && !statement.goes_back_from(&trusted, self.leaf().principal.role.kind());
-        let stated = crate::pem::certificates(statement.anchors().controllers.as_bytes()).ok()?;
+        let stated = crate::pem::certificates(&statement.anchors().controllers).ok()?;
         is_valid.then(|| stated.iter().map(|anchor| anchor.to_vec()).collect())
     }
 

@@ -106,7 +106,7 @@ impl Host {
     /// Whether it verifies a controller of this issuer, after a restart.
     fn trusts(&self, issuer: &Issuer) -> bool {
         let request = make_request(&principal("controller/1")).unwrap().request_der;
-        let chain = pem::certificates(sign(issuer, "controller/1", &request, 0).as_bytes()).unwrap();
+        let chain = pem::certificates(&sign(issuer, "controller/1", &request, 0)).unwrap();
         let loaded = Credentials::load(self.store.files()).unwrap();
         let verified = loaded.anchors().controller(&chain[0], &chain[1..], UnixTime::now());
         verified.is_ok()
@@ -218,7 +218,7 @@ fn issuer_of_routers_is_replaced_only_by_a_newer_one_that_is_trusted() {
 fn statement_keeps_its_bytes() {
     let file =
         "-----BEGIN PILOTHOUSE ANCHORS-----\r\nCg4IBxIBYxoBciIBYSoBZhIBcxoBeA==\r\n-----END PILOTHOUSE ANCHORS-----";
-    let statement = Statement::in_file(file.as_bytes()).unwrap();
+    let statement = Statement::in_file(file).unwrap();
     let Anchors {
         number,
         controllers,
@@ -233,5 +233,5 @@ fn statement_keeps_its_bytes() {
     assert_eq!(statement.anchors().encode_to_vec(), statement.to_bytes()[2..16]);
     let indented: String = file.lines().map(|line| format!(" {line}\n")).collect();
     assert_eq!(statement.to_pem(), indented);
-    assert_eq!(Statement::in_file(indented.as_bytes()), Some(statement));
+    assert_eq!(Statement::in_file(&indented), Some(statement));
 }

@@ -54,7 +54,7 @@ pub(crate) struct RouterIssuers {
 impl RouterIssuers {
     /// `former_pem` has the replaced issuers. Those that are still `trusted` do not count as former.
     pub(crate) fn new(trusted: &[CertificateDer<'static>], former_pem: &str) -> Self {
-        let mut former = crate::pem::certificates(former_pem.as_bytes()).unwrap_or_default();
+        let mut former = crate::pem::certificates(former_pem).unwrap_or_default();
         former.retain(|issuer| !trusted.contains(issuer));
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(former.iter().cloned());

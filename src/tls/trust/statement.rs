@@ -90,7 +90,7 @@ impl Statement {
 
     /// The statement in the content of a PEM file, if there is one.
     #[must_use]
-    pub fn in_file(content: &[u8]) -> Option<Self> {
+    pub fn in_file(content: &str) -> Option<Self> {
         let text = pem::tidy(content);
         let (_, rest) = text.split_once(&format!("-----BEGIN {LABEL}-----"))?;
         let (encoded, _) = rest.split_once("-----END")?;
@@ -117,14 +117,14 @@ impl Statement {
 
     /// Whether it names exactly these issuers of controllers.
     pub(crate) fn names(&self, controllers: &[CertificateDer<'_>]) -> bool {
-        pem::certificates(self.anchors.controllers.as_bytes()).is_ok_and(|stated| stated == controllers)
+        pem::certificates(&self.anchors.controllers).is_ok_and(|stated| stated == controllers)
     }
 
     /// Whether the signer of the statement is one of the `trusted` issuers of controllers, or a successor that they
     /// have signed.
     pub(crate) fn is_signed_by(&self, trusted: &[CertificateDer<'static>]) -> bool {
         let mut signers = trusted.to_vec();
-        let chain = pem::certificates(self.signed.chain.as_bytes()).unwrap_or_default();
+        let chain = pem::certificates(&self.signed.chain).unwrap_or_default();
         // From the oldest cross-certificate on, each successor that a known signer has signed becomes a signer too.
         for cross in chain.into_iter().take(INTERMEDIATES_MAX).rev() {
             let is_issuer = crate::authority::parsed(&cross).is_some_and(|cross| cross.is_ca());
@@ -157,7 +157,7 @@ impl Statement {
             .filter(|anchor| is_pilothouse_issuer(anchor))
             .map(|anchor| since_s(anchor))
             .max();
-        let stated = pem::certificates(self.anchors.controllers.as_bytes()).unwrap_or_default();
+        let stated = pem::certificates(&self.anchors.controllers).unwrap_or_default();
         let is_older = |anchor: &CertificateDer<'_>| Some(since_s(anchor)) < newest_s;
         let mut ours = stated.iter().filter(|anchor| is_pilothouse_issuer(anchor));
         let drops_newest = holder != RoleKind::Controller && ours.clone().all(is_older);
@@ -173,7 +173,7 @@ pub(crate) fn is_pilothouse_issuer(anchor: &CertificateDer<'_>) -> bool {
 /// Names by which hosts compare their anchors for a role: `ROLES:SHA-256` for each certificate of a PEM text.
 #[doc(hidden)]
 #[must_use]
-pub fn anchor_names(kind: RoleKind, pem: &[u8]) -> Vec<String> {
+pub fn anchor_names(kind: RoleKind, pem: &str) -> Vec<String> {
     let name = |anchor: &CertificateDer<'_>| format!("{}:{:x}", plural(kind), Sha256::digest(anchor));
     pem::certificates(pem).unwrap_or_default().iter().map(name).collect()
 }
@@ -182,6 +182,6 @@ pub fn anchor_names(kind: RoleKind, pem: &[u8]) -> Vec<String> {
 /// authority begins later than its predecessor, so this identifies it.
 #[must_use]
 pub fn newest_s(pem: &str) -> u64 {
-    let certificates = pem::certificates(pem.as_bytes()).unwrap_or_default();
+    let certificates = pem::certificates(pem).unwrap_or_default();
     certificates.iter().map(|anchor| since_s(anchor)).max().unwrap_or(0)
 }

@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::shell::config_layers::{Layers, MergedConfig, RawConfig, load};
-use crate::shell::input::decoded;
 use crate::shell::output::failure::Failure;
+use pilothouse_ops::files::text;
 
 /// Refuses an included file without any bytes, as after a failed copy, and a file of white space if a port would close.
 /// Also refuses a list of forwarders in the router's own file that hides a running forwarder of the included file.
@@ -24,7 +24,7 @@ pub(super) fn keeps_ports<T: RawConfig + Serialize>(loaded: &MergedConfig<T>, ru
     closing.retain(|port| !next.contains(port));
 
     let bytes = std::fs::read(included)?;
-    let is_blank = decoded(&bytes).is_some_and(|text| text.trim().is_empty());
+    let is_blank = text::decode(&bytes).is_ok_and(|text| text.trim().is_empty());
     if bytes.is_empty() || (is_blank && !closing.is_empty()) {
         return Err(Failure::new(format!("{} is empty", included.display()))
             .hint("if that is intended, write a comment into it"));

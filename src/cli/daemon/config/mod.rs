@@ -69,7 +69,11 @@ fn with_timeouts(mut config: MergedConfig<ControllerFile>) -> Vec<Setting> {
 /// Detects which daemon a configuration file is for: the daemon that knows more of the file's top-level keys. A tie is
 /// an error. A missing or unreadable file counts as empty, and so gives that error too.
 pub(crate) fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
-    let text = file.and_then(|path| crate::shell::input::decoded(&std::fs::read(path).ok()?));
+    let text = file.and_then(|path| {
+        std::fs::File::open(path)
+            .and_then(pilothouse_ops::files::text::read)
+            .ok()
+    });
     // An enrolled router's file may have the key `http` twice, which would not parse.
     let text = crate::shell::config_layers::without_enrolled_http(&text.unwrap_or_default());
     let Ok(written) = toml_edit::de::from_str::<Map<String, Value>>(&text) else {

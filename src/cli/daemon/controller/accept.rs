@@ -79,7 +79,7 @@ async fn ask_each(file: &InvitationFile, token: &JoinToken, host: &[u8]) -> Resu
         host: host.into(),
         // This is the number of the signed statement of trusted CAs in the invitation, or 0 without a statement. A
         // controller with a newer statement refuses the invitation.
-        anchors: Some(Statement::in_file(file.ca_controllers.as_bytes()).map_or(0, |stated| stated.number())),
+        anchors: Some(Statement::in_file(&file.ca_controllers).map_or(0, |stated| stated.number())),
     };
     let mut attempts = String::new();
     // Whether a controller does not know the token, and whether another knows it but does not reach this host.

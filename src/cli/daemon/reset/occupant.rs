@@ -3,7 +3,7 @@
 //! A *home* is the directory that a daemon's first start fills with `data`, `tls` and the configuration file.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use crate::daemon::change::socket;
@@ -233,13 +233,11 @@ impl Occupant {
 
 /// Whether an existing configuration lacks the signs of a first start, or the file name that a first start gives it.
 fn is_written_by_hand(kind: Kind, config: &Path, home: &Path) -> io::Result<bool> {
-    let mut file = match open_regular(config) {
+    let file = match open_regular(config) {
         Err(why) if why.kind() == ErrorKind::NotFound => return Ok(false),
         opened => opened?,
     };
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
+    let text = pilothouse_ops::files::text::read(file)?;
     let has_its_mark = match kind {
         Kind::Controller => text.contains(FROM_AN_INVITATION) || home.join(HISTORY).exists(),
         Kind::Router => text.contains(FROM_AN_ENROLLMENT),

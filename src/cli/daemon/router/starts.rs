@@ -6,7 +6,7 @@ use super::enroll::FROM_AN_ENROLLMENT;
 use crate::daemon::arguments::RouterFlags;
 use crate::shell::configured::moved_home;
 use crate::shell::homes::{self, ROUTER};
-use pilothouse_ops::files::open_regular;
+use pilothouse_ops::files::{open_regular, text};
 use pilothouse_router::config::{RouterConfig, RouterFile};
 use pilothouse_router::list_store::{DataAge, count_start, has_list};
 
@@ -16,7 +16,7 @@ pub(super) fn count(flags: &RouterFlags, config: &RouterConfig) -> io::Result<Da
         return Ok(DataAge::Current);
     };
     let file = std::path::absolute(file)?;
-    let text = open_regular(&file).and_then(io::read_to_string).unwrap_or_default();
+    let text = open_regular(&file).and_then(text::read).unwrap_or_default();
     let is_enrolled = text.contains(FROM_AN_ENROLLMENT);
     let home = file.parent().filter(|home| file == homes::config_in(home, ROUTER));
     let Some(home) = home.filter(|home| is_enrolled || has_list(&home.join("data"))) else {

@@ -74,7 +74,7 @@ impl Rotation<'_> {
     /// still uses a replaced issuer, whose key may be stolen.
     fn check_issuers_are_trusted(&self, host: &Host) -> Result<(), Failure> {
         for kind in RoleKind::VARIANTS {
-            let current = anchor_names(*kind, self.authority.current(*kind)?.as_bytes());
+            let current = anchor_names(*kind, &self.authority.current(*kind)?);
             if !current.iter().all(|name| host.files.trusted.contains(name)) {
                 let message = format!("{} does not trust this CA's issuer of {}", host.name, plural(*kind));
                 return Err(Failure::new(message).hint(

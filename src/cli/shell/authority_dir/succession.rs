@@ -120,7 +120,7 @@ impl AuthorityDir<'_> {
 
     /// The last statement that was saved. The anchors in the files may have changed since.
     pub(crate) fn statement(&self) -> Option<Statement> {
-        Statement::in_file(read_certificates(&self.bundle(RoleKind::Controller)).ok()?.as_bytes())
+        Statement::in_file(&read_certificates(&self.bundle(RoleKind::Controller)).ok()?)
     }
 
     /// A statement of the anchors that are in the files now. If the last statement has other anchors, this signs and
@@ -158,7 +158,7 @@ impl AuthorityDir<'_> {
     pub(crate) fn anchor_names_of_all_roles(&self) -> Result<BTreeSet<String>, Failure> {
         let mut names = BTreeSet::new();
         for kind in RoleKind::VARIANTS {
-            names.extend(anchor_names(*kind, self.anchors(*kind)?.as_bytes()));
+            names.extend(anchor_names(*kind, &self.anchors(*kind)?));
         }
         Ok(names)
     }

@@ -26,7 +26,7 @@ use toml_edit::de::from_document;
 use toml_edit::{Document, Item};
 
 use self::keyed::Misfit;
-use pilothouse_ops::files::open_regular;
+use pilothouse_ops::files::{open_regular, text};
 
 pub use environment::{parse_value, variables};
 pub use error::LoadError;
@@ -319,12 +319,7 @@ fn read(path: &Path) -> Result<Document<String>, LoadError> {
         return Err(LoadError::TooLarge { path: path.into() });
     }
     read.map_err(unreadable)?;
-    let Some(text) = super::input::decoded(&bytes) else {
-        return Err(unreadable(std::io::Error::new(
-            std::io::ErrorKind::InvalidData,
-            "save it as UTF-8",
-        )));
-    };
+    let text = text::decode(&bytes).map_err(unreadable)?;
     let first_error = match Document::parse(text.clone()) {
         Ok(document) => return Ok(document),
         Err(error) => error,

@@ -12,7 +12,9 @@ impl FromStr for AddressList {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let words = text.split(|c: char| c == ',' || c == '\u{feff}' || c.is_whitespace());
+        // The argument may be the content of a file, as in `"$(cat servers)"`.
+        let text = pilothouse_ops::files::text::decode(text.as_bytes()).map_err(|why| why.to_string())?;
+        let words = text.split(|c: char| c == ',' || c.is_whitespace());
         let mut addresses = Vec::new();
         for word in words.filter(|word| !word.is_empty()) {
             addresses.push(word.parse().map_err(|why| format!("{word:?}: {why}"))?);

@@ -1,4 +1,4 @@
-//! Parses input as people type and save it: with quotes, white space, capitals or another encoding.
+//! Parses input as people type and save it: with quotes, white space or capitals.
 
 pub(crate) mod addresses;
 pub(crate) mod secret_files;
@@ -8,25 +8,9 @@ use std::time::Duration;
 
 use pilothouse_domain::endpoint::Endpoint;
 
-/// The text of a file in UTF-8, or in the UTF-16 that PowerShell writes; `None` if it is neither.
-pub(crate) fn decoded(bytes: &[u8]) -> Option<String> {
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8(rest.to_vec()).ok(),
-    }
-}
-
-fn from_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, _odd_byte) = bytes.as_chunks();
-    let units: Vec<_> = pairs.iter().copied().map(to_unit).collect();
-    String::from_utf16(&units).ok()
-}
-
-/// Reads a token or an invitation. It drops the quotes that `echo` and `jq` may add, and the line breaks that mail
+/// Extracts a token or an invitation. It drops the quotes that `echo` and `jq` may add, and the line breaks that mail
 /// adds.
-pub(crate) fn word(bytes: &[u8]) -> String {
-    let text = decoded(bytes).unwrap_or_default();
+pub(crate) fn word(text: &str) -> String {
     text.trim().trim_matches(['"', '\'']).split_whitespace().collect()
 }
 
@@ -73,16 +57,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn word_is_the_same_however_it_was_saved() {
-        let text = "\u{feff}\"pht1_a\r\n  b\"\r\n";
-        let wide = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
-        for saved in [
-            text.into(),
-            wide(u16::to_le_bytes),
-            wide(u16::to_be_bytes),
-            b" 'pht1_ab'".to_vec(),
-        ] {
-            assert_eq!(word(&saved), "pht1_ab");
+    fn word_loses_its_quotes_and_line_breaks() {
+        for saved in ["\"pht1_a\r\n  b\"\r\n", " 'pht1_ab'"] {
+            assert_eq!(word(saved), "pht1_ab");
         }
     }
 

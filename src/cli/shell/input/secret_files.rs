@@ -4,22 +4,22 @@
 //! exchanges for its certificate.
 
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{ErrorKind, Read as _};
 use std::path::Path;
 
 use crate::shell::output::failure::Failure;
-use pilothouse_tls::invitation::{INVITATION_CHARS_MAX, InvitationFile};
+use pilothouse_ops::files::text;
+use pilothouse_tls::invitation::{INVITATION_CHARS_MAX, InvalidInvitation, InvitationFile};
 
 pub(crate) fn read_invitation(path: &Path) -> Result<InvitationFile, Failure> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .map_err(unreadable)?
-        .take(INVITATION_CHARS_MAX as u64)
-        .read_to_end(&mut bytes)
-        .map_err(unreadable)?;
-    super::word(&bytes)
-        .parse()
-        .map_err(|why| Failure::new(format!("it {why}")))
+    let file = File::open(path).map_err(unreadable)?;
+    let text = match text::read(file.take(INVITATION_CHARS_MAX as u64)) {
+        // A binary file, such as a snapshot, was given by mistake.
+        Err(why) if why.kind() == ErrorKind::InvalidData => Err(InvalidInvitation::Other),
+        read => Ok(read.map_err(unreadable)?),
+    };
+    let invitation = text.and_then(|text| super::word(&text).parse());
+    invitation.map_err(|why| Failure::new(format!("it {why}")))
 }
 
 /// The failure to read an invitation or a token. In a container, the daemon's user is seldom the file's owner.

@@ -11,6 +11,8 @@ use nix::fcntl::OFlag;
 use tokio::net::{UnixListener, UnixStream};
 
 mod new_file;
+#[doc(hidden)]
+pub mod text;
 
 pub use new_file::{NewFile, replaceable};
 

@@ -12,7 +12,7 @@ use super::variables::{self, Notes, RESOLVED};
 use crate::config::TemplateSource;
 use crate::outputs::ListView;
 use pilothouse_domain::text::excerpt;
-use pilothouse_ops::files::open_regular;
+use pilothouse_ops::files::{open_regular, text};
 
 const SOURCE_BYTES_MAX: u64 = 256 * 1024;
 const RENDERED_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -200,15 +200,11 @@ fn read(source: &TemplateSource) -> Result<String, TemplateError> {
             "cannot read {source}: it has more than {SOURCE_BYTES_MAX} bytes"
         )));
     }
-    let text = str::from_utf8(&bytes).map_err(|error| {
-        let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-        TemplateError(format!("{source}:{line}: it is not UTF-8: save it as UTF-8"))
-    })?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = text::decode(&bytes).map_err(|error| TemplateError(format!("cannot read {source}: {error}")))?;
     if text.trim().is_empty() {
         return Err(TemplateError(format!("{source}:1: the template is empty")));
     }
-    Ok(text.to_owned())
+    Ok(text)
 }
 
 #[cfg(test)]

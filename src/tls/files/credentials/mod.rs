@@ -115,7 +115,7 @@ impl Credentials {
 
     /// Like [`Credentials::load`], with a renewed chain (PEM) in place of the one on disk.
     pub(crate) fn load_unsaved(files: &CredentialFiles, pem: &str) -> Result<Self, CredentialsError> {
-        let chain = crate::pem::certificates(pem.as_bytes()).ok();
+        let chain = crate::pem::certificates(pem).ok();
         let chain = chain
             .filter(|chain| !chain.is_empty())
             .ok_or_else(|| CredentialsError::Content {
@@ -404,10 +404,9 @@ fn load_router_issuer(
         path: certificate.clone(),
         reason,
     };
-    let pem = String::from_utf8_lossy(&read(certificate)?).into_owned();
-    let key = zeroize::Zeroizing::new(String::from_utf8_lossy(&read_key(key)?).into_owned());
-    let issuer = Issuer::open(&pem, &PrivateKey::from_pem((*key).clone()))
-        .map_err(|why| content(format!("is not a usable issuer: {why}")))?;
+    let pem = read(certificate)?;
+    let key = read_key(key)?;
+    let issuer = Issuer::open(&pem, &key).map_err(|why| content(format!("is not a usable issuer: {why}")))?;
     if issuer.kind() != RoleKind::Router || issuer.trust_domain() != domain {
         let kind = issuer.kind();
         let other = issuer.trust_domain();
@@ -426,7 +425,7 @@ fn load_router_issuer(
             "is not listed in ca_routers, so the certificates it signs would be rejected: add it there".to_owned(),
         ));
     }
-    Ok((pem, key))
+    Ok((pem, zeroize::Zeroizing::new(key.pem().to_owned())))
 }
 
 fn trust_anchors(

@@ -10,10 +10,11 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::authority::PrivateKey;
 use crate::certificate::InvalidLeaf;
 use crate::pem;
 use pilothouse_domain::principal::{Principal, RoleKind};
-use pilothouse_ops::files::open_regular;
+use pilothouse_ops::files::{open_regular, text};
 
 /// Largest certificate or key file that is read, in bytes.
 pub const FILE_BYTES_MAX: u64 = 256 * 1024;
@@ -46,11 +47,11 @@ pub enum CredentialsError {
     Mismatch { key: PathBuf, certificate: PathBuf },
 }
 
-pub(crate) fn read(path: &Path) -> Result<Vec<u8>, CredentialsError> {
+pub(crate) fn read(path: &Path) -> Result<String, CredentialsError> {
     read_up_to(path, FILE_BYTES_MAX)
 }
 
-fn read_up_to(path: &Path, bytes_max: u64) -> Result<Vec<u8>, CredentialsError> {
+fn read_up_to(path: &Path, bytes_max: u64) -> Result<String, CredentialsError> {
     let failed = |source| CredentialsError::Read {
         path: path.to_path_buf(),
         source,
@@ -64,13 +65,17 @@ fn read_up_to(path: &Path, bytes_max: u64) -> Result<Vec<u8>, CredentialsError> 
             reason,
         });
     }
-    let mut bytes = Vec::new();
+    // The file may hold a key.
+    let mut bytes = zeroize::Zeroizing::new(Vec::new());
     file.read_to_end(&mut bytes).map_err(failed)?;
-    Ok(bytes)
+    text::decode(&bytes).map_err(|why| CredentialsError::Content {
+        path: path.to_path_buf(),
+        reason: format!("is no text, but PEM is needed ({why})"),
+    })
 }
 
 /// Reads a key file without parsing it. Fails if other users have access to the file.
-pub(super) fn read_key(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, CredentialsError> {
+pub(super) fn read_key(path: &Path) -> Result<PrivateKey, CredentialsError> {
     let failed = |source| CredentialsError::Read {
         path: path.to_path_buf(),
         source,
@@ -83,7 +88,7 @@ pub(super) fn read_key(path: &Path) -> Result<zeroize::Zeroizing<Vec<u8>>, Crede
             mode,
         });
     }
-    read(path).map(zeroize::Zeroizing::new)
+    read(path).map(PrivateKey::from_pem)
 }
 
 /// Whether other users can read a key. If root owns the file and this process has another user, the process reads it
@@ -103,12 +108,12 @@ pub(crate) fn certificates_up_to(
     path: &Path,
     bytes_max: u64,
 ) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
-    let bytes = read_up_to(path, bytes_max)?;
+    let text = read_up_to(path, bytes_max)?;
     let content = |reason: String| CredentialsError::Content {
         path: path.to_path_buf(),
         reason,
     };
-    let certificates = pem::certificates(&bytes).map_err(|why| content(format!("is not readable PEM ({why})")))?;
+    let certificates = pem::certificates(&text).map_err(|why| content(format!("is not readable PEM ({why})")))?;
     if certificates.is_empty() {
         return Err(content(
             "has no certificate in it: PEM is needed, BEGIN CERTIFICATE".into(),
@@ -118,8 +123,8 @@ pub(crate) fn certificates_up_to(
 }
 
 pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
-    let bytes = read_key(path)?;
-    PrivateKeyDer::from_pem_slice(pem::tidy(&bytes).as_bytes()).map_err(|_| CredentialsError::Content {
+    let key = read_key(path)?;
+    PrivateKeyDer::from_pem_slice(pem::tidy(key.pem()).as_bytes()).map_err(|_| CredentialsError::Content {
         path: path.to_path_buf(),
         reason: "has no private key in it: PEM is needed, BEGIN PRIVATE KEY, not encrypted".into(),
     })

@@ -33,7 +33,7 @@ use pilothouse_controller::config::{Bootstrap, ControllerConfig};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::{Principal, Role};
-use pilothouse_ops::files::open_regular;
+use pilothouse_ops::files::{open_regular, text};
 use pilothouse_raft::network::founders::{Obstacle, RunningFounder};
 use pilothouse_raft::{InitialMember, Node};
 use pilothouse_storage::recovery::starts_blank;
@@ -70,7 +70,7 @@ impl Home {
         let Some(file) = file.filter(|file| file.ends_with(homes::config_in(Path::new(""), CONTROLLER))) else {
             return Ok(None);
         };
-        let text = open_regular(file).and_then(std::io::read_to_string).unwrap_or_default();
+        let text = open_regular(file).and_then(text::read).unwrap_or_default();
         if !has_invitation && !text.contains(FROM_AN_INVITATION) && !file.with_file_name(HISTORY).exists() {
             return Ok(None);
         }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use crate::shell::config_layers::quoted;
 use crate::shell::homes::HISTORY;
-use pilothouse_ops::files::{NewFile, inherit_owner, open_regular};
+use pilothouse_ops::files::{NewFile, inherit_owner, open_regular, text};
 
 /// The file has about 300 bytes.
 const HISTORY_BYTES_MAX: u64 = 4 * 1024;
@@ -95,7 +95,7 @@ impl History {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?,
         };
-        let text = io::read_to_string(file.take(HISTORY_BYTES_MAX))?;
+        let text = text::read(file.take(HISTORY_BYTES_MAX))?;
         let history = toml_edit::de::from_str(&text).map_err(|error| io::Error::other(error.message().trim()))?;
         Ok(Some(history))
     }

@@ -322,7 +322,7 @@ async fn fetch_first_list(
 /// Reads the token from the flag, from a file, or from standard input.
 fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, Failure> {
     let text = match (&text, &file) {
-        (Some(token), _) if token.0 != "-" => crate::shell::input::word(token.0.as_bytes()),
+        (Some(token), _) if token.0 != "-" => crate::shell::input::word(&token.0),
         (_, Some(path)) => {
             let file = File::open(path).and_then(read);
             file.map_err(|why| {
@@ -338,9 +338,8 @@ fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, F
 
 /// Reads enough to show that a token is too long, also in UTF-16 and with line breaks.
 fn read(from: impl Read) -> std::io::Result<String> {
-    let mut bytes = Vec::new();
-    from.take(4 * JOIN_TOKEN_CHARS_MAX as u64).read_to_end(&mut bytes)?;
-    Ok(crate::shell::input::word(&bytes))
+    let text = pilothouse_ops::files::text::read(from.take(4 * JOIN_TOKEN_CHARS_MAX as u64))?;
+    Ok(crate::shell::input::word(&text))
 }
 
 fn router_file(token: &JoinToken, places: &RouterPaths, seeds: &[Endpoint]) -> RouterFile {
