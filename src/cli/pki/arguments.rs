@@ -191,7 +191,7 @@ pub struct PkiRenew {
     /// Create a new issuer of controllers, routers or admins, and trust both the old and the new one
     #[arg(long, value_name = "ROLES", value_parser = role_of_plural)]
     pub issuer: Option<RoleKind>,
-    /// End a rollover: trust the current issuer only
+    /// End a rollover: stop trusting the replaced issuer; CAs that you have added stay
     #[arg(long, requires = "issuer", conflicts_with_all = ["days", "out", "csr"])]
     pub drop_old: bool,
     /// Renew the ca-*.pem files only

@@ -180,7 +180,7 @@ fn read_request(path: &Path, principal: &Principal) -> Result<Request, Failure> 
 
 /// Prints the next step if an issuer is being replaced.
 fn note_rollover(authority: &AuthorityDir<'_>, kind: RoleKind, console: Console) -> Result<(), Failure> {
-    if describe(&authority.anchors(kind)?).map_err(Failure::of)?.len() > 1 {
+    if !authority.predecessors(kind)?.is_empty() {
         let dir = shell_word(authority.0.display());
         let roles = plural(kind);
         console.note(&format!(

@@ -1,7 +1,7 @@
 //! `pki renew --issuer`: replaces an issuer in three steps, so that every host always trusts the certificates of its
 //! peers.
 //!
-//! 1. Create the new issuer and trust both. 2. Renew all certificates of the role. 3. Trust only the new issuer.
+//! 1. Create the new issuer and trust both. 2. Renew all certificates of the role. 3. Drop the old issuer.
 //!    After each step, the changed files must be copied to all hosts.
 //!
 //! An *issuer* is the CA certificate and key that sign the certificates of one role. The role's *anchors* are the
@@ -60,7 +60,8 @@ pub(super) fn begin(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resul
 pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Result<ExitStatus, Failure> {
     let authority = AuthorityDir(&asked.dir);
     let dir = shell_word(asked.dir.display());
-    let current = authority.issuer(kind)?;
+    // The current issuer must be usable, before it is the only one.
+    authority.issuer(kind)?;
     // These identities still have a certificate from the old issuer, as far as the CA's directory shows.
     let left = authority.operators_of(&authority.predecessors(kind)?);
     if !left.is_empty() {
@@ -69,10 +70,10 @@ pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resu
             "warning: these lose their access once the controllers have the new files: {left}"
         ));
     }
-    authority.write_anchors(kind, &current.certificate_pem())?;
+    authority.write_anchors(kind, &authority.lasting_anchors(kind)?)?;
     sign_statement_for_routers(&authority, kind)?;
     console.data(&format!(
-        "{}  now contains only the current issuer\n",
+        "{}  no longer contains a replaced issuer\n",
         authority.bundle(kind).display()
     ))?;
     console.note(&format!(

@@ -80,17 +80,6 @@ pub fn write_key(path: &Path, key: &PrivateKey) -> Result<(), FileError> {
     switch(stage(path, KEY_MODE, key.pem())?)
 }
 
-/// Replaces the key file and the certificate file of an issuer. For a moment the key file has both the new and the old
-/// key. `Issuer::open` picks the key that fits the certificate, so the pair can be opened after any crash.
-pub fn replace_issuer(key_path: &Path, certificate_path: &Path, issuer: &super::Issuer) -> Result<(), FileError> {
-    let key = issuer.key_pem();
-    if let Ok(old) = read_key(key_path) {
-        write_key(key_path, &PrivateKey::from_pem([key.pem(), old.pem()].concat()))?;
-    }
-    write_certificates(certificate_path, &issuer.certificate_pem())?;
-    write_key(key_path, &key)
-}
-
 /// Writes or replaces a certificate file, which everyone can read.
 pub fn write_certificates(path: &Path, pem: &str) -> Result<(), FileError> {
     switch(stage(path, CERTIFICATES_MODE, pem)?)
@@ -116,14 +105,28 @@ impl StagedCertificateFile {
     }
 }
 
-/// Writes or replaces a key and its certificate. Both are on disk before either is renamed, to keep the time with a
-/// mismatched pair short. The key is renamed first: a reader that waits for the new certificate then finds its key, and
-/// after a crash between the renames the old certificate still names the identity that needs a new pair.
+/// Writes or replaces a key and its certificate. For a moment the key file has both the new and the old key, and
+/// readers pick the key that fits the certificate. So the pair is usable after a crash at any moment.
 pub fn write_pair(key_path: &Path, key: &PrivateKey, certificate_path: &Path, chain: &str) -> Result<(), FileError> {
-    let staged_key = stage(key_path, KEY_MODE, key.pem())?;
-    let staged_certificate = stage(certificate_path, CERTIFICATES_MODE, chain)?;
-    switch(staged_key)?;
-    switch(staged_certificate)
+    stage_pair(key_path, key, certificate_path, chain)?
+        .into_iter()
+        .try_for_each(switch)
+}
+
+/// The files of [`write_pair`], in the order of their renames. All are written first, so a full disk changes nothing.
+fn stage_pair(
+    key_path: &Path,
+    key: &PrivateKey,
+    certificate_path: &Path,
+    chain: &str,
+) -> Result<Vec<NewFile>, FileError> {
+    let new_key = stage(key_path, KEY_MODE, key.pem())?;
+    let certificate = stage(certificate_path, CERTIFICATES_MODE, chain)?;
+    let Ok(old) = read_key(key_path) else {
+        return Ok(vec![new_key, certificate]);
+    };
+    let both = PrivateKey::from_pem([key.pem(), old.pem()].concat());
+    Ok(vec![stage(key_path, KEY_MODE, both.pem())?, certificate, new_key])
 }
 
 /// Writes and syncs `text` under a temporary name beside `path`, with the owner of the file that it is to replace.
@@ -184,6 +187,60 @@ mod tests {
         assert_eq!(read_key(&key).unwrap().pem(), "new");
         assert_eq!(read_certificates(&certificate).unwrap(), "chain");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
+    }
+
+    #[test]
+    fn pair_is_usable_after_each_rename() {
+        use crate::authority::{Issuer, LeafSpec, Request, ValidityPeriod, make_request};
+        use crate::files::credentials::{CredentialFiles, Credentials};
+        use pilothouse_domain::principal::{Principal, RoleKind};
+
+        let dir = tempfile::tempdir().unwrap();
+        let principal: Principal = "spiffe://example.org/router/edge-1".parse().unwrap();
+        let valid = ValidityPeriod::starting(std::time::SystemTime::now(), std::time::Duration::from_secs(86_400));
+        let issuer = Issuer::create(&principal.domain, RoleKind::Router, valid).unwrap();
+        let issue = || {
+            let made = make_request(&principal).unwrap();
+            let spec = LeafSpec {
+                principal: principal.clone(),
+                dns: Vec::new(),
+                ips: Vec::new(),
+                valid,
+            };
+            let chain = issuer.sign(&Request::from_pem(&made.request_pem).unwrap(), &spec);
+            (made.key, chain.unwrap())
+        };
+        let files = CredentialFiles {
+            certificate: dir.path().join("certificate.pem"),
+            key: dir.path().join("key.pem"),
+            ca_controllers: dir.path().join("ca.pem"),
+            ca_routers: None,
+            ca_admins: None,
+            router_issuer: None,
+            trust_domain: None,
+            expected: RoleKind::Router,
+        };
+        let anchor = Issuer::create(&principal.domain, RoleKind::Controller, valid).unwrap();
+        write_certificates(&files.ca_controllers, &anchor.certificate_pem()).unwrap();
+        let (old_key, old_chain) = issue();
+        write_pair(&files.key, &old_key, &files.certificate, &old_chain).unwrap();
+
+        let (key, chain) = issue();
+        let steps = stage_pair(&files.key, &key, &files.certificate, &chain).unwrap();
+        for (step, expected) in steps.into_iter().zip([&old_key, &key, &key]) {
+            switch(step).unwrap();
+            let credentials = Credentials::load(&files).unwrap();
+            let in_use = read_key(&files.key)
+                .unwrap()
+                .matching(credentials.chain().next().unwrap());
+            assert_eq!(in_use.pem(), expected.pem());
+        }
+        assert_eq!(read_key(&files.key).unwrap().pem(), key.pem());
+
+        let others = PrivateKey::from_pem([old_key.pem(), issue().0.pem()].concat());
+        write_key(&files.key, &others).unwrap();
+        let refusal = Credentials::load(&files).unwrap_err().to_string();
+        assert!(refusal.contains("is not the key of"), "{refusal}");
     }
 
     #[test]

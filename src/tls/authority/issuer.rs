@@ -116,7 +116,12 @@ impl Issuer {
             from: x509.validity().not_before.to_datetime(),
             until: x509.validity().not_after.to_datetime(),
         };
-        let key = find_key(key, x509.public_key().raw)?;
+        let key = key.clone().matching(&certificate);
+        // The library's error may quote a part of the key, so it is dropped.
+        let key = KeyPair::from_pem(&crate::pem::tidy(key.pem())).map_err(|_| IssuerError::Key)?;
+        if key.subject_public_key_info() != x509.public_key().raw {
+            return Err(IssuerError::Mismatch);
+        }
         let signing = rcgen::Issuer::from_ca_cert_der(&certificate, key).map_err(|_| IssuerError::Unreadable)?;
         Ok(Self {
             signing,
@@ -298,22 +303,6 @@ fn create_self_signed(
 
 fn creation_failed(error: rcgen::Error) -> IssuerError {
     IssuerError::Creation { why: error.to_string() }
-}
-
-/// Finds the private key of `public_key`. The text has two keys while an issuer is being replaced.
-fn find_key(keys: &PrivateKey, public_key: &[u8]) -> Result<KeyPair, IssuerError> {
-    let text = crate::pem::tidy(keys.pem());
-    let sections = text.split_inclusive("END PRIVATE KEY-----\n");
-    // The library's error may quote a part of the key, so it is dropped.
-    let mut readable = sections
-        .filter_map(|section| KeyPair::from_pem(section).ok())
-        .peekable();
-    if readable.peek().is_none() {
-        return Err(IssuerError::Key);
-    }
-    readable
-        .find(|key| key.subject_public_key_info() == public_key)
-        .ok_or(IssuerError::Mismatch)
 }
 
 fn single_certificate(certificate_pem: &str) -> Result<CertificateDer<'static>, IssuerError> {

@@ -32,8 +32,8 @@ use pilothouse_domain::principal::RoleKind;
 pub(crate) use certificate_info::parsed;
 pub use certificate_info::{CertificateError, CertificateInfo, describe, leaf_issued_by, merge_bundles, split_bundle};
 pub use files::{
-    FileError, StagedCertificateFile, read_certificates, read_key, replace_issuer, stage_certificates,
-    write_certificates, write_key, write_pair,
+    FileError, StagedCertificateFile, read_certificates, read_key, stage_certificates, write_certificates, write_key,
+    write_pair,
 };
 pub use issued::{UnexpectedCertificate, check_issued};
 pub use issuer::{Issuer, IssuerError, LeafSpec, SignError, issuer_scope};

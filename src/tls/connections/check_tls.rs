@@ -82,11 +82,11 @@ impl CheckTls {
 /// Loads a client certificate and its key. The certificate need not be readable here, because it may be of X.509
 /// version 1, which only the server has to understand.
 fn load_identity(certificate: &Path, key: &Path) -> io::Result<SingleCertAndKey> {
-    let signer = ring()
-        .key_provider
-        .load_private_key(private_key(key).map_err(io::Error::other)?);
+    let chain = certificates(certificate).map_err(io::Error::other)?;
+    let private = private_key(key, &chain[0]).map_err(io::Error::other)?;
+    let signer = ring().key_provider.load_private_key(private);
     let signer = signer.map_err(|why| io::Error::other(format!("{}: {why}", key.display())))?;
-    let identity = CertifiedKey::new(certificates(certificate).map_err(io::Error::other)?, signer);
+    let identity = CertifiedKey::new(chain, signer);
     if identity.keys_match() == Err(InconsistentKeys::KeyMismatch.into()) {
         return Err(io::Error::other(format!(
             "{} is not the key of {}",

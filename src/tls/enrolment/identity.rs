@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use crate::authority::{
     CertificateError, FileError, KeyAndRequest, RequestError, describe, make_request, make_request_with_key,
-    read_certificates, read_key, write_certificates, write_key,
+    read_certificates, read_key, write_certificates, write_key, write_pair,
 };
 use crate::connections::config::file_names;
 use pilothouse_domain::principal::Principal;
@@ -131,10 +131,11 @@ impl Replacement {
         &self.made.request_der
     }
 
-    /// Writes the key of the request as the directory's key, and then what a controller has issued.
+    /// Writes the key of the request as the directory's key, with what a controller has issued.
     pub fn complete(self, certificate_pem: &str, ca_controllers_pem: &str) -> Result<(), FileError> {
-        write_key(&self.dir.join(file_names::KEY), &self.made.key)?;
-        complete(&self.dir, certificate_pem, ca_controllers_pem)?;
+        write_certificates(&self.dir.join(file_names::CA_CONTROLLERS), ca_controllers_pem)?;
+        let key_path = self.dir.join(file_names::KEY);
+        write_pair(&key_path, &self.made.key, &certificate(&self.dir), certificate_pem)?;
         // If the file cannot be removed, the only harm is that the next enrolment keeps this key.
         let _ = fs::remove_file(self.dir.join(NEXT_KEY));
         Ok(())

@@ -1,8 +1,7 @@
 //! Renewal of a certificate: the new one has the same identity and key, and is tried before it replaces the present
 //! one.
 //!
-//! The key stays the same because certificate and key are two files: a crash between two renames would leave a pair
-//! that cannot be loaded. A new key needs a new enrolment. This module does not know who signs.
+//! A new key needs a new enrolment. This module does not know who signs.
 //!
 //! A router renews in these steps. It sends a controller the result of `request`. `stage_renewal` turns the response
 //! into a `StagedCertificate`, with which the router tries to connect to the controllers. `use_from_memory` then puts
@@ -50,7 +49,9 @@ pub struct StagedCertificate {
 impl CredentialStore {
     /// A certificate request (PKCS#10, DER) for the present identity and the key on disk.
     pub fn request(&self) -> Result<Vec<u8>, RenewalError> {
-        Ok(make_request_with_key(&self.principal(), &read_key(&self.files().key)?)?.request_der)
+        let credentials = self.current();
+        let key = read_key(&self.files().key)?.matching(credentials.chain().next().unwrap_or_default());
+        Ok(make_request_with_key(&self.principal(), &key)?.request_der)
     }
 
     /// Checks that an issued certificate (PEM) answers this request, and fits the other files. It writes nothing.

@@ -12,7 +12,7 @@ use std::sync::PoisonError;
 
 use crate::authority::{
     FileError, Issuer, PrivateKey, StagedCertificateFile, certificate_text, make_request_with_key, merge_bundles,
-    replace_issuer, stage_certificates,
+    stage_certificates, write_pair,
 };
 use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError, certificates};
 use crate::files::store::{CredentialStore, REPLACING};
@@ -185,7 +185,12 @@ impl CredentialStore {
         }
         self.check_replaceable(certificate)?;
         self.check_replaceable(key)?;
-        Ok(replace_issuer(key, certificate, issuer)?)
+        Ok(write_pair(
+            key,
+            &issuer.key_pem(),
+            certificate,
+            &issuer.certificate_pem(),
+        )?)
     }
 
     /// Writes the next content of a file beside it, and points `path` there.

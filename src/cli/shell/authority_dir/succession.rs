@@ -15,8 +15,8 @@ use super::AuthorityDir;
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_tls::authority::{
-    CLOCK_SKEW, Issuer, ValidityPeriod, issuer_scope, merge_bundles, plural, read_certificates, replace_issuer,
-    split_bundle, write_certificates,
+    CLOCK_SKEW, Issuer, ValidityPeriod, issuer_scope, merge_bundles, plural, read_certificates, split_bundle,
+    write_certificates, write_pair,
 };
 use pilothouse_tls::rotation::{Anchors, Statement, anchor_names, newest_s};
 
@@ -101,7 +101,13 @@ impl AuthorityDir<'_> {
             let cross_certificate = old_issuer.cross_sign(&new).map_err(Failure::of)?;
             write_certificates(&self.cross_certificates_file(), &cross_certificate).map_err(Failure::of)?;
         }
-        replace_issuer(&self.key(kind), &self.certificate(kind), &new).map_err(Failure::of)?;
+        write_pair(
+            &self.key(kind),
+            &new.key_pem(),
+            &self.certificate(kind),
+            &new.certificate_pem(),
+        )
+        .map_err(Failure::of)?;
         Ok(new)
     }
 
@@ -197,10 +203,15 @@ impl AuthorityDir<'_> {
         .hint("use the newest copy; if that is lost, see `pilothouse help certificates`"))
     }
 
+    /// The anchors of a role that outlast a replacement: the current issuer, and those that an operator has added.
+    pub(crate) fn lasting_anchors(&self, kind: RoleKind) -> Result<String, Failure> {
+        Ok(self.anchors_by_origin(kind)?.added.concat() + &self.current(kind)?)
+    }
+
     /// The statement that ends the replacement of an issuer. It is not saved, so the replacement is still in progress.
     pub(crate) fn without_predecessors(&self, kind: RoleKind) -> Result<Statement, Failure> {
         let mut anchors = self.state_anchors()?.anchors().clone();
-        let remaining = self.anchors_by_origin(kind)?.added.concat() + &self.current(kind)?;
+        let remaining = self.lasting_anchors(kind)?;
         match kind {
             RoleKind::Controller => anchors.controllers = remaining,
             RoleKind::Admin => anchors.admins = remaining,

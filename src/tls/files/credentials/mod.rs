@@ -204,6 +204,7 @@ impl Credentials {
             .collect::<Result<_, _>>()
             .map_err(|why| format!("the certificate is not readable PEM ({why})"))?;
         let leaf = chain.first().ok_or("there is no certificate")?;
+        let key = key.clone().matching(leaf);
         let leaf = read_leaf(leaf).map_err(|why| format!("the certificate {why}"))?;
         // The library's error may quote a part of the key, so it is dropped.
         let key = PrivateKeyDer::from_pem_slice(key.pem().as_bytes()).map_err(|_| "the key is not readable PEM")?;
@@ -348,7 +349,7 @@ fn certified_key(
     chain: &[CertificateDer<'static>],
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, CredentialsError> {
-    let key = key(&files.key)?;
+    let key = key(&files.key, &chain[0])?;
     let unsupported = CredentialsError::Content {
         path: files.key.clone(),
         reason: format!(

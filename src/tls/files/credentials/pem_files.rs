@@ -122,8 +122,9 @@ pub(crate) fn certificates_up_to(
     Ok(certificates)
 }
 
-pub(crate) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, CredentialsError> {
-    let key = read_key(path)?;
+/// The key in a file. If the file has several keys, it is the key of `certificate`.
+pub(crate) fn key(path: &Path, certificate: &[u8]) -> Result<PrivateKeyDer<'static>, CredentialsError> {
+    let key = read_key(path)?.matching(certificate);
     PrivateKeyDer::from_pem_slice(pem::tidy(key.pem()).as_bytes()).map_err(|_| CredentialsError::Content {
         path: path.to_path_buf(),
         reason: "has no private key in it: PEM is needed, BEGIN PRIVATE KEY, not encrypted".into(),
