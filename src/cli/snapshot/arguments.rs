@@ -33,7 +33,7 @@ pub enum SnapshotCommand {
 /// Flags of `snapshot save`.
 #[derive(Debug, Args)]
 pub struct SnapshotSave {
-    /// Output file, or - for stdout; an existing file is replaced only after the new snapshot is complete and checked
+    /// Output file, or - for stdout; it replaces an earlier snapshot of this cluster, and moves any other snapshot aside
     pub file: PathBuf,
     /// Accept the state of a controller that has no leader, which may be outdated
     #[arg(long)]

@@ -2,8 +2,9 @@
 
 pub(crate) mod arguments;
 pub mod render;
+mod target;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -41,22 +42,20 @@ async fn save(asked: SnapshotSave, console: Console) -> Result<ExitStatus, Failu
     let progress = Progress::begin(console, "requesting a snapshot");
     // It yields the description of the snapshot, or `None` if the snapshot went to stdout or into a pipe.
     let saving = async {
+        if let Some(mut stream) = target::open_stream(&file, console).await? {
+            download(&mut connect(&reach).await?, stale, &mut stream, &progress).await?;
+            return Ok(None);
+        }
+        // A file that must not be replaced is refused before the download.
+        target::has_snapshot(&file)?;
         let mut client = connect(&reach).await?;
-        if file.as_os_str() == "-" {
-            download(&mut client, stale, &mut io::stdout().lock(), &progress).await?;
-            return Ok(None);
-        }
-        if file.metadata().is_ok_and(|found| !found.is_file()) {
-            // Opening a pipe blocks until it has a reader.
-            let opened = tokio::fs::File::options().write(true).open(&file).await;
-            let opened = opened.map_err(|why| Failure::new(format!("cannot write {}: {why}", file.display())))?;
-            download(&mut client, stale, &mut opened.into_std().await, &progress).await?;
-            return Ok(None);
-        }
         let mut unfinished = UnfinishedSnapshot::begin(&file).map_err(Failure::of)?;
         download(&mut client, stale, &mut unfinished, &progress).await?;
         progress.so_far("checking the snapshot".to_owned());
-        Ok(Some(match unfinished.complete_or_keep().map_err(Failure::of)? {
+        let read = unfinished.verify().map_err(Failure::of)?;
+        target::make_room(unfinished.target(), read.as_ref().map(|(_, state)| state), console)?;
+        unfinished.commit().map_err(Failure::of)?;
+        Ok(Some(match read {
             Some((saved, state)) => table(&saved, &state, console.style()),
             None => {
                 console.note(

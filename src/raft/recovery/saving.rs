@@ -39,17 +39,26 @@ impl UnfinishedSnapshot {
         Ok(read)
     }
 
-    /// Works like [`UnfinishedSnapshot::complete`], but also keeps an undamaged file that only a newer build can read.
-    /// It returns `None` for such a file.
+    /// Syncs and checks the whole file. Returns `None` for an undamaged file that only a newer build can read.
     #[doc(hidden)]
-    pub fn complete_or_keep(self) -> Result<Option<(SnapshotFile, ClusterState)>, Error> {
+    pub fn verify(&self) -> Result<Option<(SnapshotFile, ClusterState)>, Error> {
         self.0.file().sync_all().map_err(|why| self.failed(why))?;
-        let read = match state_in(self.0.temporary()) {
-            Err(Error::Snapshot(why @ snapshot::Error::Content { .. })) if why.needs_newer_build() => None,
-            read => Some(read?),
-        };
-        self.0.commit().map_err(|error| self.failed(error.why))?;
-        Ok(read)
+        match state_in(self.0.temporary()) {
+            Err(Error::Snapshot(why @ snapshot::Error::Content { .. })) if why.needs_newer_build() => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    /// The file that `commit` replaces. It differs from the path of `begin` if that is a link.
+    #[doc(hidden)]
+    pub fn target(&self) -> &Path {
+        self.0.target()
+    }
+
+    /// Replaces the target with a file that has passed [`UnfinishedSnapshot::verify`].
+    #[doc(hidden)]
+    pub fn commit(self) -> Result<(), Error> {
+        self.0.commit().map_err(|error| self.failed(error.why))
     }
 
     fn failed(&self, source: io::Error) -> Error {
@@ -92,7 +101,7 @@ mod tests {
     use pilothouse_domain::state::LogPosition;
 
     #[test]
-    fn keeps_a_snapshot_of_a_newer_level_unless_it_is_damaged() {
+    fn accepts_a_snapshot_of_a_newer_level_unless_it_is_damaged() {
         let folder = tempfile::tempdir().unwrap();
         let directory =
             pilothouse_storage::Directory::open_with(&folder.path().join("data"), Default::default()).unwrap();
@@ -109,11 +118,10 @@ mod tests {
         let save = |name: &str, bytes: &[u8]| {
             let mut saving = UnfinishedSnapshot::begin(&folder.path().join(name)).unwrap();
             saving.write_all(bytes).unwrap();
-            let is_read = saving.complete_or_keep().map(|read| read.is_some()).ok();
-            (is_read, folder.path().join(name).exists())
+            saving.verify().map(|read| read.is_some()).ok()
         };
-        assert_eq!(save("newer", &bytes), (Some(false), true));
+        assert_eq!(save("newer", &bytes), Some(false));
         *bytes.last_mut().unwrap() ^= 1;
-        assert_eq!(save("damaged", &bytes), (None, false));
+        assert_eq!(save("damaged", &bytes), None);
     }
 }

@@ -70,6 +70,16 @@ impl SnapshotFile {
         Self::read_and_verify(file, path, &mut || ())
     }
 
+    /// Whether a file was once written as a snapshot, even if it is damaged or has a newer format.
+    #[doc(hidden)]
+    pub fn is_meant_as_one(path: &Path) -> io::Result<bool> {
+        // The last byte is a line break, which a terminal or a transfer as text may have changed.
+        let signature = &MAGIC[..MAGIC.len() - 1];
+        let mut start = Vec::new();
+        File::open(path)?.take(signature.len() as u64).read_to_end(&mut start)?;
+        Ok(start == signature)
+    }
+
     /// Calls `after_step` after each chunk, so that the caller can slow the verification down.
     fn read_and_verify(mut file: File, path: &Path, after_step: &mut dyn FnMut()) -> Result<Self, SnapshotError> {
         let damaged = |reason: &str| SnapshotError::Damaged {

@@ -53,7 +53,7 @@ pub struct TokenCreate {
     /// Router address under a name that will outlast the present controllers; it becomes a seed (repeatable)
     #[arg(long = "seed", value_name = "https://NAME:PORT", value_parser = seed)]
     pub seeds: Vec<Endpoint>,
-    /// Write the token to this file, which only you can read, instead of stdout
+    /// Write the token to this file, which only you can read, instead of stdout; it replaces only an earlier token
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
     /// How to reach the cluster.

@@ -6,9 +6,14 @@
 pub(crate) mod arguments;
 mod pins;
 
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
 use self::arguments::{TokenCommand, TokenCreate};
 use super::render_fleet::tokens;
 use crate::shell::flags::{Output, Reach};
+use crate::shell::input::word;
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -22,11 +27,14 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::text::time_span;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::since_1970;
+use pilothouse_ops::files::text;
 use pilothouse_proto::admin::{CreateTokenRequest, CreateTokenResponse, ListTokensRequest, RevokeTokenRequest};
-use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JoinToken};
+use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JOIN_TOKEN_CHARS_MAX, JoinToken, PREFIX};
 
 /// Most addresses from `--seed` in a token, so that it has room for those of the present controllers.
 const SEEDS_IN_TOKEN_MAX: usize = CONTROLLERS_IN_TOKEN_MAX / 2;
+/// A file with a token is shorter, also as JSON or in UTF-16.
+const TOKEN_FILE_BYTES_MAX: u64 = 4 * JOIN_TOKEN_CHARS_MAX as u64;
 
 pub(crate) async fn dispatch(command: TokenCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
@@ -63,6 +71,27 @@ pub(crate) async fn dispatch(command: TokenCommand, console: Console) -> Result<
     }
 }
 
+/// Fails if `--out` names a file with anything but an earlier token, such as a key or a snapshot.
+fn refuse_other_file(path: &Path) -> Result<(), Failure> {
+    if !path.is_file() {
+        return Ok(());
+    }
+    let content = File::open(path).and_then(|file| text::read(file.take(TOKEN_FILE_BYTES_MAX)));
+    if content.is_ok_and(|content| is_token_or_empty(&content)) {
+        return Ok(());
+    }
+    Err(
+        Failure::new(format!("{} already exists, and is no token", path.display()))
+            .hint("no token was created; give --out another file, or delete that one first"),
+    )
+}
+
+fn is_token_or_empty(content: &str) -> bool {
+    let report: serde_json::Value = serde_json::from_str(content).unwrap_or_default();
+    let token = word(report["token"].as_str().unwrap_or(content));
+    token.is_empty() || token.starts_with(PREFIX)
+}
+
 async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, Failure> {
     let TokenCreate {
         role,
@@ -95,6 +124,7 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
     };
     let asked_at = since_1970();
     // A path that cannot be written must not leave a valid token behind.
+    out.as_deref().map(refuse_other_file).transpose()?;
     let out = out.map(PrivateFile::create).transpose()?;
     let mut made = request(&reach, async |mut client| client.create_token(asked).await).await?;
     made.token = finish_or_revoke_token(&made, seeds, &reach, console).await?;

@@ -1,8 +1,9 @@
 //! Output of commands: data to stdout, everything else to stderr. Colour is used only on terminals without `NO_COLOR`.
 
+use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -101,16 +102,30 @@ impl Console {
         }
     }
 
-    /// Writes a secret that is not shown again, so a closed pipe is an error. Warns if it goes to a file that others
-    /// can read.
+    /// Writes a secret that is not shown again, so a closed pipe is an error.
     pub(crate) fn secret(&self, text: &str) -> io::Result<()> {
-        let mut out = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        let mut out = self.private_stdout()?;
         out.write_all(text.as_bytes())?;
-        let target = out.metadata()?;
-        if target.is_file() && target.mode() & 0o044 != 0 {
-            self.note("warning: other users can read the file with this secret; run `chmod 600` on it");
+        if out.metadata()?.is_file() {
+            out.sync_all()
+        } else {
+            Ok(())
         }
-        if target.is_file() { out.sync_all() } else { Ok(()) }
+    }
+
+    /// Stdout, for a secret. If it leads to a file, other users lose their access to that file first.
+    pub(crate) fn private_stdout(&self) -> io::Result<File> {
+        let out = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+        let target = out.metadata()?;
+        if target.is_file() && target.mode() & 0o077 != 0 {
+            out.set_permissions(Permissions::from_mode(0o600)).map_err(|why| {
+                io::Error::other(format!(
+                    "other users have access to the file behind stdout, and its mode cannot be changed ({why}); run \
+                     `umask 077` before you create that file"
+                ))
+            })?;
+        }
+        Ok(out)
     }
 
     /// Whether a write to stdout has failed, as on a full disk.
