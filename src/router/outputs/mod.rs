@@ -52,6 +52,9 @@ use pilothouse_ops::command;
 /// Longest run time of `output.on_change`, and of each command of a template.
 pub const COMMAND_MAX: Duration = Duration::from_secs(30);
 
+/// Time that a program gets to load its files after `on_change`, or a template's reload command. Most such commands only
+/// send a signal, and HAProxy drops a signal that arrives while it loads.
+const RELOAD_PAUSE: Duration = Duration::from_secs(2);
 /// Delay before a failed output is retried.
 const AGAIN: Backoff = Backoff {
     base: Duration::from_secs(1),
@@ -177,6 +180,7 @@ async fn apply_each_list(
     let mut attempt = 0;
     loop {
         let selection = lists.borrow_and_update().clone();
+        let has_run = selection.is_some();
         let has_failed = match selection {
             Some(selection) => {
                 let _applying = applying.0.read().await;
@@ -184,6 +188,8 @@ async fn apply_each_list(
             }
             None => false,
         };
+        let pause = sleep(RELOAD_PAUSE);
+        let needs_pause = matches!(output, Output::OnChange { .. }) && has_run;
         tokio::select! {
             changed = lists.changed() => match changed {
                 Ok(()) => attempt = 0,
@@ -191,6 +197,9 @@ async fn apply_each_list(
             },
             () = sleep(retry::delay(AGAIN, attempt, random())), if has_failed => attempt = attempt.saturating_add(1),
             () = output.outdated(), if !has_failed => attempt = 0,
+        }
+        if needs_pause {
+            pause.await;
         }
     }
 }

@@ -126,7 +126,8 @@ fn next_steps(occupant: &Occupant) -> String {
         ),
         Kind::Router => format!(
             "next: on your machine, run `pilothouse routers forget {id}`, and create a new token with \
-             `pilothouse token create --id {id}{} --out token`; then start the router here with --token-file token",
+             `pilothouse token create --id {id}{} --out token`; then start the router here with --token-file token\n\
+             if this host is a clone and router {id} still runs elsewhere, forget nothing, and choose another id",
             occupant
                 .named_seeds
                 .iter()

@@ -13,7 +13,6 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use self::names::{Names, Resolved};
 pub use self::rendering::{TemplateError, render};
@@ -28,9 +27,6 @@ use pilothouse_ops::blocking;
 use pilothouse_ops::command::run_captured;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 
-/// Time that the program gets to load its files after each reload command. Most reload commands only send a signal, and
-/// HAProxy drops a signal that arrives while it loads.
-const RELOAD_PAUSE: Duration = Duration::from_secs(2);
 /// Characters at the end of a command's output that an event has room for.
 const SHOWN_CHARS_MAX: usize = 200;
 const DESTINATION_VARIABLE: &str = "TEMPLATE_DESTINATION";
@@ -253,7 +249,7 @@ impl Change<'_> {
             };
             self.run("reload", Some(line), template).await?;
             done.push(line);
-            tokio::time::sleep(RELOAD_PAUSE).await;
+            tokio::time::sleep(super::RELOAD_PAUSE).await;
         }
         Ok(())
     }

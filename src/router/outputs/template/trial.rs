@@ -39,6 +39,9 @@ impl Trial {
             Some(saved) => saved.strip_prefix(EXISTED).map(<[u8]>::to_vec),
             None if is_same && !was_deleted => return Ok(None),
             None => {
+                if let Some(found) = current.as_ref().filter(|_| accepted.is_none()) {
+                    keep_original(&destination, found)?;
+                }
                 let saved = current.as_ref().map(|current| [EXISTED, current].concat());
                 replace_like(&marker, &destination, &saved.unwrap_or_default())?;
                 current
@@ -90,6 +93,36 @@ impl Trial {
             Ok(())
         } else {
             self.end()
+        }
+    }
+}
+
+/// Saves the first content that a router replaces at this destination, because a person may have written it.
+fn keep_original(destination: &Path, content: &[u8]) -> io::Result<()> {
+    let name = destination.file_name().unwrap_or_default().to_string_lossy();
+    let copy = destination.with_file_name(format!(".{name}.before-pilothouse"));
+    if copy.symlink_metadata().is_err() {
+        replace_like(&copy, destination, content)?;
+        tracing::info!(copy = %copy.display(), "kept the file that a template replaces");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keeps_the_file_that_it_first_replaces() {
+        let folder = tempfile::tempdir().unwrap();
+        let destination = folder.path().join("hosts");
+        std::fs::write(&destination, "by hand").unwrap();
+        for rendered in ["first start", "second start"] {
+            let trial = Trial::begin(&destination, rendered.into(), None).unwrap().unwrap();
+            trial.end().unwrap();
+            assert_eq!(std::fs::read_to_string(&destination).unwrap(), rendered);
+            let copy = std::fs::read_to_string(folder.path().join(".hosts.before-pilothouse"));
+            assert_eq!(copy.unwrap(), "by hand");
         }
     }
 }
