@@ -7,7 +7,7 @@ use crate::shell::authority_dir::AuthorityDir;
 use crate::shell::authority_dir::in_use::authority_for;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::if_needed::IfDone;
-use crate::shell::output::confirm::confirm_on_a_terminal;
+use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -18,16 +18,12 @@ use pilothouse_domain::principal::{Role, RoleKind};
 
 pub(crate) async fn dispatch(command: AdminsCommand, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
     let (id, reach, is_unban) = match command {
-        AdminsCommand::Ban { id, reach } => (id, reach, false),
+        AdminsCommand::Ban { id, yes, reach } => {
+            confirm_own_ban(&id, yes, &reach, console)?;
+            (id, reach, false)
+        }
         AdminsCommand::Unban { id, reach } => (id, reach, true),
     };
-    if !is_unban && is_the_caller(&id, &reach) {
-        console.note(&format!(
-            "warning: your own certificate has the name {id}, so the ban locks you out too; first get one with another \
-             name, as `pilothouse help certificates` describes"
-        ));
-        confirm_on_a_terminal(console)?;
-    }
     let changed = send_ban(&id, &reach, is_unban).await?;
     if !changed && is_unban {
         let refusal = Failure::new(format!("admin {id} is not banned")).hint("the certificate contains the name");
@@ -47,6 +43,17 @@ pub(crate) async fn dispatch(command: AdminsCommand, if_done: IfDone, console: C
         ),
     })?;
     Ok(ExitStatus::Done)
+}
+
+fn confirm_own_ban(id: &AdminId, yes: bool, reach: &Reach, console: Console) -> Result<(), Failure> {
+    if !is_the_caller(id, reach) {
+        return Ok(());
+    }
+    console.note(&format!(
+        "warning: your own certificate has the name {id}, so the ban locks you out too; first get one with another \
+         name, as `pilothouse help certificates` describes"
+    ));
+    if yes { Ok(()) } else { confirm(console) }
 }
 
 /// Whether the certificate that this command uses has the name `id`.

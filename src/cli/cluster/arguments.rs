@@ -166,9 +166,9 @@ pub struct ClusterReplace {
     /// Peer address of the new controller
     #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
     pub peer: Endpoint,
-    /// Longest wait for the connections to the old host to end, as in 30s or 10m; routers end them after their grace_s
-    #[arg(long, value_name = "TIME", value_parser = grace, default_value = "30s")]
-    pub grace: Duration,
+    /// Cut the connections to the old host after this time, as in 30s [default: wait until the routers' grace_s ends them]
+    #[arg(long, value_name = "TIME", value_parser = grace)]
+    pub grace: Option<Duration>,
     /// Continue although the new controller votes already, as one does that joins two voters
     #[arg(long)]
     pub peer_is_voter: bool,
@@ -385,7 +385,7 @@ pub struct Change {
     /// Wait until the change is possible (for example until a learner has caught up), and show the progress
     #[arg(long)]
     pub wait: bool,
-    /// Do not ask before a change that lowers the failure tolerance
+    /// Do not ask before a change that lowers the failure tolerance, or has a warning; a script needs this for one
     #[arg(long, short = 'y')]
     pub yes: bool,
     /// Only check the change, and show its steps and the failure tolerance before and after
@@ -423,6 +423,9 @@ pub enum AdminsCommand {
     Ban {
         /// Name in the operator's certificate
         id: AdminId,
+        /// Do not ask before you ban your own name
+        #[arg(long, short = 'y')]
+        yes: bool,
         /// How to reach the cluster.
         #[command(flatten)]
         reach: Reach,

@@ -14,7 +14,6 @@ use super::services::primaries;
 use super::status;
 use super::waiting::in_turn;
 use crate::shell::flags::{Output, Reach};
-use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -48,7 +47,7 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
         &primaries::with_host_drained(&before, id, !asked.lift),
         console,
     );
-    if !consent(&plan, change, confirm, console)? {
+    if !consent(&plan, change, console)? {
         return Ok(ExitStatus::Done);
     }
     let result = send_drain(
@@ -68,7 +67,6 @@ pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console
         let draining = Draining {
             drained: Drained::Host(asked),
             purpose: Purpose::Host,
-            replaced: None,
             before: &before,
             accepts_risk: asked.accept_stranded_routers,
             reach,

@@ -13,7 +13,7 @@ use crate::routers::selection::converge;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::if_needed::{IfDone, unchanged};
 use crate::shell::lifetimes::KEYS_LEFT_BEHIND;
-use crate::shell::output::confirm::confirm_on_a_terminal;
+use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -118,13 +118,8 @@ pub(super) const fn lowers_tolerance(plan: &ChangePlan) -> bool {
 }
 
 /// Returns whether to carry out a plan. With `--dry-run`, it prints the plan and returns false. Without `--yes`, it
-/// calls `ask` if the plan lowers the failure tolerance or has a warning, and fails if the operator declines.
-pub(crate) fn consent(
-    plan: &ChangePlan,
-    change: &Change,
-    ask: fn(Console) -> Result<(), Failure>,
-    console: Console,
-) -> Result<bool, Failure> {
+/// asks if the plan lowers the failure tolerance or has a warning, and fails if the operator declines.
+pub(crate) fn consent(plan: &ChangePlan, change: &Change, console: Console) -> Result<bool, Failure> {
     if change.dry_run {
         console.data(&match change.reach.output.output {
             Output::Json => json(plan),
@@ -132,7 +127,7 @@ pub(crate) fn consent(
         })?;
     } else if (lowers_tolerance(plan) || !plan.warning.is_empty()) && !change.yes {
         console.note(&format!("this would mean:\n{}", render::plan(plan).trim_end()));
-        ask(console)?;
+        confirm(console)?;
     }
     Ok(!change.dry_run)
 }
@@ -153,10 +148,10 @@ async fn plan_and_confirm(asked: &ChangeRequest, change: &Change, console: Conso
         && !change.dry_run
     {
         console.note("this may lower the failure tolerance, or cut routers off: the controllers are too old to say");
-        confirm_on_a_terminal(console)?;
+        confirm(console)?;
         return Ok(true);
     }
-    consent(&planned?, change, confirm_on_a_terminal, console)
+    consent(&planned?, change, console)
 }
 
 /// Makes a membership change and prints its progress to stderr.

@@ -25,11 +25,8 @@ use crate::shell::output::view::View;
 use crate::shell::reach::REPEAT_EVERY;
 use pilothouse_domain::services::drain_wait::{DrainWait, Observation, Obstacle, Purpose, Step};
 use pilothouse_domain::services::judgement::ServiceState;
-use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{AddressStatus, DrainQuery, DrainRequest, RouterFilter, StatusResponse};
-use pilothouse_rpc::convert::status::MemberState;
-use pilothouse_rpc::convert::verdicts;
 
 /// What was drained: single servers by their addresses, or a controller's whole host.
 pub(super) enum Drained {
@@ -42,8 +39,6 @@ pub(super) struct Draining<'a> {
     pub(super) drained: Drained,
     /// Which command waits. That decides whether it also waits for open connections to end.
     pub(super) purpose: Purpose,
-    /// The id of the controller that `cluster replace` replaces; `None` for the other commands.
-    pub(super) replaced: Option<u64>,
     /// The cluster before the drain.
     pub(super) before: &'a StatusResponse,
     /// Whether the operator has given `--accept-risk`.
@@ -143,7 +138,6 @@ impl Draining<'_> {
                 Err(failure) if wait.is_overdue(began.elapsed()) => return Err(failure),
                 // A controller may fail during the wait, and the next request then finds another.
                 Err(failure) => {
-                    wait.record_failed_look();
                     pause(&progress, failure).await;
                     continue;
                 }
@@ -197,7 +191,6 @@ impl Draining<'_> {
         let list_index = summary.drain.as_ref().map_or(0, |progress| progress.list_index);
         let open = RemainingTraffic::estimated(&cluster, &servers).corrected(summary);
         let primary = servers.iter().find(|server| is_passing_primary(server));
-        let replaced = cluster.members.iter().find(|member| Some(member.id) == self.replaced);
         let seen = Observation {
             is_undrained: self.drained.is_undrained(&cluster),
             has_new_outage: self.drained.has_outage(&cluster) && !self.drained.has_outage(self.before),
@@ -205,10 +198,6 @@ impl Draining<'_> {
             awaits_routers: open.awaited.is_some(),
             has_connections: open.connections > 0,
             has_uncounted: open.unreporting.is_some(),
-            is_controller_down: replaced.is_some_and(|member| MemberState::of(member) == MemberState::Down),
-            any_passes: servers
-                .iter()
-                .any(|server| verdicts::named(&server.verdict) == Some(Verdict::Passing)),
         };
         Ok(Look {
             seen,
@@ -228,10 +217,16 @@ impl Draining<'_> {
             ))
             .hint("switch over to another server"),
             Obstacle::Routers => look.open.explain_routers(&name),
-            Obstacle::Connections => Failure::new(format!("{name} has {}", look.open)).hint(
-                "it stays drained; routers end its connections after their grace_s, and those that they cannot count \
-                 get 30 s",
-            ),
+            Obstacle::Connections => {
+                let remedy = match self.purpose {
+                    Purpose::Replacement { .. } => "; repeat the command to wait longer, or cut them with --grace 0",
+                    _ => "",
+                };
+                Failure::new(format!("{name} has {}", look.open)).hint(format!(
+                    "it stays drained; routers end its connections after their grace_s, and those that they cannot \
+                     count get 30 s{remedy}"
+                ))
+            }
         }
     }
 }

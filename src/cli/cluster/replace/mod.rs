@@ -24,7 +24,6 @@ use super::services::hosts::{named, stored_on};
 use super::status;
 use super::waiting::{Reply, Wait, in_turn, patient};
 use crate::shell::flags::Reach;
-use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -33,7 +32,7 @@ use crate::shell::reach::{WAIT_MAX, within};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry::Backoff;
-use pilothouse_domain::services::drain_wait::{GRACE, OPERATOR_TIMEOUT};
+use pilothouse_domain::services::drain_wait::OPERATOR_TIMEOUT;
 use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{ChangePlan, ChangeRequest, DrainRequest, MemberStatus, StatusResponse};
 use pilothouse_rpc::status::{LOSES_QUORUM, NO_WORKING_ADDRESS, REACH_UNKNOWN, STRANDS_ROUTERS};
@@ -113,7 +112,7 @@ impl ClusterReplace {
         Self {
             id,
             peer,
-            grace: GRACE,
+            grace: None,
             peer_is_voter: false,
             leaving,
             change,
@@ -220,7 +219,7 @@ impl Replacement {
             }
         }
         // In a dry run, `consent` prints the plan and asks nothing.
-        consent(&shown, &self.asked.change, confirm, self.console).map(|_| ExitStatus::Done)
+        consent(&shown, &self.asked.change, self.console).map(|_| ExitStatus::Done)
     }
 
     /// Plans with what the member `new` advertises and has configured, and prints the warnings. The configuration of a
@@ -265,7 +264,7 @@ impl Replacement {
                     Reply::Refused(_, failure) => Err(failure),
                     Reply::Done(_) => {
                         let host = Drained::Host(self.drain_request(plan));
-                        self.draining(host, plan, &before).finish().await.map(drop)
+                        self.draining(host, &before).finish().await.map(drop)
                     }
                 }
             }

@@ -82,7 +82,7 @@ impl Replacement {
                 .await?;
         }
         if !old.is_empty() {
-            let draining = self.draining(Drained::Servers(old), plan, &before);
+            let draining = self.draining(Drained::Servers(old), &before);
             draining.finish().await?;
             // A new server is likeliest to die under its first traffic.
             let hint = format!(
@@ -106,13 +106,12 @@ impl Replacement {
         Ok(())
     }
 
-    pub(super) fn draining<'a>(&'a self, drained: Drained, plan: &Plan, before: &'a StatusResponse) -> Draining<'a> {
+    pub(super) fn draining<'a>(&'a self, drained: Drained, before: &'a StatusResponse) -> Draining<'a> {
         Draining {
             drained,
             purpose: Purpose::Replacement {
                 grace: self.asked.grace,
             },
-            replaced: Some(plan.old.id),
             before,
             accepts_risk: self.accepts_risk(),
             reach: &self.asked.change.reach,

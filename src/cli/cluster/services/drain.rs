@@ -46,7 +46,6 @@ pub(super) async fn begin(address: &Address, asked: &DrainFlags, console: Consol
     }
     let draining = Draining {
         drained: Drained::Servers(vec![address.clone()]),
-        replaced: None,
         purpose: if asked.wait {
             Purpose::IdleServer
         } else {

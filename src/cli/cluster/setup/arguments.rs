@@ -55,6 +55,9 @@ pub struct ClusterInvite {
     /// Leave it a learner
     #[arg(long)]
     pub learner: bool,
+    /// Do not ask if the host may be unable to reach a controller that has only a loopback address
+    #[arg(long, short = 'y')]
+    pub yes: bool,
     /// Write the invitation to this new file instead of stdout; an existing file is never replaced
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,

@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
-use std::os::fd::AsFd as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::path::PathBuf;
@@ -29,7 +28,7 @@ use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate, make_private,
 use crate::shell::flags::Output;
 use crate::shell::lifetimes::{ISSUER_DAYS, check_clock, issuer_lifetime};
 use crate::shell::new_config::absolute;
-use crate::shell::output::confirm::confirm_on_a_terminal;
+use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -322,10 +321,10 @@ fn confirm_if_out_of_reach(
             id = member.id,
         ));
     }
-    if members.is_empty() {
+    if members.is_empty() || asked.yes {
         Ok(())
     } else {
-        confirm_on_a_terminal(console)
+        confirm(console)
     }
 }
 
@@ -343,10 +342,6 @@ fn deliver(
             Output::Table => Ok(()),
             Output::Json => console.data(&text::json(&report)),
         };
-    }
-    let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-    if stdout.metadata()?.is_file() {
-        _ = stdout.set_permissions(Permissions::from_mode(0o600));
     }
     report["invitation"] = invitation.to_string().into();
     console.secret(&match output {

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, IsTerminal as _};
 
-use super::console::{Console, Tone};
+use super::console::Console;
 use super::failure::Failure;
 
 pub(crate) fn confirm(console: Console) -> Result<(), Failure> {
@@ -20,17 +20,4 @@ pub(crate) fn confirm(console: Console) -> Result<(), Failure> {
     } else {
         Err(Failure::new("nothing was changed"))
     }
-}
-
-/// Asks only on a terminal, and otherwise continues with a warning. It serves the questions that an earlier release did
-/// not ask, because scripts for that release must keep working.
-pub(crate) fn confirm_on_a_terminal(console: Console) -> Result<(), Failure> {
-    if std::io::stdin().is_terminal() {
-        return confirm(console);
-    }
-    let warning = console.err_paint(Tone::Doubtful, "warning:");
-    console.note(&format!(
-        "{warning} continuing without a confirmation, because stdin is not a terminal"
-    ));
-    Ok(())
 }

@@ -11,7 +11,7 @@ use super::super::arguments::ClusterRestore;
 use crate::shell::authority_dir::AuthorityDir;
 use crate::shell::authority_dir::in_use::share_an_issuer;
 use crate::shell::new_config::{absolute, beside};
-use crate::shell::output::confirm::confirm_on_a_terminal;
+use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::{homes, operator_home, reach, set_aside};
@@ -115,7 +115,7 @@ impl Settings {
              commands reach only the snapshot's cluster",
             self.path.display()
         ));
-        if yes { Ok(()) } else { confirm_on_a_terminal(console) }
+        if yes { Ok(()) } else { confirm(console) }
     }
 
     /// Makes `endpoint` the only one, and binds the settings to `cluster`.

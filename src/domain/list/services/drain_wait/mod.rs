@@ -17,11 +17,8 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(120);
 pub const OPERATOR_TIMEOUT: Duration = Duration::from_secs(300);
 /// Longest wait for the controllers to name a primary. A new check has its first verdict within two timeouts.
 pub const PRIMARY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time that connections get if a router cannot count them, and by default in a replacement.
+/// The time that connections get if a router cannot count them, or would never end them.
 pub const GRACE: Duration = Duration::from_secs(30);
-/// A host counts as dead once it has looked so for this long. A controller on a healthy host also looks down for a few
-/// seconds: when it restarts or stalls, or when a new leader has not heard from it yet.
-const DEAD_AFTER: Duration = Duration::from_secs(10);
 
 /// The command that waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +29,9 @@ pub enum Purpose {
     Server,
     /// `services drain --wait`, which needs all connections to end.
     IdleServer,
-    /// `cluster replace`, which cuts the connections after this time.
-    Replacement { grace: Duration },
+    /// `cluster replace`, which cuts the connections after the operator's `--grace`. Without that, it waits until the
+    /// routers have ended them. Each router knows its own grace, and shortens it for a server that it finds dead.
+    Replacement { grace: Option<Duration> },
 }
 
 /// What the command has found out about the drained servers. A leader has confirmed it.
@@ -51,10 +49,6 @@ pub struct Observation {
     pub has_connections: bool,
     /// Some routers cannot count their connections.
     pub has_uncounted: bool,
-    /// The controller that is being replaced is down.
-    pub is_controller_down: bool,
-    /// Whether any of the drained servers passes its check.
-    pub any_passes: bool,
 }
 
 /// What the command waits for, or why it fails.
@@ -90,8 +84,6 @@ pub struct DrainWait {
     followed_at: Option<Duration>,
     /// When the command first found that a drained server is the primary.
     primary_since: Option<Duration>,
-    /// Since when every look has found the replaced controller down, and none of its servers passing.
-    lifeless_since: Option<Duration>,
 }
 
 impl DrainWait {
@@ -103,7 +95,6 @@ impl DrainWait {
             timeout,
             followed_at: None,
             primary_since: None,
-            lifeless_since: None,
         }
     }
 
@@ -125,18 +116,8 @@ impl DrainWait {
         self.exceeds(default, now)
     }
 
-    /// A time without a leader says nothing about the replaced host, so it does not count toward `DEAD_AFTER`.
-    pub const fn record_failed_look(&mut self) {
-        self.lifeless_since = None;
-    }
-
     /// Records what a look has found, and returns what the command does next.
     pub fn next_step(&mut self, seen: &Observation, now: Duration) -> Step {
-        if seen.is_controller_down && !seen.any_passes {
-            self.lifeless_since.get_or_insert(now);
-        } else {
-            self.lifeless_since = None;
-        }
         if seen.is_undrained {
             return Step::Fail(Obstacle::Undrained);
         }
@@ -168,17 +149,22 @@ impl DrainWait {
     fn await_connections(&mut self, seen: &Observation, now: Duration) -> Step {
         let followed_at = *self.followed_at.get_or_insert(now);
         let followed_for = now.saturating_sub(followed_at);
-        let is_host_dead = self.lifeless_since.is_some_and(|since| now >= since + DEAD_AFTER);
-        match self.purpose {
-            Purpose::IdleServer if seen.has_connections || (seen.has_uncounted && followed_for < GRACE) => {
-                wait_unless(self.is_overdue(now), Obstacle::Connections)
-            }
-            Purpose::Replacement { grace } if (seen.has_connections || seen.has_uncounted) && !is_host_dead => {
+        let cut_after = match self.purpose {
+            Purpose::Host | Purpose::Server => return Step::Done,
+            Purpose::IdleServer => None,
+            // Routers never end the connections of a primary.
+            Purpose::Replacement { grace } => grace.or(seen.has_primary.then_some(GRACE)),
+        };
+        match cut_after {
+            Some(grace) if seen.has_connections || seen.has_uncounted => {
                 if followed_for < grace {
                     Step::Wait(Obstacle::Connections)
                 } else {
                     Step::Cut
                 }
+            }
+            None if seen.has_connections || (seen.has_uncounted && followed_for < GRACE) => {
+                wait_unless(self.is_overdue(now), Obstacle::Connections)
             }
             _ => Step::Done,
         }
@@ -191,7 +177,7 @@ impl DrainWait {
             && let Some(followed_at) = self.followed_at
         {
             // The grace begins at `followed_at`. The time stands still there, and goes on when the grace is over.
-            waited = now.saturating_sub(grace).max(followed_at);
+            waited = now.saturating_sub(grace.unwrap_or(GRACE)).max(followed_at);
         }
         waited >= self.timeout.unwrap_or(default)
     }

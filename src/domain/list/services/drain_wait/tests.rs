@@ -6,7 +6,7 @@ use super::Step::{Cut, Done, Fail, Wait};
 use super::*;
 
 const REPLACEMENT: Purpose = Purpose::Replacement {
-    grace: Duration::from_secs(40),
+    grace: Some(Duration::from_secs(40)),
 };
 
 fn observation(words: &str) -> Observation {
@@ -19,8 +19,6 @@ fn observation(words: &str) -> Observation {
             "routers" => seen.awaits_routers = true,
             "open" => seen.has_connections = true,
             "uncounted" => seen.has_uncounted = true,
-            "down" => seen.is_controller_down = true,
-            "passes" => seen.any_passes = true,
             _ => panic!("unknown word {word}"),
         }
     }
@@ -33,10 +31,6 @@ fn last_step(mut wait: DrainWait, looks: &str) -> Step {
     for look in looks.split(", ") {
         assert!(matches!(step, Wait(_)), "{looks} has ended early");
         let (second, words) = look.split_once(':').unwrap();
-        if words == " failed" {
-            wait.record_failed_look();
-            continue;
-        }
         step = wait.next_step(&observation(words), Duration::from_secs(second.parse().unwrap()));
     }
     step
@@ -50,7 +44,6 @@ fn no_drain_succeeds_while_new_clients_may_reach_its_servers() {
             ("0: undrained", Fail(Undrained)),
             ("0: primary", Wait(Primary)),
             ("0: primary routers, 1: routers", Wait(Routers)),
-            ("0: routers down", Wait(Routers)),
             ("119: routers, 120: routers", Fail(Routers)),
             ("119: routers, 120:", Done),
         ] {
@@ -89,18 +82,17 @@ fn each_command_has_its_own_patience() {
 }
 
 #[test]
-fn only_a_host_that_stays_dead_ends_the_grace_early() {
-    for (looks, expected) in [
-        ("0: open down", Wait(Connections)),
-        ("0: open down, 9: open down, 10: open down", Done),
-        ("0: routers down, 10: open down", Done),
-        ("0: open down passes, 1: open down, 10: open down, 11: open down", Done),
-        ("0: open down, 5: open, 6: open down, 15: open down", Wait(Connections)),
-        ("0: open down passes, 39: open down passes, 40: open down passes", Cut),
-        ("0: open down, 1: failed, 15: open down", Wait(Connections)),
-        ("0: down", Done),
+fn replacement_leaves_the_grace_to_the_routers() {
+    for (accepts_risk, looks, expected) in [
+        (false, "0: open, 11: open, 31: open, 120: open", Wait(Connections)),
+        (false, "0: open, 120: open, 121:", Done),
+        (false, "0: open, 3:", Done),
+        (false, "0: uncounted, 29: uncounted, 30: uncounted", Done),
+        (false, "0: open, 329: open, 330: open", Fail(Connections)),
+        (true, "0: open, 120: open", Wait(Connections)),
+        (true, "0: primary open, 29: primary open, 30: primary open", Cut),
     ] {
-        let wait = DrainWait::new(REPLACEMENT, false, None);
+        let wait = DrainWait::new(Purpose::Replacement { grace: None }, accepts_risk, None);
         assert_eq!(last_step(wait, looks), expected, "{looks}");
     }
 }
