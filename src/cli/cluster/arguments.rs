@@ -152,7 +152,8 @@ pub enum ClusterCommand {
     /// Prepare the restore of a lost cluster from a snapshot: write an invitation, and point your settings to its host
     ///
     /// That host then runs `pilothouse controller run --invitation FILE --snapshot SNAPSHOT` within a day. The command
-    /// needs the CA. It is refused while a controller of the snapshot's cluster answers.
+    /// needs the CA. It is refused while a controller of the snapshot's cluster answers. The bans that this machine has
+    /// made since the snapshot stay in force.
     #[command(display_order = 30)]
     Restore(ClusterRestore),
 }

@@ -119,7 +119,9 @@ fn view_json((asked, response): &InspectionResult) -> serde_json::Value {
 
 /// The status from whichever controller responds. It may be outdated, unlike that of `of_leader`.
 pub(crate) async fn ask(reach: &Reach) -> Result<StatusResponse, Failure> {
-    request(reach, async |mut client| client.status().await).await
+    let status = request(reach, async |mut client| client.status().await).await?;
+    crate::shell::restore_notes::note_epoch(&status, reach);
+    Ok(status)
 }
 
 /// The status as the leader has it, for a command that acts on it. Any other controller may be outdated: one that has

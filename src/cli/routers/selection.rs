@@ -26,6 +26,7 @@ use crate::shell::output::text::json;
 use crate::shell::output::text::listed;
 use crate::shell::output::view::View;
 use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, request};
+use crate::shell::restore_notes::{self, Fact};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::text::{counted, routers_that, time_span};
 use pilothouse_domain::timing::millis;
@@ -396,9 +397,25 @@ pub(crate) async fn forget(
         ));
         confirm(console)?;
     }
+    forget_in_batches(&ids, ban, &format!("{all} are {done}"), reach, console).await?;
+    console.data(&match reach.output.output {
+        Output::Json => json(&serde_json::json!({ done: ids })),
+        Output::Table => format!("{all} {done}\n"),
+    })?;
+    Ok(ExitStatus::Done)
+}
+
+/// `goal` completes the words "at least 100 of" in the progress.
+async fn forget_in_batches(
+    ids: &[String],
+    ban: bool,
+    goal: &str,
+    reach: &Reach,
+    console: Console,
+) -> Result<(), Failure> {
     let progress = Progress::begin(console, "changing routers …");
     for (round, batch) in ids.chunks(CHANGED_AT_ONCE).enumerate() {
-        let so_far = format!("at least {} of {all} are {done}", round * CHANGED_AT_ONCE);
+        let so_far = format!("at least {} of {goal}", round * CHANGED_AT_ONCE);
         progress.so_far(so_far.clone());
         let asked = ForgetRoutersRequest {
             ids: batch.to_vec(),
@@ -407,13 +424,12 @@ pub(crate) async fn forget(
         request(reach, async |mut client| client.forget_routers(asked).await)
             .await
             .map_err(|why| why.doing(format!("stopped when {so_far}")))?;
+        if ban {
+            let owners = batch.iter().map(|id| format!("router/{id}")).collect();
+            restore_notes::note_change(Fact::Ban(owners), reach, console).await;
+        }
     }
-    drop(progress);
-    console.data(&match reach.output.output {
-        Output::Json => json(&serde_json::json!({ done: ids })),
-        Output::Table => format!("{all} {done}\n"),
-    })?;
-    Ok(ExitStatus::Done)
+    Ok(())
 }
 
 #[cfg(test)]

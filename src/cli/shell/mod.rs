@@ -17,5 +17,6 @@ pub(crate) mod output;
 pub(crate) mod private_file;
 pub(crate) mod process;
 pub(crate) mod reach;
+pub(crate) mod restore_notes;
 pub(crate) mod set_aside;
 mod user_home;

@@ -229,7 +229,7 @@ pub(crate) async fn within<T>(
 
 /// Fills in a missing `--config`, unless `--insecure` is given. The default is the `client.toml` of `cluster init`. If
 /// neither that file nor the package's admin socket exists, it is the configuration of this host's controller, if any.
-fn with_usual_file(reach: &Reach) -> Reach {
+pub(super) fn with_usual_file(reach: &Reach) -> Reach {
     let mut config = reach.config.clone();
     if config.is_none() && !reach.insecure {
         config = homes::client();

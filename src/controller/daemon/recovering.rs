@@ -13,6 +13,7 @@ use std::sync::Arc;
 use crate::config::{Advertise, Bootstrap, ControllerConfig};
 use crate::services::checks::saved::prepare_for_new_epoch;
 use crate::transport::dialer::Dialer;
+use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ControllerId, Incarnation, RecoveryId};
@@ -211,7 +212,7 @@ pub async fn plan_restore(
     despite_answers: bool,
 ) -> Result<Plan, RecoveryError> {
     let (file, from) = state_in(snapshot)?;
-    let plan = plan_restore_of(config, &file, from)?;
+    let plan = plan_restore_of(config, &file, from, None)?;
     let live = others_that_answer(config, &plan.from, plan.member.id).await?;
     if !live.is_empty() && !despite_answers {
         return Err(RecoveryError::Answering(live));
@@ -220,12 +221,13 @@ pub async fn plan_restore(
 }
 
 /// Like [`plan_restore`], for a snapshot that is already read. The caller must make sure that the snapshot's cluster no
-/// longer runs.
+/// longer runs. `epoch` is the new epoch, if an invitation has fixed it.
 #[doc(hidden)]
 pub fn plan_restore_of(
     config: &ControllerConfig,
     file: &SnapshotFile,
     from: ClusterState,
+    epoch: Option<Epoch>,
 ) -> Result<Plan, RecoveryError> {
     let directory = Stopped::at(&config.data_dir)?;
     if !directory.is_blank()
@@ -239,7 +241,11 @@ pub fn plan_restore_of(
     let start = without_stale_grants(from.clone());
     let id = own_id(config)?.unwrap_or_else(|| next_id(&start.used_ids));
     let member = member(config, id, None)?;
-    let recovered = continued(start, survivor(member.clone(), None), config)?;
+    let mut survivor = survivor(member.clone(), None);
+    if let Some(epoch) = epoch {
+        survivor.now_s = epoch.get().into();
+    }
+    let recovered = continued(start, survivor, config)?;
     Ok(Plan {
         from,
         member,

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::cluster::maintenance::membership;
 use pilothouse_domain::controller_list::Epoch;
-use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::membership::Member;
 use pilothouse_ops::events::Finding;
 use pilothouse_ops::join_all;
@@ -58,7 +58,7 @@ pub(crate) async fn look_for_other_epochs(node: Node, data_dir: PathBuf, found: 
 async fn ask(node: &Node, member: &Member, is_former: bool, own: (ClusterId, Epoch)) -> Option<Finding> {
     for at in &member.peer {
         let answer = node.identify(at, Some(member.id)).await;
-        if let Some(theirs) = other_epoch(answer, member.id, is_former, own) {
+        if let Some(theirs) = other_epoch(answer, member, is_former, own) {
             let own = own.1.get();
             return Some(Finding::EpochsDiffer {
                 controller: member.id,
@@ -75,16 +75,17 @@ async fn ask(node: &Node, member: &Member, is_former: bool, own: (ClusterId, Epo
 /// contains it.
 fn other_epoch(
     answer: Result<PeerRecord, PeerError>,
-    id: ControllerId,
+    member: &Member,
     is_former: bool,
     (cluster, own): (ClusterId, Epoch),
 ) -> Option<Option<u32>> {
     match answer {
         Ok(record) => {
             let (theirs, epoch) = record.cluster?;
-            // Two recoveries in the same second have the same epoch, but a former member can only be in the other
-            // cluster.
-            (theirs == cluster && record.id == Some(id) && (is_former || epoch != own)).then_some(Some(epoch.get()))
+            // Two recoveries in the same second have the same epoch, and so have two uses of one invitation. But a former
+            // member can only be in the other cluster, and so can a member's id on another data directory.
+            let is_apart = is_former || epoch != own || record.incarnation != member.incarnation;
+            (theirs == cluster && record.id == Some(member.id) && is_apart).then_some(Some(epoch.get()))
         }
         // A cluster that was recovered without this controller rejects its requests.
         Err(PeerError::Retired { .. }) => Some(None),

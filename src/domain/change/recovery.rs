@@ -7,8 +7,11 @@
 use std::collections::BTreeSet;
 
 use crate::identity::ids::{ControllerId, Incarnation, RecoveryId};
+use crate::identity::principal::Role;
+use crate::list::acceptance::EPOCH_AHEAD_S_MAX;
 use crate::list::controller_list::{ClusterIdentity, Epoch};
 use crate::list::membership::{MEMBER_ID_MAX, Member, Membership};
+use crate::replicated::feature::FeatureLevel;
 use crate::replicated::state::{ClusterState, LogPosition};
 
 /// The controller that continues alone.
@@ -19,7 +22,8 @@ pub struct Survivor {
     /// The id of the data directory that the state comes from; `None` if it comes from a snapshot alone. The survivor
     /// may keep a member's id only if this is that member's directory.
     pub before: Option<Incarnation>,
-    /// Current time in seconds since 1970.
+    /// The time of the recovery in seconds since 1970, which becomes its epoch. For the invitation of a restore, this is
+    /// the result of [`epoch_for_restore`].
     pub now_s: u64,
     /// Random id that distinguishes two recoveries of one epoch.
     pub recovery: RecoveryId,
@@ -116,6 +120,55 @@ pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
     state
 }
 
+/// The epoch that the invitation of a restore fixes, so that a second use of it cannot outrank the first. It exceeds the
+/// snapshot's epoch, and the epochs that the operator's machine has `seen`.
+#[doc(hidden)]
+#[must_use]
+pub fn epoch_for_restore(state: &ClusterState, seen: &[Epoch], now_s: u64) -> Option<Epoch> {
+    // Routers reject an epoch from a clock that was far ahead, so it must not drag every later restore along.
+    let plausible = seen.iter().copied();
+    let plausible = plausible.filter(|epoch| u64::from(epoch.get()) < now_s + EPOCH_AHEAD_S_MAX);
+    let highest = plausible.chain(state.identity.map(|identity| identity.epoch)).max()?;
+    Epoch::new(highest.get().checked_add(1)?.max(u32::try_from(now_s).unwrap_or(0)))
+}
+
+/// A ban that is newer than a snapshot, and that a restore adds to the snapshot's state.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CarriedBan {
+    pub owner: Role,
+    /// If a router got a new token after its ban, the time of that in seconds since 1970. Only its older certificates
+    /// are then rejected.
+    pub before_s: Option<u64>,
+}
+
+/// Adds bans to a state, and raises its feature level to one that can store them.
+#[doc(hidden)]
+#[must_use]
+pub fn with_bans(mut state: ClusterState, bans: &[CarriedBan]) -> ClusterState {
+    for ban in bans {
+        let level = match (&ban.owner, ban.before_s) {
+            (Role::Router(router), None) => {
+                state.routers.remove(router);
+                state.banned.insert(router.clone());
+                FeatureLevel::TWO
+            }
+            (Role::Router(router), Some(before_s)) => {
+                let since_s = state.certified_since_s.entry(router.clone()).or_default();
+                *since_s = before_s.max(*since_s);
+                FeatureLevel::FIVE
+            }
+            (Role::Admin(admin) | Role::Viewer(admin), _) => {
+                state.banned_admins.insert(admin.clone());
+                FeatureLevel::FIVE
+            }
+            (Role::Controller(_), _) => continue,
+        };
+        state.level = state.level.max(Some(level));
+    }
+    state
+}
+
 /// A restore leaves this many ids to the cluster that went on after the snapshot, and to its manual recoveries.
 const IDS_LEFT_BY_A_RESTORE: u64 = 10_000;
 /// A restored controller and the hosts that it invites take their ids from one block of this size.
@@ -179,6 +232,46 @@ mod tests {
             Membership::new(vec![voters], members),
         );
         state
+    }
+
+    #[test]
+    fn epoch_of_a_restore_exceeds_every_plausible_epoch_that_was_seen() {
+        const NOW: u32 = 1_800_000_000;
+        for (seen, now_s, expected) in [
+            (vec![], 0, 6),
+            (vec![], NOW, NOW),
+            (vec![NOW - 9], NOW, NOW),
+            (vec![NOW], NOW, NOW + 1),
+            (vec![NOW + 600, 7], NOW, NOW + 601),
+            (vec![4_000_000_000], NOW, NOW),
+        ] {
+            let seen = Vec::from_iter(seen.into_iter().filter_map(Epoch::new));
+            assert_eq!(epoch_for_restore(&state(), &seen, now_s.into()), Epoch::new(expected));
+        }
+    }
+
+    #[test]
+    fn carried_bans_reject_their_owners_and_spare_a_new_certificate() {
+        let role = |kind, id| Role::parse(kind, id).unwrap();
+        let bans = [("admin", "eve", None), ("router", "a", None), ("router", "b", Some(50))];
+        let bans = bans.map(|(kind, id, before_s)| CarriedBan {
+            owner: role(kind, id),
+            before_s,
+        });
+        let state = with_bans(state(), &bans);
+        assert_eq!(state.level, Some(FeatureLevel::FIVE));
+        for (kind, id, made_s, is_rejected) in [
+            ("admin", "eve", 99, true),
+            ("viewer", "eve", 99, true),
+            ("admin", "a", 99, false),
+            ("router", "a", 99, true),
+            ("router", "b", 49, true),
+            ("router", "b", 50, false),
+            ("router", "eve", 99, false),
+        ] {
+            let status = state.identity_status(&role(kind, id), Some(made_s));
+            assert_eq!(status.banned || status.replaced, is_rejected, "{kind} {id}");
+        }
     }
 
     #[test]

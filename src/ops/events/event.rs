@@ -402,7 +402,8 @@ pub enum Event {
         "the cluster's list {committed} is refused by {} with newer lists (up to {highest})", counted(.routers, "router")
     )]
     #[strum(
-        message = "if the controllers were restored from copies of their disks, stop them, run `pilothouse controller recover` \
+        message = "if you have just restored a snapshot, stop that controller, reset its host, and run `pilothouse cluster \
+                       restore` again; if the controllers were restored from copies of their disks, stop them, run `pilothouse controller recover` \
                        on one, and invite the others anew; if a faulty controller forged the \
                        newer list, stop these routers and run `pilothouse router trust --cluster UUID --reset-floor`"
     )]
@@ -505,10 +506,10 @@ pub enum Event {
     #[strum(message = "set net.core.somaxconn to 4096 or more, and restart the controller")]
     BacklogShort { limit: u32 },
     /// A controller runs the same cluster in another epoch: one of the two was recovered or restored without the other.
-    #[error("controller {controller} at {at} runs this cluster {} in epoch {own}", elsewhere(*.theirs))]
+    #[error("controller {controller} at {at} runs this cluster {} in epoch {own}", elsewhere(*.theirs, *.own))]
     #[strum(
-        message = "the cluster was recovered or restored without one of the two: choose one epoch, stop all controllers of \
-                       the other, and invite their hosts again; routers follow the later epoch"
+        message = "the cluster was recovered or restored without one of the two: choose one, stop all controllers of the \
+                       other, and invite their hosts again; routers follow the later epoch, or in one epoch stay where they are"
     )]
     EpochsDiffer {
         controller: ControllerId,

@@ -53,8 +53,9 @@ pub(super) fn expiry(within: &str, over: bool) -> String {
 
 /// The middle of "controller … runs this cluster … in epoch …". `epoch` is that of the other controller; `None` if that
 /// controller only says that this one was removed.
-pub(super) fn elsewhere(epoch: Option<u32>) -> String {
+pub(super) fn elsewhere(epoch: Option<u32>, own: u32) -> String {
     match epoch {
+        Some(epoch) if epoch == own => "a second time, from another restore or recovery, also".to_owned(),
         Some(epoch) => format!("in epoch {epoch}, this controller is"),
         None => "without this controller, which is".to_owned(),
     }

@@ -8,6 +8,7 @@ use super::controllers::{has_confirmed_leader, is_out};
 use super::{Finding, Findings, is_reported};
 use crate::fleet::RouterState;
 use crate::view::warning_of;
+use pilothouse_domain::acceptance::RefusalKind;
 use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::text::routers_that;
@@ -139,11 +140,14 @@ fn add_lists(summary: &RouterSummary, findings: &mut Findings) {
             subject(group, "refuses", "refuse"),
             group.name
         );
-        findings.fail(
-            "refusals",
-            message,
-            format!("`pilothouse events --router {}` shows why", example(group)),
-        );
+        let hint = if group.name.parse() == Ok(RefusalKind::RecoveryConflict) {
+            "this is a second cluster from a restore that was made before; see \"Two clusters run at once\" in `pilothouse \
+             help recovery`"
+                .to_owned()
+        } else {
+            format!("`pilothouse events --router {}` shows why", example(group))
+        };
+        findings.fail("refusals", message, hint);
     }
     findings.otherwise_pass("refusals", "no router refuses the list");
 }

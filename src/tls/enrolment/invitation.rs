@@ -16,9 +16,10 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use sha2::{Digest as _, Sha256};
 
 const PREFIX: &str = "phi1_";
-/// Most characters of an invitation. An invitation with 64 founders and several issuers of each role has a quarter of
-/// that.
-pub const INVITATION_CHARS_MAX: usize = 128 * 1024;
+/// The prefix of an invitation that carries bans. Version 0.12 would ignore them, and rejects this prefix.
+const PREFIX_WITH_BANS: &str = "phi2_";
+/// Most characters of an invitation, which is enough for the bans of as many routers as a cluster can ban.
+pub const INVITATION_CHARS_MAX: usize = 16 * 1024 * 1024;
 /// Length of the checksum at the end of an invitation, which is the beginning of a SHA-256.
 const CHECK_BYTES: usize = 8;
 
@@ -73,6 +74,22 @@ pub struct Restore {
     /// Peer addresses from the operator's settings. Controllers that joined after the snapshot may answer there.
     #[prost(string, repeated, tag = "2")]
     pub later_peers: Vec<String>,
+    /// The epoch of the restored cluster; 0 in an invitation of version 0.12, whose host takes its own time.
+    #[prost(uint32, tag = "3")]
+    pub epoch: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub bans: Vec<Ban>,
+}
+
+/// The stored form of a [`pilothouse_domain::recovery::CarriedBan`].
+#[doc(hidden)]
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Ban {
+    /// `router/ID` or `admin/NAME`.
+    #[prost(string, tag = "1")]
+    pub owner: String,
+    #[prost(uint64, optional, tag = "2")]
+    pub before_s: Option<u64>,
 }
 
 /// The keys of a controller, as PEM.
@@ -151,7 +168,9 @@ impl fmt::Display for InvitationFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = self.encode_to_vec();
         bytes.extend(&Sha256::digest(&bytes)[..CHECK_BYTES]);
-        write!(f, "{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+        let has_bans = self.restore.as_ref().is_some_and(|restore| !restore.bans.is_empty());
+        let prefix = if has_bans { PREFIX_WITH_BANS } else { PREFIX };
+        write!(f, "{prefix}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 }
 
@@ -173,7 +192,8 @@ impl FromStr for InvitationFile {
     /// Ignores white space, because mail and terminals break long lines.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text: String = text.split_whitespace().collect();
-        let encoded = text.strip_prefix(PREFIX).ok_or(InvalidInvitation::Other)?;
+        let encoded = text.strip_prefix(PREFIX).or(text.strip_prefix(PREFIX_WITH_BANS));
+        let encoded = encoded.ok_or(InvalidInvitation::Other)?;
         decode_checked(encoded).ok_or(InvalidInvitation::Damaged)
     }
 }
@@ -221,10 +241,32 @@ mod tests {
             restore: Some(Restore {
                 snapshot_sha256: b"s".into(),
                 later_peers: vec!["p".into()],
+                ..Restore::default()
             }),
             ..InvitationFile::default()
         };
         assert_eq!(file.encode_to_vec(), b"\x5a\x01n\x62\x06\x0a\x01s\x12\x01p");
+    }
+
+    #[test]
+    fn epoch_and_bans_keep_their_bytes_and_only_bans_change_the_prefix() {
+        let mut restore = Restore {
+            epoch: 7,
+            ..Restore::default()
+        };
+        let file_with = |restore: &Restore| InvitationFile {
+            restore: Some(restore.clone()),
+            ..InvitationFile::default()
+        };
+        assert!(file_with(&restore).to_string().starts_with("phi1_"));
+        restore.bans.push(Ban {
+            owner: "router/a".into(),
+            before_s: Some(9),
+        });
+        assert_eq!(restore.encode_to_vec(), b"\x18\x07\x22\x0c\x0a\x08router/a\x10\x09");
+        let text = file_with(&restore).to_string();
+        assert!(text.starts_with("phi2_"));
+        assert_eq!(text.parse(), Ok(file_with(&restore)));
     }
 
     #[test]

@@ -12,9 +12,10 @@ use crate::shell::flags::Reach;
 use crate::shell::flags::duration;
 use crate::shell::homes;
 use crate::shell::lifetimes::{ISSUER_DAYS, days};
+use crate::shell::restore_notes::parse_owner;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::AdminId;
-use pilothouse_domain::principal::TrustDomain;
+use pilothouse_domain::principal::{Role, TrustDomain};
 
 const PEER_PORT: u16 = 7001;
 
@@ -91,6 +92,12 @@ pub struct ClusterRestore {
     /// Continue although controllers of the snapshot's cluster still answer; what only they have is lost
     #[arg(long)]
     pub(crate) despite_answers: bool,
+    /// Ban this router or operator too, from the restored cluster's first request on (repeatable)
+    #[arg(long, value_name = "router/ID|admin/NAME", value_parser = parse_owner)]
+    pub(crate) ban: Vec<Role>,
+    /// Leave out a ban that this machine has made since the snapshot (repeatable)
+    #[arg(long, value_name = "router/ID|admin/NAME", value_parser = parse_owner)]
+    pub(crate) unban: Vec<Role>,
     /// Your settings, which the command points to the host [default: client.toml beside the CA]
     #[arg(long, value_name = "FILE", env = "PILOTHOUSE_CONFIG")]
     pub(crate) config: Option<PathBuf>,

@@ -7,6 +7,7 @@
 mod anchors;
 mod cluster;
 mod host;
+mod second_cluster;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -185,6 +186,8 @@ pub(crate) async fn of_cluster(reach: &Reach) -> Findings {
     let validity = own.as_ref().and_then(|own| Some(own.validities().first()?.1));
     cluster::certificate_ends(&members, validity, unix_now(), &mut findings);
     cluster::addresses(&status, &members, &mut findings);
+    second_cluster::look(&status, reach, client.security(), &mut findings).await;
+    crate::shell::restore_notes::note_epoch(&status, reach);
     anchors::compare(&members, own.as_ref().map_or(&[], |own| own.trusted()), &mut findings);
     findings
 }

@@ -128,6 +128,11 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
     let out = out.map(PrivateFile::create).transpose()?;
     let mut made = request(&reach, async |mut client| client.create_token(asked).await).await?;
     made.token = finish_or_revoke_token(&made, seeds, &reach, console).await?;
+    if uses.is_none() {
+        // This is the cluster's time, by which the router's new certificate will be dated.
+        let created_s = made.expires_ms.saturating_sub(millis(ttl)) / 1_000;
+        crate::shell::restore_notes::note_token(&shown, created_s, &reach, console).await;
+    }
     let text = match reach.output.output {
         Output::Json => json(&serde_json::json!({
             "token": made.token,

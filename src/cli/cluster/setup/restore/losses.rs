@@ -12,7 +12,7 @@ pub(super) fn lost_changes(state: &ClusterState) -> String {
     let mut text = format!(
         "the last change in the snapshot is from {}; all later changes are lost, so after the restore:\n  \
          compare `pilothouse cluster services show` with what you expect, and repeat later changes and drains\n  \
-         repeat the bans and the `routers forget` commands that you have run since then\n  \
+         repeat later `routers forget` commands, and the bans that were made on other machines\n  \
          create new tokens, because all join tokens are dropped ({})",
         age(state),
         counted(state.tokens.len(), "token"),

@@ -5,6 +5,7 @@
 //! which says how commands reach the cluster.
 
 pub(crate) mod answers;
+mod carried;
 pub(crate) mod losses;
 mod settings;
 
@@ -16,6 +17,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use self::answers::Answer;
+use self::carried::Carried;
 use self::settings::{FORMER, Settings};
 use super::arguments::ClusterRestore;
 use super::host::{self, Port};
@@ -70,10 +72,11 @@ pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<
         render::summary(&snapshot, &state)
     ));
 
+    let carried = Carried::find(asked, &state, &settings)?;
     let answers = ask_all(&state, &settings, &asked.host).await;
     answers::judge(&answers, cluster, asked.despite_answers, console)?;
     settings.confirm_another_cluster(cluster, asked.yes, console)?;
-    warn_and_confirm(asked, &state, console)?;
+    warn_and_confirm(asked, &state, &carried, console)?;
 
     let mut file = invitation(&authority, &id.to_string(), &asked.host, INVITATION_LIFETIME)?;
     // Controllers that joined after the snapshot may be in the settings. The restoring host gets their addresses, so
@@ -82,6 +85,8 @@ pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<
     file.restore = Some(Restore {
         snapshot_sha256: snapshot.sha256().to_vec(),
         later_peers: later_peers.take(LATER_PEERS_MAX).collect(),
+        epoch: carried.epoch.get(),
+        bans: carried.stored_bans(),
     });
     let written = keep_former(&out, console).and_then(|()| new_file.write_new(&format!("{file}\n")));
     written.map_err(|why| Failure::from(why).doing(format!("cannot write {}", out.display())))?;
@@ -90,6 +95,7 @@ pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<
         _ = fs::remove_file(&out);
         failure.doing(format!("cannot change {}", settings.path.display()))
     })?;
+    carried.note_epoch();
     console.data(&format!("{}\n", out.display()))?;
     console.note(&format!(
         "this secret invitation for controller {id} lasts a day, and restores only this snapshot\n{}",
@@ -168,8 +174,14 @@ fn peer_beside(admin: &Endpoint) -> Option<String> {
     Some(format!("https://{host}:{port}"))
 }
 
-fn warn_and_confirm(asked: &ClusterRestore, state: &ClusterState, console: Console) -> Result<(), Failure> {
+fn warn_and_confirm(
+    asked: &ClusterRestore,
+    state: &ClusterState,
+    carried: &Carried,
+    console: Console,
+) -> Result<(), Failure> {
     console.note(&losses::lost_changes(state));
+    carried.show(console);
     let unchecked = losses::without_stored_check(state);
     if !unchecked.is_empty() {
         console.note(&losses::missing_checks(state, &unchecked));
@@ -182,7 +194,7 @@ fn warn_and_confirm(asked: &ClusterRestore, state: &ClusterState, console: Conso
             asked.dir.display()
         ));
     }
-    if asked.yes || (unchecked.is_empty() && !is_outdated) {
+    if asked.yes || (unchecked.is_empty() && !is_outdated && carried.warnings.is_empty()) {
         return Ok(());
     }
     confirm(console)

@@ -194,7 +194,7 @@ impl Home {
         &self.security
     }
 
-    /// Whether the invitation of this controller has restored its snapshot here before.
+    /// Whether the invitation of this controller was used up here: it has restored its snapshot, or met a living cluster.
     pub(super) fn has_recorded_restore(&self) -> Result<bool, Failure> {
         let history = History::read(&self.path).map_err(|error| {
             let file = self.path.join(HISTORY);
@@ -204,7 +204,7 @@ impl Home {
         Ok(history.is_some_and(|history| history.restores.contains(&self.id.get())))
     }
 
-    /// Records that this invitation has restored its snapshot. The error says what could not be written.
+    /// Records that this invitation is used up. The error says what could not be written.
     pub(super) async fn record_restore(&self) -> Result<(), String> {
         let mut history = self.history(Stage::Grown);
         history.restores.push(self.id.get());

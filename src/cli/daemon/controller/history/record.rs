@@ -62,7 +62,7 @@ pub(super) struct History {
     /// trust domain apart.
     #[serde(default)]
     pub(super) authority: String,
-    /// The controller ids in the invitations that have restored a snapshot here, the oldest first.
+    /// The controller ids in the invitations of restores that were used up here, the oldest first.
     #[serde(default)]
     pub(super) restores: Vec<u64>,
     /// The last start on the data of a member; `None` before the first, and in a record of version 0.12.

@@ -30,18 +30,21 @@ use crate::shell::configured::layered;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::listed;
+use crate::shell::restore_notes::parse_owner;
 use crate::snapshot::{self, render::age};
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_controller::recovering::plan_restore_of;
+use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::recovery::{CarriedBan, with_bans};
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::text::shell_word;
 use pilothouse_raft::recovery::state_in;
 use pilothouse_storage::SnapshotFile;
 use pilothouse_storage::recovery::assignment_of;
-use pilothouse_tls::invitation::{InvitationFile, Restore};
+use pilothouse_tls::invitation::{Ban, InvitationFile, Restore};
 use pilothouse_tls::store::unix_now;
 
 /// A first start that restores a snapshot.
@@ -95,7 +98,11 @@ impl Restoring<'_> {
 
     fn refuse_a_spent_invitation(&self, home: &Home) -> Result<(), Failure> {
         if home.has_recorded_restore()? {
-            return Err(self.already_used("this host's record says so"));
+            return Err(Failure::new(
+                "it has already restored its snapshot on this host, or was refused here because the cluster still ran; \
+                 it must not roll the cluster back",
+            )
+            .hint(self.how_to_go_on()));
         }
         if self.invitation.expires_s <= unix_now().cast_unsigned() {
             return Err(Failure::new("it has expired").hint(self.how_to_go_on()));
@@ -182,25 +189,43 @@ impl Restoring<'_> {
             .note("checking for a few seconds that the snapshot's cluster no longer runs");
         let survivors = survivors::find(home.security(), peers, peer_port).await;
         if let Some(sign) = survivors.earlier_use {
-            // The use is recorded, because a service manager repeats a refused start, also while the other members are
-            // down.
-            if let Err(warning) = home.record_restore().await {
-                self.console.note(&format!("warning: {warning}"));
-            }
+            self.spend_invitation(home).await;
             return Err(self.already_used(&sign));
         }
         let despite_answers = self.flags.restore.despite_answers;
-        answers::judge(&survivors.answers, cluster_of(state)?, despite_answers, self.console).map_err(|failure| {
-            let (reason, hint) = failure.into_texts();
-            Failure::new(reason).hint(format!(
-                "{hint}\nif you keep that cluster, disable this service or container, because it would restore as soon as \
-                 no controller answers"
-            ))
-        })
+        let Err(refusal) = answers::judge(&survivors.answers, cluster_of(state)?, despite_answers, self.console) else {
+            return Ok(());
+        };
+        self.spend_invitation(home).await;
+        let (reason, hint) = refusal.into_texts();
+        Err(Failure::new(reason).hint(format!(
+            "{hint}\nthis invitation is now used up, so each way to restore begins with `pilothouse cluster restore` \
+             again\nif you keep that cluster, move your former client.toml back, whose name ends in before-restore-TIME"
+        )))
+    }
+
+    /// A service manager repeats a refused start, and would restore as soon as the living cluster is down for a moment.
+    async fn spend_invitation(&self, home: &Home) {
+        if let Err(warning) = home.record_restore().await {
+            self.console.note(&format!("warning: {warning}"));
+        }
+    }
+
+    fn carried_bans(&self) -> Result<Vec<CarriedBan>, Failure> {
+        let mut bans = Vec::new();
+        for Ban { owner, before_s } in &self.restore.bans {
+            let owner = parse_owner(owner).map_err(|_| {
+                Failure::new("it has a ban that this version does not know").hint("upgrade this host's binary")
+            })?;
+            let before_s = *before_s;
+            bans.push(CarriedBan { owner, before_s });
+        }
+        Ok(bans)
     }
 
     async fn fill_data_directory(&self, file: &SnapshotFile, state: ClusterState) -> Result<(), Failure> {
-        let plan = plan_restore_of(self.config, file, state).map_err(Failure::of)?;
+        let state = with_bans(state, &self.carried_bans()?);
+        let plan = plan_restore_of(self.config, file, state, Epoch::new(self.restore.epoch)).map_err(Failure::of)?;
         self.console.note(&format!(
             "the last change in the snapshot is from {}; all later changes are lost",
             age(&plan.from)
@@ -233,7 +258,8 @@ impl Restoring<'_> {
         let id = self.id;
         let invitation = format!("after-{id}.invitation");
         format!(
-            "if the restored controller's files still exist, start it as the same user and with the same --home\n\
+            "if the start was refused and you still want to restore, run `pilothouse cluster restore` again\n\
+             if the restored controller's files still exist, start it as the same user and with the same --home\n\
              if they are lost and the cluster has a leader, let this host join as a new controller:\n  \
              on your machine, run `pilothouse cluster remove {id} --if-needed`\n  \
              then `pilothouse cluster invite {address} --out {invitation}`, and copy that file to this host\n  \
