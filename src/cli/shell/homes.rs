@@ -21,6 +21,8 @@ pub(crate) const ROUTER: &str = "router";
 pub(crate) const CLIENT: &str = "client.toml";
 /// The file in which a controller's home remembers its cluster.
 pub(crate) const HISTORY: &str = "history.toml";
+/// The folder of a controller's home in which it saves backups by default.
+pub(crate) const BACKUPS: &str = "backups";
 
 /// Our folder in a base directory of freedesktop.org. That directory is `variable` if it is an absolute path, and
 /// otherwise `in_home` below the user's home.
@@ -32,7 +34,7 @@ fn xdg_directory(variable: &str, in_home: &str) -> PathBuf {
     base.join("pilothouse")
 }
 
-fn absolute_path_in(variable: &str) -> Option<PathBuf> {
+pub(crate) fn absolute_path_in(variable: &str) -> Option<PathBuf> {
     var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 

@@ -18,7 +18,7 @@ pub const BACKUPS_MAX: u64 = 10_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct BackupFile {
-    /// Directory of the backups; without it, this controller saves none.
+    /// Directory of the backups; if it is absent or empty, this controller saves none.
     pub dir: Option<PathBuf>,
     pub every_s: Option<u64>,
     pub keep: Option<u64>,
@@ -39,7 +39,7 @@ impl BackupFile {
     /// Validates the table; `None` if it names no directory.
     pub(super) fn resolve(self, problems: &mut Problems) -> Option<BackupConfig> {
         let Some(dir) = self.dir.clone().filter(|dir| !dir.as_os_str().is_empty()) else {
-            if self != Self::default() {
+            if self.dir.is_none() && self != Self::default() {
                 problems.add(
                     "backup.dir",
                     "is missing",

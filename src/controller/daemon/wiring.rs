@@ -301,8 +301,9 @@ impl Controller {
         tasks.spawn_until_stop("invitations", invitations);
         if let Some(config) = self.config.backup.clone() {
             let name = self.config.name.clone();
-            let backups =
-                backup::save_on_schedule(self.snapshots(), config, name, events.clone(), self.metrics.clone());
+            let data_dir = self.config.data_dir.clone();
+            let metrics = self.metrics.clone();
+            let backups = backup::save_on_schedule(self.snapshots(), config, name, data_dir, events.clone(), metrics);
             tasks.spawn_until_stop("backups", backups);
         }
     }

@@ -11,6 +11,7 @@ pub(crate) mod join;
 mod loopback;
 pub(crate) mod recovering;
 pub(crate) mod restoring;
+mod storage_place;
 mod unpack;
 
 use std::path::{Path, PathBuf};
@@ -106,6 +107,10 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
             tracing::warn!("{warning}");
         }
         loopback::log(&config);
+        if let Some(dir) = storage_place::own_backups(flags.file().as_deref(), &config) {
+            // A failure shows as the condition `backup_failed`.
+            _ = pilothouse_ops::files::create_durably(&dir);
+        }
         let run = async {
             let home = Home::around(flags.file().as_deref(), flags.invitation.is_some(), &config).await?;
             // At a first start, `unpack` has made the checks for that kind of invitation.
@@ -167,6 +172,7 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
         Ok::<_, String>(format!("{} is configured consistently", config.name)),
     );
     check_history(file.as_deref(), &config, &mut findings).await;
+    let is_created_at_start = storage_place::own_backups(file.as_deref(), &config).is_some_and(|dir| !dir.exists());
     if let Some(moved) = moved_home::<ControllerFile>(file, flags) {
         moved.add_to(&mut findings);
     }
@@ -195,7 +201,7 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
     } else {
         findings.creatable("data directory", &config.data_dir);
     }
-    if let Some(backup) = &config.backup {
+    if let Some(backup) = config.backup.as_ref().filter(|_| !is_created_at_start) {
         findings.add("backup directory", backup_directory(&backup.dir, &config.data_dir));
     }
     findings.space(&config.data_dir, ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES);
@@ -366,6 +372,12 @@ impl RawConfig for ControllerFile {
             },
             ..Self::default()
         }
+    }
+
+    fn defaults_below(file: &Path) -> Self {
+        let mut defaults = Self::defaults();
+        defaults.backup.dir = storage_place::default_backups(file);
+        defaults
     }
 }
 

@@ -112,9 +112,13 @@ async fn unpack_into(
                 .hint("leave out --snapshot, or create the invitation with `pilothouse cluster restore SNAPSHOT HOST`"),
         );
     }
+    if flags.home.is_none() {
+        super::storage_place::require_volume(home)?;
+    }
     let mut settings = settings(file, home)?;
     // Find every mistake before the invitation is used up.
-    let config = configured::<ControllerFile>(None, [settings.clone(), flags.values()].concat())?;
+    let backups = FlagValue::new("backup.dir", "--invitation", json!(home.join(homes::BACKUPS)));
+    let config = configured::<ControllerFile>(None, [settings.clone(), vec![backups], flags.values()].concat())?;
     // The lock keeps another first start out of the home until this function returns.
     let _alone = first_start::lock(home)?;
     refuse_existing(&homes::config_in(home, homes::CONTROLLER))

@@ -68,6 +68,10 @@ fn reset(kind: Kind, asked: &ResetFlags, console: Console) -> Result<ExitStatus,
         console.data(&format!("{}\n", folder.display()))?;
     }
     console.note("the files were moved there, and hold keys: delete them once you no longer need them");
+    let backups = occupant.home.join(homes::BACKUPS);
+    if kind == Kind::Controller && backups.is_dir() {
+        console.note(&format!("the backups stay in {}", backups.display()));
+    }
     for path in occupant.paths_outside() {
         console.note(&format!(
             "{} is outside the home, so it stays: move it away before another {role} uses that path",

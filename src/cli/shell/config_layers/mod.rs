@@ -46,6 +46,12 @@ const KEY_PARTS_MAX: usize = 16;
 pub trait RawConfig: Serialize + DeserializeOwned {
     fn defaults() -> Self;
 
+    /// The defaults below this configuration file.
+    #[doc(hidden)]
+    fn defaults_below(_file: &Path) -> Self {
+        Self::defaults()
+    }
+
     /// Some flags add to a list of the lower layers. For such a flag, this returns a function that tells whether the
     /// flag's element `upper` takes the place of the element `lower`. All other flags replace the whole value.
     #[doc(hidden)]
@@ -103,7 +109,7 @@ pub struct MergedConfig<T> {
 
 /// Reads and merges all layers.
 pub fn load<T: RawConfig>(layers: &Layers) -> Result<MergedConfig<T>, LoadError> {
-    let mut merged = json!(T::defaults());
+    let mut merged = json!(layers.file.as_deref().map_or_else(T::defaults, T::defaults_below));
     let known_keys = flatten("", &merged);
     let mut origins = Origins::default();
     if let Some(path) = &layers.file {

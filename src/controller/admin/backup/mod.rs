@@ -14,6 +14,7 @@ use pilothouse_raft::recovery::Copy;
 use pilothouse_rpc::errors::AdminError;
 
 mod copies;
+mod files;
 mod scheduled;
 
 pub(crate) use scheduled::save_on_schedule;

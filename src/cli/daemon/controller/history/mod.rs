@@ -67,13 +67,9 @@ impl Home {
         has_invitation: bool,
         config: &ControllerConfig,
     ) -> Result<Option<Self>, Failure> {
-        let Some(file) = file.filter(|file| file.ends_with(homes::config_in(Path::new(""), CONTROLLER))) else {
+        let Some(file) = file.filter(|file| is_in_a_home(file, has_invitation)) else {
             return Ok(None);
         };
-        let text = open_regular(file).and_then(text::read).unwrap_or_default();
-        if !has_invitation && !text.contains(FROM_AN_INVITATION) && !file.with_file_name(HISTORY).exists() {
-            return Ok(None);
-        }
         let mut path = absolute(file)?;
         path.pop();
         Self::at(path, config).await
@@ -381,6 +377,15 @@ impl Home {
         let saved = self.save(stage).await;
         saved.inspect_err(|warning| tracing::warn!("{warning}")).is_ok()
     }
+}
+
+/// Whether a configuration file lies in a home that was made from an invitation, or is about to be.
+pub(super) fn is_in_a_home(file: &Path, has_invitation: bool) -> bool {
+    if !file.ends_with(homes::config_in(Path::new(""), CONTROLLER)) {
+        return false;
+    }
+    let text = open_regular(file).and_then(text::read).unwrap_or_default();
+    has_invitation || text.contains(FROM_AN_INVITATION) || file.with_file_name(HISTORY).exists()
 }
 
 /// Bars the founder's invitation of a home whose files are about to be moved aside, if its cluster was formed.
