@@ -172,7 +172,7 @@ impl Agent {
         }
         // Heartbeats also report the serial number of the router's set of CA certificates. It is 0 until the renewal
         // task has read it, and absent if this router does not renew its certificate.
-        telemetry.upkeep.lock().anchors = config.renew_certificate.then_some(0);
+        telemetry.upkeep.lock().anchors = (config.renew_certificate == Some(true)).then_some(0);
         let published = PublishedState::default();
         let lists = published.lists.subscribe();
         let status = telemetry.status();

@@ -131,7 +131,8 @@ impl AgentRuntime {
             credentials,
             known: self.published.known.subscribe(),
             telemetry: self.telemetry.clone(),
-            renews: self.config.renew_certificate,
+            configured: self.config.renew_certificate,
+            renews: false,
             random: self.parts.random.clone(),
         }
     }

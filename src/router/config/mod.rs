@@ -58,7 +58,8 @@ pub struct RouterFile {
     pub sessions: Option<usize>,
     /// Raise an alert after this long without a session with any controller, in milliseconds.
     pub no_controller_after_ms: Option<u64>,
-    /// Whether to renew the router's certificate through a controller, well before it expires.
+    /// Whether to renew the router's certificate through a controller, well before it expires. By default it does if the
+    /// cluster's own issuer has signed the certificate, and its files are writable and no links.
     pub renew_certificate: Option<bool>,
     /// Whether operators of the cluster may make this router accept a list that it rejects otherwise.
     pub allow_trust_reset: Option<bool>,
@@ -107,8 +108,8 @@ pub struct RouterConfig {
     pub sessions: usize,
     /// Raise an alert after this long without a session with any controller.
     pub no_controller_after: Duration,
-    /// Whether to renew the router's certificate through a controller.
-    pub renew_certificate: bool,
+    /// Whether to renew the router's certificate through a controller; `None` lets the certificate's files decide.
+    pub renew_certificate: Option<bool>,
     /// Whether operators of the cluster may make this router accept a list that it rejects otherwise.
     pub allow_trust_reset: bool,
     /// Free-form labels of the router, sent with its registration.

@@ -150,16 +150,15 @@ fn no_controller_after(written: Option<u64>, problems: &mut Problems) -> Duratio
     after
 }
 
-fn renew_certificate(written: Option<bool>, tls: Option<&TlsConfig>, problems: &mut Problems) -> bool {
-    let wanted = written.unwrap_or_default();
-    if wanted && matches!(tls, Some(TlsConfig::Insecure { .. })) {
+fn renew_certificate(written: Option<bool>, tls: Option<&TlsConfig>, problems: &mut Problems) -> Option<bool> {
+    if written == Some(true) && matches!(tls, Some(TlsConfig::Insecure { .. })) {
         problems.add(
             "renew_certificate",
             "is set beside tls.insecure",
             "remove one of them: plain text uses no certificate",
         );
     }
-    wanted
+    written
 }
 
 fn labels(labels: &BTreeMap<String, String>, problems: &mut Problems) {

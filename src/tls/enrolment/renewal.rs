@@ -7,16 +7,20 @@
 //! into a `StagedCertificate`, with which the router tries to connect to the controllers. `use_from_memory` then puts
 //! the certificate to use. It is *unsaved* until `save` has written it, so a full disk does not prevent a renewal.
 
+use std::path::Path;
 use std::sync::PoisonError;
 
+use nix::unistd::{AccessFlags, access};
+
 use crate::authority::{
-    FileError, RequestError, UnexpectedCertificate, check_issued, make_request_with_key, read_key, stage_certificates,
+    FileError, RequestError, UnexpectedCertificate, certificate_text, check_issued, issuer_scope,
+    make_request_with_key, read_key, stage_certificates,
 };
 use crate::certificate::{has_signed, since_s};
 use crate::connections::security::Security;
 use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError};
 use crate::files::store::{CredentialStore, REPLACING};
-use pilothouse_domain::principal::Principal;
+use pilothouse_domain::principal::{Principal, RoleKind};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
@@ -69,6 +73,19 @@ impl CredentialStore {
             security: Security::Tls(store),
             replaces: self.clone(),
         })
+    }
+
+    /// Whether the cluster's own issuer of routers has signed the certificate, and no other program seems to manage its
+    /// files, as a link or a read-only file would show. It blocks.
+    #[doc(hidden)]
+    pub fn is_renewable_by_default(&self) -> bool {
+        let credentials = self.current();
+        let own_scope = (credentials.domain().clone(), RoleKind::Router);
+        let mut issuers = credentials
+            .chain()
+            .filter(|issuer| has_signed_leaf(issuer, &credentials));
+        let has_own_issuer = issuers.any(|issuer| issuer_scope(&certificate_text(issuer)).as_ref() == Ok(&own_scope));
+        has_own_issuer && is_replaceable(&self.files().certificate) && is_replaceable(&self.files().ca_controllers)
     }
 
     /// Whether the certificate in use is only in memory.
@@ -160,6 +177,14 @@ impl StagedCertificate {
         self.replaces.current.send_replace(credentials.into());
         Ok(())
     }
+}
+
+fn is_replaceable(file: &Path) -> bool {
+    let is_plain = file
+        .symlink_metadata()
+        .is_ok_and(|found| found.is_file() && !found.permissions().readonly());
+    let may_write = |path: &Path| access(path, AccessFlags::W_OK).is_ok();
+    is_plain && may_write(file) && may_write(&file.with_file_name("."))
 }
 
 fn has_signed_leaf(issuer: &[u8], credentials: &Credentials) -> bool {

@@ -249,7 +249,6 @@ impl RawConfig for RouterFile {
         Self {
             sessions: Some(SESSIONS_DEFAULT),
             no_controller_after_ms: Some(millis(NO_CONTROLLER_AFTER)),
-            renew_certificate: Some(false),
             allow_trust_reset: Some(false),
             tls: TlsFile {
                 insecure: Some(false),

@@ -82,6 +82,8 @@ pub(crate) struct CertificateRenewer {
     pub(crate) credentials: PendingCredentials,
     pub(crate) known: watch::Receiver<Arc<KnownControllers>>,
     pub(crate) telemetry: Telemetry,
+    /// The setting `renew_certificate`, from which `run` derives `renews`.
+    pub(crate) configured: Option<bool>,
     /// Whether the task may replace the certificate and the anchors. Otherwise it only maintains the clock's
     /// correction.
     pub(crate) renews: bool,
@@ -113,6 +115,7 @@ impl CertificateRenewer {
         let Some(store) = self.credentials.get().await.security.store().cloned() else {
             return;
         };
+        self.decide_whether_to_renew(&store).await;
         // This number decides at which point of its life the certificate is renewed.
         let drawn = (self.random)();
         let began = Instant::now();
@@ -140,6 +143,7 @@ impl CertificateRenewer {
             let previous = std::mem::replace(&mut certificate, in_use(&store));
             let is_new = previous != certificate;
             if is_new {
+                self.decide_whether_to_renew(&store).await;
                 self.telemetry.certificate_replaced.send_replace(());
             }
             is_refused = (is_refused || hints.has_lapsed) && !is_new;
@@ -177,6 +181,14 @@ impl CertificateRenewer {
             }
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    async fn decide_whether_to_renew(&mut self, store: &CredentialStore) {
+        let store = store.clone();
+        self.renews = match self.configured {
+            Some(renews) => renews,
+            None => blocking(move || store.is_renewable_by_default()).await,
+        };
     }
 
     /// Writes the certificate to the disk if it is only in memory and an attempt is due. Returns whether this call
