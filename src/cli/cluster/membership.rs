@@ -75,9 +75,15 @@ pub(crate) async fn remove(
             "warning: {address} on its host stays in its services; `pilothouse cluster services set` changes them"
         ));
     }
+    let last_settings = super::leaving::last_settings(id.get(), &before, &change.reach).await;
+    last_settings.iter().for_each(|warning| console.note(warning));
+    if !last_settings.is_empty() && !change.yes && !change.dry_run {
+        confirm(console)?;
+    }
     if !plan_and_confirm(&removal(id, leaving), change, console).await? {
         return Ok(ExitStatus::Done);
     }
+    super::leaving::save_audit_entries(id.get(), &before, &change.reach, console).await;
     let request = ChangeRequest {
         voters_min,
         ..removal(id, leaving)

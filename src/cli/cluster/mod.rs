@@ -3,6 +3,7 @@
 pub(crate) mod admins;
 pub(crate) mod arguments;
 mod draining;
+mod leaving;
 pub(crate) mod maintenance;
 pub(crate) mod membership;
 pub(crate) mod naming;

@@ -95,6 +95,8 @@ impl Inspector {
                     not_after_s: validity.not_after,
                 })
                 .collect(),
+            sends_alerts: !self.config.alerts.is_empty(),
+            copies_backups: self.config.backup.iter().any(|backup| backup.after_save.is_some()),
             clock_s: pilothouse_tls::store::unix_now(),
             // The anchors are the CA certificates that this host trusts. This is the number of their signed statement,
             // or 0 without one.
