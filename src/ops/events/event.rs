@@ -402,8 +402,9 @@ pub enum Event {
         "the cluster's list {committed} is refused by {} with newer lists (up to {highest})", counted(.routers, "router")
     )]
     #[strum(
-        message = "if you have just restored a snapshot, stop that controller, reset its host, and run `pilothouse cluster \
-                       restore` again; if the controllers were restored from copies of their disks, stop them, run `pilothouse controller recover` \
+        message = "after a restore, these routers follow a second cluster, from a later restore or an earlier use of the \
+                       same invitation: if its data is lost, stop this one, reset its host, and run `pilothouse cluster restore` \
+                       again with your newest snapshot; if the controllers were restored from copies of their disks, stop them, run `pilothouse controller recover` \
                        on one, and invite the others anew; if a faulty controller forged the \
                        newer list, stop these routers and run `pilothouse router trust --cluster UUID --reset-floor`"
     )]
