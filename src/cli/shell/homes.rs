@@ -118,6 +118,7 @@ pub(crate) fn misplacement(role: &str, config: Option<PathBuf>) -> Option<String
     // The daemon writes this file again from its data.
     let record = if role == CONTROLLER { HISTORY } else { HOME_STARTS };
     let forget = format!(" && rm -f {record}");
+    let backups = if home.join(BACKUPS).is_dir() { " backups" } else { "" };
     let from = home.display();
     let to = usual.display();
     let script = shell_word(format!(r"s,{from}/(data|tls)([^a-z._-]),{to}/\1\2,"));
@@ -125,7 +126,7 @@ pub(crate) fn misplacement(role: &str, config: Option<PathBuf>) -> Option<String
     let to = shell_word(to);
     Some(format!(
         "the keys and data of this {role} are in {from}, which is meant for other files; stop it, and move them: \
-         cd {from} && mv {role}.toml data tls {to}{forget} && sed -Ei {script} {to}/{role}.toml"
+         cd {from} && mv {role}.toml data tls{backups} {to}{forget} && sed -Ei {script} {to}/{role}.toml"
     ))
 }
 

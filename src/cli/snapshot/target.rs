@@ -74,8 +74,11 @@ pub(super) fn make_room(path: &Path, new: Option<&ClusterState>, console: Consol
 
 /// `None` if the new snapshot has all the history of the old one.
 fn reason_to_keep(old: Option<&ClusterState>, new: Option<&ClusterState>) -> Option<&'static str> {
-    let Some((old, new)) = old.zip(new) else {
+    let Some(new) = new else {
         return Some("cannot be compared with the new snapshot");
+    };
+    let Some(old) = old else {
+        return Some("is damaged, or from a newer version");
     };
     let cluster = |state: &ClusterState| state.identity.map(|identity| identity.cluster);
     let index = |state: &ClusterState| state.applied.map(|applied| applied.index);

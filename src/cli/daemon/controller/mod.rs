@@ -103,14 +103,14 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
     let condition = moved.map(MovedHome::at_start).transpose()?;
     let log = config.log.clone();
     let daemon = |ready: ReadySignal, stop: CancellationToken, changes| async move {
-        if let Some(warning) = homes::misplacement(homes::CONTROLLER, flags.file()) {
-            tracing::warn!("{warning}");
-        }
-        loopback::log(&config);
         if let Some(dir) = storage_place::own_backups(flags.file().as_deref(), &config) {
             // A failure shows as the condition `backup_failed`.
             _ = pilothouse_ops::files::create_durably(&dir);
         }
+        if let Some(warning) = homes::misplacement(homes::CONTROLLER, flags.file()) {
+            tracing::warn!("{warning}");
+        }
+        loopback::log(&config);
         let run = async {
             let home = Home::around(flags.file().as_deref(), flags.invitation.is_some(), &config).await?;
             // At a first start, `unpack` has made the checks for that kind of invitation.

@@ -21,6 +21,8 @@ pub(super) struct Carried {
     bans: Vec<CarriedBan>,
     /// Each needs the operator's confirmation.
     pub(super) warnings: Vec<String>,
+    /// These only inform the operator.
+    remarks: Vec<String>,
     notes: RestoreNotes,
     snapshot: Position,
 }
@@ -42,11 +44,21 @@ impl Carried {
                 format!("{path} cannot be read completely ({problem}), so bans may be missing; add them with --ban")
             }));
         }
-        let epoch = epoch_for_restore(state, &epochs(&noted, snapshot.cluster), since_1970().as_secs());
+        let seen = epochs(&noted, snapshot.cluster);
+        let epoch = epoch_for_restore(state, &seen, since_1970().as_secs());
+        let mut remarks = Vec::new();
+        if seen.iter().any(|epoch| *epoch > snapshot.epoch) {
+            remarks.push(
+                "this snapshot is older than another restore or recovery that this machine has prepared or seen; if \
+                 that cluster has run, its backups are newer"
+                    .to_owned(),
+            );
+        }
         let mut carried = Self {
             epoch: epoch.ok_or_else(|| Failure::of(NotRecoverable::NoRoom))?,
             bans: carried_bans(&noted, snapshot),
             warnings,
+            remarks,
             notes,
             snapshot,
         };
@@ -61,6 +73,16 @@ impl Carried {
     }
 
     fn apply_flags(&mut self, asked: &ClusterRestore, state: &ClusterState) -> Result<(), Failure> {
+        for owner in &asked.ban {
+            let name = owner_name(owner);
+            if asked.unban.contains(owner) {
+                return Err(Failure::usage(format!("{name} has both --ban and --unban")).hint("leave one of them out"));
+            }
+            if matches!(owner, Role::Router(id) if !state.routers.contains(id) && !state.banned.contains(id)) {
+                self.remarks
+                    .push(format!("the snapshot has no {name}, so check that id"));
+            }
+        }
         for owner in &asked.unban {
             if self.bans.iter().all(|ban| ban.owner != *owner) {
                 let message = format!(
@@ -68,7 +90,7 @@ impl Carried {
                     owner_name(owner)
                 );
                 return Err(Failure::usage(message)
-                    .hint("check the name; lift a ban that the snapshot itself has after the restore"));
+                    .hint("check the name; if the snapshot has that ban, run `routers unban` or `admins unban` after the restore"));
             }
         }
         self.bans
@@ -95,8 +117,13 @@ impl Carried {
         const OTHER_NAME: &str = "restore with a certificate of another name: give its client.toml with --config, or add \
             --admin NAME if you have only the CA";
         let name = owner_name(operator);
-        if state.identity_status(operator, None).banned || asked.ban.contains(operator) {
-            let message = format!("the restored cluster would refuse your own certificate, because {name} is banned");
+        if asked.ban.contains(operator) {
+            let message = format!("--ban {name} would lock you out, because that is the name in your own certificate");
+            return Err(Failure::usage(message).hint(format!("leave that flag out, or {OTHER_NAME}")));
+        }
+        if state.identity_status(operator, None).banned {
+            let message =
+                format!("the snapshot bans {name}, so the restored cluster would refuse your own certificate");
             return Err(Failure::new(message).hint(OTHER_NAME));
         }
         if self.bans.iter().any(|ban| ban.owner == *operator) {
@@ -124,6 +151,9 @@ impl Carried {
             }
             console.note(&text);
         }
+        for remark in &self.remarks {
+            console.note(&format!("note: {remark}"));
+        }
         for warning in &self.warnings {
             console.note(&format!("warning: {warning}"));
         }
@@ -137,13 +167,24 @@ impl Carried {
         stored.collect()
     }
 
-    /// Notes the epoch, so that the next invitation gets a higher one. Without the note, the clock sees to that.
-    pub(super) fn note_epoch(&self) {
+    /// Notes the epoch and the bans of `--ban`, for the next restore. Without the note, the clock gives that restore a
+    /// higher epoch.
+    pub(super) fn note(&self, asked: &ClusterRestore, console: Console) {
         let position = Position {
             epoch: self.epoch,
             ..self.snapshot
         };
-        let fact = Fact::Epoch;
-        _ = self.notes.append(&Note { position, fact });
+        if asked.ban.is_empty() {
+            let fact = Fact::Epoch;
+            _ = self.notes.append(&Note { position, fact });
+            return;
+        }
+        let fact = Fact::Ban(asked.ban.iter().map(owner_name).collect());
+        if let Err(why) = self.notes.append(&Note { position, fact }) {
+            let path = self.notes.path().display();
+            console.note(&format!(
+                "warning: cannot write {path} ({why}), so repeat --ban if you restore this snapshot again"
+            ));
+        }
     }
 }

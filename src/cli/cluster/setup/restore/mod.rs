@@ -95,7 +95,7 @@ pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<
         _ = fs::remove_file(&out);
         failure.doing(format!("cannot change {}", settings.path.display()))
     })?;
-    carried.note_epoch();
+    carried.note(asked, console);
     console.data(&format!("{}\n", out.display()))?;
     console.note(&format!(
         "this secret invitation for controller {id} lasts a day, and restores only this snapshot\n{}",

@@ -47,6 +47,10 @@ use pilothouse_storage::recovery::assignment_of;
 use pilothouse_tls::invitation::{Ban, InvitationFile, Restore};
 use pilothouse_tls::store::unix_now;
 
+const AFTER_A_REFUSAL: &str = "to keep the cluster that ran, leave or start its controllers, and on your machine move the \
+    newest client.toml.before-restore-TIME back to client.toml\n\
+    to restore after all, begin again with `pilothouse cluster restore`";
+
 /// A first start that restores a snapshot.
 pub(super) struct Restoring<'a> {
     pub(super) invitation: &'a InvitationFile,
@@ -102,7 +106,10 @@ impl Restoring<'_> {
                 "it has already restored its snapshot on this host, or was refused here because the cluster still ran; \
                  it must not roll the cluster back",
             )
-            .hint(self.how_to_go_on()));
+            .hint(format!(
+                "after a refusal:\n{AFTER_A_REFUSAL}\nafter a restore:\n{}",
+                self.how_to_go_on()
+            )));
         }
         if self.invitation.expires_s <= unix_now().cast_unsigned() {
             return Err(Failure::new("it has expired").hint(self.how_to_go_on()));
@@ -198,10 +205,7 @@ impl Restoring<'_> {
         };
         self.spend_invitation(home).await;
         let (reason, hint) = refusal.into_texts();
-        Err(Failure::new(reason).hint(format!(
-            "{hint}\nthis invitation is now used up, so each way to restore begins with `pilothouse cluster restore` \
-             again\nif you keep that cluster, move your former client.toml back, whose name ends in before-restore-TIME"
-        )))
+        Err(Failure::new(reason).hint(format!("this invitation is now used up\n{AFTER_A_REFUSAL}\n{hint}")))
     }
 
     /// A service manager repeats a refused start, and would restore as soon as the living cluster is down for a moment.
@@ -258,8 +262,7 @@ impl Restoring<'_> {
         let id = self.id;
         let invitation = format!("after-{id}.invitation");
         format!(
-            "if the start was refused and you still want to restore, run `pilothouse cluster restore` again\n\
-             if the restored controller's files still exist, start it as the same user and with the same --home\n\
+            "if the restored controller's files still exist, start it as the same user and with the same --home\n\
              if they are lost and the cluster has a leader, let this host join as a new controller:\n  \
              on your machine, run `pilothouse cluster remove {id} --if-needed`\n  \
              then `pilothouse cluster invite {address} --out {invitation}`, and copy that file to this host\n  \
