@@ -295,6 +295,7 @@ if __name__ == "__main__":
         # nginx's workers run as another user if root starts it.
         os.chmod(folder, 0o755)
         os.chdir(folder)
+        os.environ["XDG_CONFIG_HOME"] = folder
         try:
             main()
         except BaseException:

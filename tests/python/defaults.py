@@ -123,7 +123,7 @@ def refused_restore_stays_refused(network):
     fleet.start(1)
     fleet.await_voters(1)
     fleet.start_with(9, from_the_manual("restore"))
-    fleet.await_log(9, "still runs.*used up")
+    fleet.await_log(9, "still runs.*now used up")
     fleet.stop(1)
     fleet.restart_if_it_failed(9)
     fleet.await_log(9, "was refused here")
@@ -203,7 +203,8 @@ def restore_keeps_the_later_bans(network):
     restore = "cluster", "restore", "newest.snapshot", host(1), "--unban=admin/dropped", "--ban=admin/added"
     refused(2, "is your own name", *restore)
     refused(2, "no ban of admin/typo", *restore, "--unban=admin/typo")
-    refused(1, "would refuse your own certificate", *restore, "--ban=admin/admin")
+    refused(2, "would lock you out", *restore, "--ban=admin/admin")
+    refused(2, "both --ban and --unban", *restore, "--ban=admin/dropped")
     shown = re.findall(r"^  ((?:admin|router)/[\w-]+)", pilothouse(*restore, "--yes").stderr, re.MULTILINE)
     assert shown == ["admin/eve", "router/edge-back", "router/edge-stolen", "admin/added"]
     fleet.start_with(1, from_the_manual("restore", {9: 1}))
@@ -212,6 +213,12 @@ def restore_keeps_the_later_bans(network):
     start("edge-back", BINARY, "router", "run", "--home=edge-back")
     until("the routers return", lambda: connected() == {"edge-kept", "edge-back"}, 90)
     assert [router["id"] for router in report("routers", "list")["routers"] if router["banned"]] == ["edge-stolen"]
+
+    done("admins", "ban", "kept")
+    done("snapshot", "save", "later.snapshot")
+    fleet.stop(1)
+    assert "  admin/added" in pilothouse("cluster", "restore", "newest.snapshot", host(1), "--yes").stderr
+    refused(1, "the snapshot bans admin/kept", "cluster", "restore", "later.snapshot", host(1), "--config=kept/client.toml")
 
 
 def ban_succeeds_without_its_note(network):

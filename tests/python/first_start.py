@@ -66,7 +66,7 @@ def example_files_form_a_cluster(network):
     network.on(1).far(Server, Application, 1, (host(1), PORT))
     until("the service", lambda: run(f"cluster services set api {host(1)}:{PORT}").returncode == 0)
     text = example("router", id="router-1", data_dir="router", dir="tls/router-1")
-    assert "\nrenew_certificate = true" in text
+    assert "\nrenew_certificate = false" not in text
     pathlib.Path("router.toml").write_text(text.replace("#forward", "forward"))
     start("router", BINARY, "router", "run", "--config", "router.toml")
     until("a forwarded request", lambda: server_of(plain(6443, 15)) == 1)

@@ -73,6 +73,8 @@ class Cluster:
         self.running = {}
         self.client = {"PILOTHOUSE_INSECURE": "yes"}
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("PILOTHOUSE_")}
+        # Commands leave their notes here, and not in the directory of the user who runs the tests.
+        self.environment["XDG_CONFIG_HOME"] = str(self.folder.absolute())
 
     def start(self, place, bootstrap):
         name = f"controller-{place + 1}"

@@ -106,7 +106,7 @@ def operator_follows_one_router(network):
         until(pattern, lambda pattern=pattern: re.search(pattern, log_of(edge.home)))
 
     assert "no subject lsit" in succeed("debug log-level info,session=debug,list=debug,membership=debug,lsit=debug").stderr
-    succeed("cluster demote 3")
+    succeed("cluster demote 3 --yes")
     assert run("cluster promote 9").returncode == 1
     for pattern in (
         r'membership{change="demote controller 3"}.*planned the change steps=\["changing the voters to 1, 2".* reason=',

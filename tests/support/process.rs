@@ -30,8 +30,8 @@ pub fn command(program: &Path) -> Command {
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PILOTHOUSE_")) {
         command.env_remove(name);
     }
-    // Not the cluster of the user who runs the tests.
-    command.envs(["XDG_CONFIG_HOME", "XDG_STATE_HOME"].map(|name| (name, "/nonexistent")));
+    // Not the cluster of the user who runs the tests, and a place that not even root can create.
+    command.envs(["XDG_CONFIG_HOME", "XDG_STATE_HOME"].map(|name| (name, "/proc/nonexistent")));
     command.stdin(Stdio::null());
     command
 }

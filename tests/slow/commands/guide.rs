@@ -10,7 +10,8 @@ use support::fleet::{Answer, Fleet, steady_variables};
 use support::process::binary;
 
 /// The tests that run the other blocks of `recovery.md`, with TLS and on separate hosts.
-const OTHER_RECOVERY_TESTS: [&str; 4] = [
+const OTHER_RECOVERY_TESTS: [&str; 5] = [
+    include_str!("../../python/defaults.py"),
     include_str!("../../python/fleet_on_hosts.py"),
     include_str!("../../python/recovery.py"),
     include_str!("../../python/docker_run.py"),

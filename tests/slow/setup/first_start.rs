@@ -58,7 +58,7 @@ async fn an_enrolled_router_reports_a_token_of_another_cluster() {
 }
 
 #[tokio::test]
-async fn a_token_is_neither_lost_nor_exposed_without_a_word() {
+async fn a_token_is_neither_exposed_nor_lost_without_a_word() {
     let (site, _founder) = Site::running().await;
     let create = |out: std::process::Stdio| {
         let ended = site
@@ -71,7 +71,11 @@ async fn a_token_is_neither_lost_nor_exposed_without_a_word() {
     let file = fs::File::create(site.at("open")).unwrap();
     file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))
         .unwrap();
-    create(file.into()).is(0, "other users can read");
+    create(file.into()).is(0, "");
+    assert_eq!(
+        std::os::unix::fs::MetadataExt::mode(&site.at("open").metadata().unwrap()) & 0o777,
+        0o600
+    );
     let full = fs::File::options().write(true).open("/dev/full").unwrap();
     create(full.into()).is(1, "token revoke");
 }

@@ -1,4 +1,4 @@
-//! Questions that an operator gets at a terminal, and that must not stop a script.
+//! Questions that an operator gets at a terminal, and that a script must answer with `--yes`.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -38,6 +38,7 @@ async fn asks_before_an_unreachable_invitation_and_a_ban_of_the_caller() {
             .await
             .is(1, warning)
             .is(1, "nothing was changed");
-        site.run(risky).await.is(0, warning);
+        site.run(risky).await.is(2, "confirm with --yes");
+        site.run(&format!("{risky} --yes")).await.is(0, warning);
     }
 }

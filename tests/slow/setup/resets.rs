@@ -43,7 +43,11 @@ async fn controller_reset_moves_its_files_and_bars_only_the_old_invitation() {
 
     let aside = PathBuf::from(site.run(RESET).await.is(0, "hold keys").out.trim());
     assert_eq!(names_in(&aside), ["controller.toml", "data", "tls"]);
-    assert_eq!(names_in(&site.at("home-1"))[1..], ["history.toml", "notes"]);
+    let folder = aside.file_name().unwrap().to_str().unwrap();
+    assert_eq!(
+        names_in(&site.at("home-1")),
+        ["backups", folder, "history.toml", "notes"]
+    );
     site.run(RESET).await.is(0, "nothing was changed");
     site.run("controller run --invitation 1 --home home-1")
         .await

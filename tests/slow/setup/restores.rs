@@ -98,7 +98,8 @@ async fn foreign_cluster_only_causes_a_warning() {
 
     let line = format!("cluster restore backup {}", site.host(8));
     declining(&site, &line).await.is(1, "but the snapshot is of cluster");
-    site.run(&line)
+    site.run(&line).await.is(2, "confirm with --yes");
+    site.run(&format!("{line} --yes"))
         .await
         .is(0, "belongs to another cluster")
         .is(0, "cluster-id.before-restore-");

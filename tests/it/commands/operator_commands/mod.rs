@@ -56,6 +56,9 @@ async fn interrupted_change_says_that_it_continues() {
     );
 }
 
+/// It begins like a snapshot, because `snapshot save` refuses any other file at once.
+const OLDER: &[u8] = b"PH\x89SNAP\nolder";
+
 #[tokio::test]
 async fn truncated_snapshot_does_not_replace_an_older_one() {
     let (controller, folder) = (controller(Scripted::default()).await, tempfile::tempdir().unwrap());
@@ -63,14 +66,14 @@ async fn truncated_snapshot_does_not_replace_an_older_one() {
         folder.path().join("saved"),
         folder.path().join("saved").display().to_string(),
     );
-    std::fs::write(&file, "older").unwrap();
+    std::fs::write(&file, OLDER).unwrap();
     let answer = controller.run(&["snapshot", "save", &path]).await;
     assert!(
         answer.code == 1 && answer.err.contains("ended after 3 of 10 bytes"),
         "{}",
         answer.err
     );
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), "older");
+    assert_eq!(std::fs::read(&file).unwrap(), OLDER);
     assert_eq!(
         std::fs::read_dir(folder.path()).unwrap().count(),
         1,
@@ -89,7 +92,7 @@ async fn a_save_that_fails_or_is_interrupted_keeps_the_older_file() {
         tempfile::tempdir().unwrap(),
     );
     let path = folder.path().join("saved");
-    std::fs::write(&path, "older").unwrap();
+    std::fs::write(&path, OLDER).unwrap();
     let save = |before: &str| {
         let mut shell = tokio::process::Command::new("bash");
         let run = format!("{before} exec \"$0\" snapshot save \"$1\"");
@@ -118,7 +121,7 @@ async fn a_save_that_fails_or_is_interrupted_keeps_the_older_file() {
     }
     let _ = nix::sys::signal::kill(process, nix::sys::signal::Signal::SIGINT);
     assert!(!interrupted.wait().await.unwrap().success());
-    assert_eq!(std::fs::read_to_string(&path).unwrap(), "older");
+    assert_eq!(std::fs::read(&path).unwrap(), OLDER);
 }
 
 #[tokio::test]

@@ -53,12 +53,11 @@ async fn a_removal_that_would_strand_a_recent_router_is_refused() {
     cluster.run(1, "cluster remove 3 --yes").await.is(1, "has just started");
 
     let _elsewhere = Session::welcomed(cluster.controllers[0].router, hello("edge-1", 1)).await;
-    // Without a terminal, only a removal and a demotion go ahead unconfirmed.
-    cluster.run(1, "cluster drain 3").await.is(2, "confirm with --yes");
-    let removed = cluster.run(1, "cluster remove 3").await;
-    removed
-        .is(0, "failure tolerance: 1 now, 0 afterwards\nwarning: ")
-        .is(0, "was removed");
+    for change in ["drain", "demote", "remove"] {
+        let unconfirmed = cluster.run(1, &format!("cluster {change} 3")).await;
+        unconfirmed.is(2, "1 now, 0 afterwards").is(2, "confirm with --yes");
+    }
+    cluster.run(1, "cluster remove 3 --yes").await.is(0, "was removed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
