@@ -370,6 +370,11 @@ at_home
 say "both open the homes that 0.6 misplaced, and the commands in their warnings move them"
 [[ $(inside dpkg --purge pilothouse 2>&1) == *'a member never comes back without them'* ]] \
     || fail "the purge of an invited controller does not report what it deletes"
+left=$(inside find /var/lib/pilothouse -type f)
+[[ $left == */controller/backups/*.snapshot ]] && ! grep -v '/backups/.*\.snapshot$' <<<"$left" \
+    || fail "a purge must leave the backups, and nothing else: $left"
+inside rm -r /var/lib/pilothouse
+say "a purge keeps the backups of an invited controller"
 
 # recovery_block NAME: prints a marked block of the page on recovery, for a host at 127.0.0.1 and a user who is root.
 recovery_block() { sed -n "/^<!-- run: $1 -->$/,/^\`\`\`$/p" src/guide/recovery.md | sed '1,2d; $d; s/10\.0\.0\.9/127.0.0.1/; s/sudo //'; }

@@ -397,15 +397,14 @@ def older_host_takes_an_invitation_only_without_bans(network):
     done("snapshot", "save", "newest.snapshot")
     fleet.stop(1)
     start_line = from_the_manual("restore").splitlines()[-1]
-    done("cluster", "restore", "newest.snapshot", host(9), "--ban=admin/eve")
-    fleet.start(9, start_line.replace("pilothouse", OLDER))
-    fleet.await_log(9, "is not an invitation")
     for operator, binary, user in (BINARY, OLDER, "bob"), (OLDER, BINARY, "carol"):
-        os.remove(f"{host(9)}.invitation")
         sh(f"{operator} cluster restore newest.snapshot {host(9)}")
         fleet.start(9, start_line.replace("pilothouse", binary), user)
         fleet.await_voters(1)
         fleet.stop(9)
+    done("cluster", "restore", "newest.snapshot", host(9), "--ban=admin/eve")
+    fleet.start(9, start_line.replace("pilothouse", OLDER))
+    fleet.await_log(9, "is not an invitation")
 
 
 def cases():
