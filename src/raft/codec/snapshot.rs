@@ -58,6 +58,8 @@ pub struct SnapshotDecoder {
     /// `None` until the header is decoded.
     state: Option<ClusterState>,
     announced: RecordCounts,
+    /// How many routers' records are still to be skipped; `None` if the routers are decoded.
+    routers_to_skip: Option<u64>,
     /// The services to which a backup gives a primary.
     pub(crate) with_primary: Vec<String>,
 }
@@ -81,6 +83,14 @@ impl RecordCounts {
 }
 
 impl SnapshotDecoder {
+    /// A decoder whose state has no registered routers, and so needs little memory.
+    pub(crate) fn without_routers() -> Self {
+        Self {
+            routers_to_skip: Some(0),
+            ..Self::default()
+        }
+    }
+
     pub fn push(&mut self, piece: &[u8]) -> Result<(), CodecError> {
         self.pending.extend_from_slice(piece);
         let mut rest = self.pending.as_slice();
@@ -94,10 +104,16 @@ impl SnapshotDecoder {
                         banned: header.banned,
                         tokens: header.tokens,
                     };
+                    if let Some(to_skip) = &mut self.routers_to_skip {
+                        *to_skip = std::mem::take(&mut self.announced.routers);
+                    }
                     self.with_primary.clone_from(&header.with_primary);
                     self.state = Some(decode_header(header)?);
                 }
-                Some(state) => decode_record(state, self.announced, record)?,
+                Some(state) => match &mut self.routers_to_skip {
+                    Some(to_skip @ 1..) => *to_skip -= 1,
+                    _ => decode_record(state, self.announced, record)?,
+                },
             }
             rest = after;
         }
@@ -116,7 +132,8 @@ impl SnapshotDecoder {
         let state = self.state.ok_or(CodecError::Absent {
             what: "the snapshot's header",
         })?;
-        if !self.pending.is_empty() || RecordCounts::present(&state) != self.announced {
+        let lacks_routers = self.routers_to_skip.is_some_and(|to_skip| to_skip > 0);
+        if !self.pending.is_empty() || lacks_routers || RecordCounts::present(&state) != self.announced {
             return Err(CodecError::Absent {
                 what: "the end of the snapshot",
             });

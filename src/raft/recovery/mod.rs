@@ -123,6 +123,13 @@ pub fn state_in(path: &Path) -> Result<(SnapshotFile, ClusterState), Error> {
     Ok((file, state))
 }
 
+/// Like [`state_in`], but leaves the registered routers out. A running controller has no memory for a second fleet.
+#[doc(hidden)]
+pub fn state_without_routers(path: &Path) -> Result<ClusterState, Error> {
+    let file = SnapshotFile::open(path).map_err(snapshot::Error::from)?;
+    Ok(snapshot::read_with(&file, codec::SnapshotDecoder::without_routers())?)
+}
+
 /// Makes a data directory with this state. It is durable when this returns. After an error the caller removes it.
 pub async fn make_directory(
     path: &Path,

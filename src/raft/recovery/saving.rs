@@ -4,7 +4,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use super::{Copy, Error, state_in};
+use super::{Copy, Error, state_in, state_without_routers};
 use crate::state::snapshot;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_ops::files::NewFile;
@@ -31,14 +31,6 @@ impl UnfinishedSnapshot {
         Ok(Self(new))
     }
 
-    /// Checks the whole file, then replaces the `target` of `begin` with it. After an error `target` is unchanged.
-    pub fn complete(self) -> Result<(SnapshotFile, ClusterState), Error> {
-        self.0.file().sync_all().map_err(|why| self.failed(why))?;
-        let read = state_in(self.0.temporary())?;
-        self.0.commit().map_err(|error| self.failed(error.why))?;
-        Ok(read)
-    }
-
     /// Syncs and checks the whole file. Returns `None` for an undamaged file that only a newer build can read.
     #[doc(hidden)]
     pub fn verify(&self) -> Result<Option<(SnapshotFile, ClusterState)>, Error> {
@@ -55,7 +47,7 @@ impl UnfinishedSnapshot {
         self.0.target()
     }
 
-    /// Replaces the target with a file that has passed [`UnfinishedSnapshot::verify`].
+    /// Replaces the target. The caller has synced and checked the file.
     #[doc(hidden)]
     pub fn commit(self) -> Result<(), Error> {
         self.0.commit().map_err(|error| self.failed(error.why))
@@ -90,15 +82,51 @@ impl Copy {
             })?;
             written += piece.len() as u64;
         }
-        saving.complete().map(drop)
+        saving.0.file().sync_all().map_err(|why| saving.failed(why))?;
+        state_without_routers(saving.0.temporary())?;
+        saving.commit()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use pilothouse_domain::command::Registration;
     use pilothouse_domain::feature::FeatureLevel;
+    use pilothouse_domain::ids::{BootId, RouterId};
+    use pilothouse_domain::negotiation::ProtocolRange;
     use pilothouse_domain::state::LogPosition;
+
+    #[test]
+    fn backup_is_whole_and_can_be_read_without_its_routers() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut state = ClusterState {
+            applied: Some(LogPosition { term: 1, index: 1 }),
+            level: Some(FeatureLevel::SUPPORTED),
+            banned: [RouterId::new("thief").unwrap()].into(),
+            ..ClusterState::default()
+        };
+        let without_routers = state.clone();
+        let registration = Registration {
+            router: RouterId::new("edge-1").unwrap(),
+            boot: BootId::from_u128(1),
+            sequence: 1,
+            software_version: "test".to_owned(),
+            protocols: ProtocolRange::SUPPORTED,
+            labels: Default::default(),
+            keys: Vec::new(),
+        };
+        assert!(
+            state
+                .routers
+                .push_with(&registration, &Default::default(), &Default::default())
+        );
+        let path = folder.path().join("backup");
+        let copy = Copy(snapshot::back_up(None, &state, Vec::new()).unwrap());
+        copy.save_as(&path).unwrap();
+        assert_eq!(state_in(&path).unwrap().1, state);
+        assert_eq!(state_without_routers(&path).unwrap(), without_routers);
+    }
 
     #[test]
     fn accepts_a_snapshot_of_a_newer_level_unless_it_is_damaged() {

@@ -172,7 +172,10 @@ fn encode(
 }
 
 pub fn read(file: &SnapshotFile) -> Result<ClusterState, Error> {
-    let mut decoder = SnapshotDecoder::default();
+    read_with(file, SnapshotDecoder::default())
+}
+
+pub(crate) fn read_with(file: &SnapshotFile, mut decoder: SnapshotDecoder) -> Result<ClusterState, Error> {
     feed(file, &mut decoder, |_| false)?;
     let state = decoder.finish().map_err(unusable(file))?;
     let stated = Some(file.position());

@@ -23,7 +23,7 @@ use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::state::{AppliedMembership, ClusterState};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 use pilothouse_ops::{blocking, command};
-use pilothouse_raft::recovery::{Copy, state_in};
+use pilothouse_raft::recovery::{Copy, state_without_routers};
 use pilothouse_storage::disk::free_bytes;
 
 /// Longest run of `backup.after_save`. It is ended sooner if the next snapshot is due.
@@ -151,7 +151,7 @@ pub(crate) async fn save_on_schedule(
 async fn read_newest(files: BackupFiles) -> Option<(SavedSnapshot, Contents)> {
     blocking(move || {
         let newest = files.newest().ok()??;
-        let (_, state) = state_in(&newest.file).ok()?;
+        let state = state_without_routers(&newest.file).ok()?;
         Some((newest, Contents::of(&state)))
     })
     .await
