@@ -8,7 +8,7 @@
 //! The valid start of a member is learned only from the process at its member address, or from the log. If requests
 //! counted, an older copy that is heard first could lock out the original.
 //!
-//! A copy that was made during the valid start does continue it. [`super::claim`] says how such a copy is found, and it
+//! A copy that was made during the valid start does continue it. `super::claim` says how such a copy is found, and it
 //! is remembered here, so that it stays rejected when its original falls silent.
 
 use std::collections::BTreeMap;
