@@ -88,7 +88,7 @@ pub fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String 
             ("members", names.join(", ")),
             ("services", listed(&services(state))),
             ("routers", state.routers.len().to_string()),
-            ("banned routers", state.banned.len().to_string()),
+            ("banned", state.banned.len().to_string()),
             ("tokens", state.tokens.len().to_string()),
             ("size", format!("{} bytes", file.length_bytes())),
             ("sha256", hex(&file.sha256())),
