@@ -84,7 +84,7 @@ mod replicated;
 pub use self::change::{crowding, membership_change, placement, recovery, state_change, state_digest, upgrade};
 #[doc(hidden)]
 pub use self::identity::host_names;
-pub use self::identity::{endpoint, ids, labels, negotiation, principal, text};
+pub use self::identity::{endpoint, ids, labels, negotiation, principal, release, text};
 pub use self::limits::{
     clocks, debounce, disk_space, rate_limit, renewal, retry, session_pacing, timing, transfer, window,
 };

@@ -6,4 +6,5 @@ pub mod ids;
 pub mod labels;
 pub mod negotiation;
 pub mod principal;
+pub mod release;
 pub mod text;

@@ -46,6 +46,8 @@ impl FeatureLevel {
     pub const TEN: Self = Self(NonZeroU32::MIN.saturating_add(9));
     /// The newest level that this build can read.
     pub const SUPPORTED: Self = Self::TEN;
+    /// The newest level that [`Release::PREVIOUS`](crate::release::Release::PREVIOUS) can read.
+    pub const OF_PREVIOUS_RELEASE: Self = Self::NINE;
 
     /// Returns `None` for 0, which means "absent" on the wire.
     #[must_use]

@@ -34,7 +34,8 @@ use pilothouse_domain::starts::Start;
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the leader asks all members what their builds support.
 const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a new cluster waits for initial members that do not respond, before it starts at the oldest feature level.
+/// How long a new cluster waits for initial members that do not respond, before it starts without knowing their
+/// feature levels.
 const INITIAL_MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for a member's response to `Identify`, including a new connection.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(4);
@@ -137,17 +138,18 @@ async fn write_identity(node: &Node, term: &mut Term) {
         return;
     }
     let since = *term.founding_since.get_or_insert_with(Instant::now);
-    let level = match common_level(node).await {
-        Some(level) => level,
-        None if since.elapsed() < INITIAL_MEMBERS_TIMEOUT => return,
-        None => {
-            tracing::warn!(
-                "an initial member does not respond, so its build is unknown: the cluster starts at the oldest feature \
-                 level; when all members are up, run `pilothouse cluster upgrade finalize`"
-            );
-            FeatureLevel::ONE
+    let levels = levels_of_other_members(node).await;
+    if levels.contains(&None) {
+        if since.elapsed() < INITIAL_MEMBERS_TIMEOUT {
+            return;
         }
-    };
+        tracing::warn!(
+            "an initial member does not respond, so the cluster starts at a feature level that the previous release \
+             reads too; when all members are up, run `pilothouse cluster upgrade finalize`"
+        );
+    }
+    let own = FeatureLevel::SUPPORTED.min(node.inner.seams.initial_level);
+    let level = first_level(own, &levels);
     let identity = ClusterIdentity {
         cluster,
         epoch,
@@ -159,14 +161,21 @@ async fn write_identity(node: &Node, term: &mut Term) {
     }
 }
 
-/// The newest feature level that all initial members support; `None` while one does not respond.
-async fn common_level(node: &Node) -> Option<FeatureLevel> {
+/// The newest feature level that each other member supports; `None` for one that does not respond.
+async fn levels_of_other_members(node: &Node) -> Vec<Option<FeatureLevel>> {
     let own = node.me().id;
     let others = members(node).into_iter().filter(|member| Some(member.id) != own);
     let levels = others.map(async |member| Some(node.build_of(&member).await?.level_max));
-    let levels: Option<Vec<_>> = futures::future::join_all(levels).await.into_iter().collect();
-    let newest = FeatureLevel::SUPPORTED.min(node.inner.seams.initial_level);
-    Some(levels?.into_iter().fold(newest, FeatureLevel::min))
+    futures::future::join_all(levels).await
+}
+
+/// The newest level that all initial members support. The founding has refused every release before the previous one,
+/// so a silent member supports at least the level of that release.
+fn first_level(own: FeatureLevel, others: &[Option<FeatureLevel>]) -> FeatureLevel {
+    let others = others
+        .iter()
+        .map(|level| level.unwrap_or(FeatureLevel::OF_PREVIOUS_RELEASE));
+    others.fold(own, FeatureLevel::min)
 }
 
 fn members(node: &Node) -> Vec<Member> {
@@ -243,5 +252,19 @@ async fn announce_member(node: &Node, member: Member) {
     }
     if let Err(error) = node.propose(Change::Announce(announcement)).await {
         tracing::debug!(%error, controller = member.id.get(), "cannot announce the build of a controller yet");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_founder_counts_as_the_previous_release() {
+        let first = |others: [u32; 2]| first_level(FeatureLevel::TEN, &others.map(FeatureLevel::new)).get();
+        assert_eq!(first([10, 10]), 10);
+        assert_eq!(first([10, 9]), 9);
+        assert_eq!(first([10, 0]), 9);
+        assert_eq!(first([8, 0]), 8);
     }
 }
