@@ -6,10 +6,12 @@
 use std::time::Duration;
 
 use super::settings::InvalidSettings;
+use crate::network::window::OldPeer;
 use crate::peers::identity::PeerRejected;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_domain::release::TooOld;
 use pilothouse_domain::state::LogPosition;
 
 #[derive(Debug, thiserror::Error)]
@@ -146,6 +148,8 @@ pub enum EnlistRefusal {
         sender: ControllerId,
         founder: ControllerId,
     },
+    #[error("{0}: {hint}", hint = TooOld::hint())]
+    TooOld(OldPeer),
     #[error("this controller cannot write its identity to disk: {reason}")]
     Disk { reason: String },
 }

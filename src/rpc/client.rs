@@ -14,6 +14,7 @@ mod dialing;
 mod error;
 mod rejection;
 mod streams;
+mod window;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,17 +30,21 @@ use self::calls::Call;
 use self::dialing::{alive, dial};
 pub use self::error::{ClientError, Target};
 pub use self::streams::{EventStream, Progress};
+use self::window::OldMembers;
 use super::status::{hint_of, reason_of};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{AdminId, ClusterId, ControllerId, RouterId};
+use pilothouse_domain::release::SOFTWARE_VERSION;
 use pilothouse_net::stagger::{self, Schedule};
 use pilothouse_proto::admin::admin_client::AdminClient as Wire;
+use pilothouse_proto::admin::change_request::Change;
 use pilothouse_proto::admin::{
-    AllowRouterRequest, BanAdminRequest, ChangeProgress, ChangeRequest, EventsRequest, FinalizeUpgradeRequest,
-    FindRoutersRequest, ForgetRouterRequest, ListRoutersRequest, ListRoutersResponse, ResetTimeRequest,
-    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, SaveSnapshotRequest, SnapshotPiece, StatusRequest,
-    StatusResponse, TransferRequest, UpgradeProgress, UpgradeRequest, UpgradeResponse,
+    AllowRouterRequest, BanAdminRequest, ChangeProgress, ChangeRequest, DefineServiceRequest, DefineServiceResponse,
+    EventsRequest, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ListRoutersRequest,
+    ListRoutersResponse, ResetTimeRequest, ResetTimeResponse, ResetTrustRequest, ResetTrustResponse,
+    SaveSnapshotRequest, SnapshotPiece, StatusRequest, StatusResponse, TransferRequest, UpgradeProgress,
+    UpgradeRequest, UpgradeResponse,
 };
 use pilothouse_tls::Security;
 
@@ -62,6 +67,8 @@ const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 const NOT_MEMBER: &str = "not_member";
 /// Metadata: the number of times that controllers forwarded the request.
 pub const HOPS_METADATA: &str = "pilothouse-hops";
+/// Metadata: the version of the client. Clients of version 0.12 and older, and other programs, do not send it.
+const VERSION_METADATA: &str = "pilothouse-version";
 /// Metadata: the operator that a controller forwards the request for.
 pub const OPERATOR_METADATA: &str = "pilothouse-operator";
 /// Metadata: the controller that received the request from the operator.
@@ -94,6 +101,8 @@ pub struct AdminClient {
     cluster: Option<MetadataValue<Ascii>>,
     /// Whether the connection leads to the controller with the best view.
     has_chosen: bool,
+    /// From the last status; `None` before the first.
+    old_members: Option<OldMembers>,
     /// The operator that the request is forwarded for, and the id of the controller that received it.
     operator: Option<(MetadataValue<Ascii>, u64)>,
 }
@@ -128,6 +137,7 @@ impl AdminClient {
             whom: None,
             cluster: None,
             has_chosen: false,
+            old_members: None,
             operator: None,
         }
     }
@@ -186,13 +196,31 @@ impl AdminClient {
 
     /// Returns the members, the leader and the version of the list.
     pub async fn status(&mut self) -> Result<StatusResponse, ClientError> {
-        self.ask_all(StatusRequest {}, calls::status).await
+        let status = self.ask_all(StatusRequest {}, calls::status).await?;
+        self.old_members = Some(OldMembers::of(&status));
+        Ok(status)
     }
 
     /// Starts a membership change. The last progress message contains `done`.
     pub async fn change(&mut self, change: ChangeRequest) -> Result<Progress<ChangeProgress>, ClientError> {
+        let removed = match change.change {
+            Some(Change::Remove(id)) => Some(id),
+            _ => None,
+        };
+        self.refuse_old_leader(removed).await?;
         let stream = self.ask(change, calls::change).await?;
         self.progress(stream)
+    }
+
+    /// Reads or changes the definitions of services. From feature level 8 on.
+    pub async fn define_service(
+        &mut self,
+        request: DefineServiceRequest,
+    ) -> Result<DefineServiceResponse, ClientError> {
+        if request.change.is_some() {
+            self.refuse_old_leader(None).await?;
+        }
+        self.ask(request, calls::define_service).await
     }
 
     /// Returns the builds of all members, the feature level, and what prevents raising it.
@@ -209,7 +237,7 @@ impl AdminClient {
         &mut self,
         request: FinalizeUpgradeRequest,
     ) -> Result<Progress<UpgradeProgress>, ClientError> {
-        let stream = self.ask(request, calls::finalize_upgrade).await?;
+        let stream = self.ask_to_change(request, calls::finalize_upgrade).await?;
         self.progress(stream)
     }
 
@@ -256,7 +284,7 @@ impl AdminClient {
     /// Lifts the ban of a router. Returns whether it was banned.
     pub async fn allow(&mut self, router: &RouterId) -> Result<bool, ClientError> {
         let request = AllowRouterRequest { id: router.to_string() };
-        let answer = self.ask(request, calls::allow_router).await?;
+        let answer = self.ask_to_change(request, calls::allow_router).await?;
         Ok(answer.existed)
     }
 
@@ -266,7 +294,7 @@ impl AdminClient {
             id: admin.to_string(),
             lift,
         };
-        let answer = self.ask(request, calls::ban_admin).await?;
+        let answer = self.ask_to_change(request, calls::ban_admin).await?;
         Ok(answer.changed)
     }
 
@@ -274,12 +302,12 @@ impl AdminClient {
     /// Returns the routers that were asked.
     pub async fn reset_trust(&mut self, ids: Vec<String>) -> Result<ResetTrustResponse, ClientError> {
         let request = ResetTrustRequest { ids };
-        self.ask(request, calls::reset_trust).await
+        self.ask_to_change(request, calls::reset_trust).await
     }
 
     /// Sets the replicated time back to the members' clocks.
     pub async fn reset_time(&mut self) -> Result<ResetTimeResponse, ClientError> {
-        self.ask(ResetTimeRequest {}, calls::reset_time).await
+        self.ask_to_change(ResetTimeRequest {}, calls::reset_time).await
     }
 
     /// Returns recent events of every controller that responds, and with `follow` also later ones.
@@ -307,7 +335,7 @@ impl AdminClient {
             id: router.to_string(),
             ban,
         };
-        let answer = self.ask(request, calls::forget_router).await?;
+        let answer = self.ask_to_change(request, calls::forget_router).await?;
         Ok(answer.existed)
     }
 
@@ -347,6 +375,7 @@ impl AdminClient {
     fn metadata(&self) -> MetadataMap {
         let mut metadata = MetadataMap::new();
         metadata.insert(HOPS_METADATA, self.hops.into());
+        metadata.insert(VERSION_METADATA, MetadataValue::from_static(SOFTWARE_VERSION));
         if let Some(cluster) = &self.cluster {
             metadata.insert(CLUSTER_METADATA, cluster.clone());
         }

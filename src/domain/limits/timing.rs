@@ -25,21 +25,16 @@ impl Timing {
         self.heartbeat_ms / 2
     }
 
-    /// The timeouts as members announce them to each other. Up to version 0.3, [`Profile::Local`] had longer timeouts,
-    /// and a controller of that version rejects a peer that announces different ones. So the old values are still
-    /// announced. Both sets of timeouts work together.
+    /// The timeouts as members announce and compare them. Version 0.12 announces longer timeouts for
+    /// [`Profile::Local`] than it uses, and refuses a newcomer that announces others. Both sets work together.
     #[must_use]
     pub fn announced(self) -> Self {
-        let until_0_3 = Self {
+        let longer = Self {
             heartbeat_ms: 100,
             election_min_ms: 500,
             election_max_ms: 1_000,
         };
-        if self == Profile::Local.timing() {
-            until_0_3
-        } else {
-            self
-        }
+        if self == Profile::Local.timing() { longer } else { self }
     }
 }
 

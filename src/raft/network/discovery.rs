@@ -16,6 +16,7 @@ use crate::peers::dial::{DIAL_MS_MAX, Dial};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::release::SOFTWARE_VERSION;
 use pilothouse_net::DialError;
 use pilothouse_proto::peer::{EnlistRequest, Header, IdentifyRequest};
 
@@ -90,9 +91,11 @@ pub(crate) async fn enlist(
     header: Header,
 ) -> Result<(), PeerError> {
     let mut client = super::client_with_limits(connected(dialer, Some(expected), at).await?);
-    ask_within(ENLIST_MS_MAX, at, client.enlist(EnlistRequest { header: Some(header) }))
-        .await
-        .map(drop)
+    let request = EnlistRequest {
+        header: Some(header),
+        software_version: SOFTWARE_VERSION.to_owned(),
+    };
+    ask_within(ENLIST_MS_MAX, at, client.enlist(request)).await.map(drop)
 }
 
 async fn connected(

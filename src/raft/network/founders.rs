@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::discovery::identify;
+use super::window::OldPeer;
 use crate::errors::PeerError;
 use crate::network::peer_record::PeerRecord;
 use crate::peers::dial::Dial;
@@ -77,6 +78,8 @@ pub enum Obstacle {
     },
     #[error("controller {id} is configured with `join = true`")]
     Joins { id: ControllerId },
+    #[error("{0}, so no cluster is formed")]
+    TooOld(OldPeer),
     #[error("two of initial_members are the same process")]
     SameProcess,
     #[error("{0}, so no new one is formed")]
@@ -111,6 +114,7 @@ impl Obstacle {
             Self::WrongName { .. } => "correct initial_members on all members",
             Self::WrongMembers { .. } => "give all of them the same list",
             Self::Joins { .. } => "give it the same initial_members as the others",
+            Self::TooOld(_) => "install the new version on that controller, and restart it",
             Self::SameProcess => "give each its own address",
             Self::AlreadyFormed(_) => {
                 "this controller lacks its data: put the data back, or else replace the controller as `pilothouse help \

@@ -22,6 +22,7 @@ pub mod reencode;
 mod snapshot_pieces;
 mod snapshot_refusals;
 pub(crate) mod snapshot_stream;
+pub mod window;
 
 pub use crate::peer_port::service;
 pub use crate::peers::dial;

@@ -173,8 +173,9 @@ impl RaftPeer for PeerService {
     }
 
     async fn enlist(&self, request: Request<EnlistRequest>) -> Result<Response<EnlistResponse>, Status> {
+        let source = request.extensions().get::<Accepted>().and_then(|peer| peer.source);
         let (caller, message) = split(request);
-        self.node.accept_enlistment(&caller, message.header.as_ref()).await?;
+        self.node.accept_enlistment(&caller, source, &message).await?;
         Ok(Response::new(EnlistResponse {}))
     }
 

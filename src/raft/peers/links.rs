@@ -256,7 +256,7 @@ pub(crate) fn timing_to_wire(timing: Timing) -> peer::Timing {
     }
 }
 
-/// Decodes timing settings; `None` if the sender has an older build, or a value is 0.
+/// Decodes timing settings; `None` if they are absent, or a value is 0.
 pub(crate) fn timing_from_wire(timing: Option<&peer::Timing>) -> Option<Timing> {
     let &peer::Timing {
         heartbeat_ms,
@@ -264,11 +264,13 @@ pub(crate) fn timing_from_wire(timing: Option<&peer::Timing>) -> Option<Timing> 
         election_max_ms,
     } = timing?;
     let is_complete = heartbeat_ms > 0 && election_min_ms > 0 && election_max_ms > 0;
-    is_complete.then_some(Timing {
+    let timing = Timing {
         heartbeat_ms,
         election_min_ms,
         election_max_ms,
-    })
+    };
+    // A later release may send its real timeouts.
+    is_complete.then(|| timing.announced())
 }
 
 #[cfg(test)]

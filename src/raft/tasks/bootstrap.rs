@@ -16,14 +16,16 @@
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use futures::future::join_all;
 use tokio::time::Duration;
 
-use super::enlistment::check_enlistment;
+use super::enlistment::{check_enlistment, refuse_old_peers};
 use crate::errors::{EnlistRefusal, StartError};
 use crate::network::founders::{Obstacle, RunningFounder};
 use crate::network::peer_record::PeerRecord;
+use crate::network::window::OldPeer;
 use crate::node::Node;
 use crate::node::inner::NodeInner;
 use crate::settings::{Bootstrap, InitialMember, NodeSettings, Seams};
@@ -34,7 +36,7 @@ use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::membership_change;
 use pilothouse_domain::retry::{self, Backoff};
-use pilothouse_proto::peer::Header;
+use pilothouse_proto::peer::EnlistRequest;
 use pilothouse_storage::{Assignment, Directory};
 
 /// The same obstacle is logged at most this often.
@@ -91,9 +93,13 @@ impl Node {
     pub(crate) async fn accept_enlistment(
         &self,
         caller: &Caller,
-        header: Option<&Header>,
+        source: Option<IpAddr>,
+        request: &EnlistRequest,
     ) -> Result<(), EnlistRefusal> {
-        let assignment = check_enlistment(self, caller, header)?;
+        let assignment = check_enlistment(self, caller, request.header.as_ref())?;
+        if request.software_version.is_empty() {
+            refuse_old_peers(self, source, assignment.cluster).await?;
+        }
         self.assign(assignment)
             .await
             .map_err(|reason| EnlistRefusal::Disk { reason })?;
@@ -289,6 +295,9 @@ async fn ask_others<'a>(
         }
     }
     for (member, record) in &records {
+        if let Some(old) = OldPeer::of(record) {
+            return Err(Obstacle::TooOld(old));
+        }
         check_initial_members(member.id, members, record)?;
     }
     if missing.is_empty() {
@@ -324,8 +333,8 @@ async fn identify_all(node: &Node, members: &[InitialMember]) -> Result<Vec<(Con
 }
 
 /// Checks that the controller `id` has the same ids and names in its `initial_members`, because otherwise the two would
-/// form different clusters. Addresses are not compared, because their spelling may differ. A controller that joins, or
-/// has an older build, sends an empty list and passes.
+/// form different clusters. Addresses are not compared, because their spelling may differ. A controller that joins
+/// sends an empty list and passes.
 fn check_initial_members(id: ControllerId, own: &[InitialMember], record: &PeerRecord) -> Result<(), Obstacle> {
     let theirs = &record.initial_members;
     if theirs.is_empty() || ids_and_names(theirs) == ids_and_names(own) {

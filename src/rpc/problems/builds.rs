@@ -3,12 +3,33 @@
 
 use super::controllers::is_out;
 use super::{Findings, HASHES};
+use crate::convert::status::MemberState;
 use crate::convert::upgrade::{STATE_DIFFERS, STATE_UNKNOWN};
+use pilothouse_domain::release::{Release, check_window};
 use pilothouse_proto::admin::{StatusResponse, UpgradeResponse};
 
 pub(super) fn add(upgrade: &UpgradeResponse, status: &StatusResponse, findings: &mut Findings) {
     add_hashes(upgrade, status, findings);
     add_versions(upgrade, findings);
+}
+
+/// Reports the running members whose release is from before the window. The version of any other member may be outdated.
+pub(super) fn add_old_members(status: &StatusResponse, findings: &mut Findings) {
+    for member in status
+        .members
+        .iter()
+        .filter(|member| MemberState::of(member) == MemberState::Up)
+    {
+        if let Err(too_old) = check_window(&member.software_version) {
+            let message = format!("controller {} {too_old}", member.id);
+            let hint = format!(
+                "restart it with version {} or newer, or run `pilothouse cluster remove {}`",
+                Release::PREVIOUS,
+                member.id
+            );
+            findings.fail("versions", message, hint);
+        }
+    }
 }
 
 /// Reports the members whose data differs or was not compared. `build.state` is the result of comparing the hash of a
@@ -49,13 +70,7 @@ fn add_hashes(upgrade: &UpgradeResponse, status: &StatusResponse, findings: &mut
 fn add_versions(upgrade: &UpgradeResponse, findings: &mut Findings) {
     let mut versions = Vec::from_iter(upgrade.builds.iter().map(|build| build.software_version.as_str()));
     versions.retain(|version| !version.is_empty());
-    // As text, 0.10 would come before 0.9.
-    versions.sort_by_key(|version| {
-        (
-            Vec::from_iter(version.split('.').map(|part| part.parse::<u64>().ok())),
-            *version,
-        )
-    });
+    versions.sort_by_key(|version| (Release::of(version), *version));
     versions.dedup();
     if versions.is_empty() {
         versions.push("-");

@@ -41,6 +41,7 @@ pub fn list(status: &StatusResponse, upgrade: Option<&UpgradeResponse>, fleet: O
     let mut findings = Findings::default();
     services::add(status, &mut findings);
     controllers::add(status, &mut findings);
+    builds::add_old_members(status, &mut findings);
     if let Some(upgrade) = upgrade {
         builds::add(upgrade, status, &mut findings);
     }

@@ -7,6 +7,7 @@
 //! and the *store* behind it, which is sled.
 
 pub mod format;
+pub mod last_release;
 pub(crate) mod names;
 pub(crate) mod recovery_moves;
 pub(crate) mod starts;

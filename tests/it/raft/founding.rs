@@ -143,7 +143,10 @@ async fn only_the_lowest_of_the_initial_members_enlists_the_others() {
             ..Header::default()
         };
         client
-            .enlist(EnlistRequest { header: Some(header) })
+            .enlist(EnlistRequest {
+                header: Some(header),
+                ..Default::default()
+            })
             .await
             .map(drop)
             .map_err(|status| status.code())

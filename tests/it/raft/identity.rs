@@ -45,7 +45,13 @@ async fn ask(client: &mut RaftPeerClient<Channel>, rpc: &str, header: Option<Hea
             while answers.message().await?.is_some() {}
             Ok(())
         }
-        "Enlist" => client.enlist(EnlistRequest { header }).await.map(drop),
+        "Enlist" => client
+            .enlist(EnlistRequest {
+                header,
+                ..Default::default()
+            })
+            .await
+            .map(drop),
         "PreVote" => client
             .pre_vote(VoteRequest {
                 header,

@@ -33,6 +33,14 @@ pub(crate) fn url(peer: &Endpoint, port: Port) -> String {
     format!("https://{host}:{}", peer.port().saturating_add(port as u16))
 }
 
+/// The peer address of the controller with this router address, if its ports are in a row.
+pub(crate) fn peer_of_router(router: &Endpoint) -> Option<Endpoint> {
+    let authority = router.authority();
+    let (host, _) = authority.rsplit_once(':')?;
+    let port = router.port().checked_sub(Port::Router as u16)?;
+    format!("https://{host}:{port}").parse().ok()
+}
+
 /// The address on which a port listens. That is all interfaces, because a host behind NAT does not own its public
 /// address. A loopback address stays private.
 pub(crate) fn listen(peer: &Endpoint, port: Port) -> SocketAddr {

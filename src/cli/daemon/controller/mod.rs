@@ -13,6 +13,7 @@ pub(crate) mod recovering;
 pub(crate) mod restoring;
 mod storage_place;
 mod unpack;
+mod window;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -103,6 +104,7 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
     let condition = moved.map(MovedHome::at_start).transpose()?;
     let log = config.log.clone();
     let daemon = |ready: ReadySignal, stop: CancellationToken, changes| async move {
+        window::refuse_old_members(&config).await?;
         if let Some(dir) = storage_place::own_backups(flags.file().as_deref(), &config) {
             // A failure shows as the condition `backup_failed`.
             _ = pilothouse_ops::files::create_durably(&dir);
@@ -127,6 +129,7 @@ fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure>
             }
             // This starts the task that applies reloaded configurations.
             running.follow(changes);
+            window::record_start(config.data_dir.clone()).await;
             ready.notify(running.service_status());
             // The record is kept up to date beside the controller. That future ends only if this controller must stop,
             // because its cluster already runs without it.

@@ -145,6 +145,7 @@ async fn unpack_into(
         let peer_port = bind_all(&config).await?;
         let opener = accept::redeem_invitation(file, &host_number(&host)?, peer_port, console).await?;
         install(file, file.keys(Some(&opener)), &home.join("tls"))?;
+        super::window::refuse_old_inviters(file, &config).await?;
     } else {
         prepare_founder(file, &config, home, console).await?;
     }

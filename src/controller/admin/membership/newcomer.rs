@@ -7,6 +7,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::membership_change::Refusal;
+use pilothouse_domain::release::check_window;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_raft::{Node, PeerRecord};
 use pilothouse_rpc::errors::AdminError;
@@ -47,6 +48,13 @@ pub(super) async fn new_member(node: &Node, peer: &Endpoint) -> Result<Member, A
             "set join = true in its configuration",
         ));
     }
+    check_window(&record.software_version).map_err(|too_old| {
+        not_addable(
+            peer,
+            format!("it {too_old}"),
+            "install the new version on it, and restart it",
+        )
+    })?;
     // Its software must support the cluster's feature level and protocols.
     let build = record.announcement(record.id.unwrap_or_else(|| node.read(ClusterState::next_id)));
     let fits = node.read(|state| state.judge_build(&build));
@@ -93,7 +101,7 @@ fn taken_before(node: &Node, record: &PeerRecord) -> Result<Option<ControllerId>
 }
 
 /// Rejects a controller whose Raft timing differs from the leader's: a follower with a shorter lease would depose a
-/// working leader. Older builds do not report their timing.
+/// working leader.
 fn check_timing(node: &Node, record: &PeerRecord) -> Result<(), String> {
     let own = node.settings().timing().announced();
     match record.timing {

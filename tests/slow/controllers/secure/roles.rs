@@ -346,7 +346,10 @@ async fn blank_controller_rejects_a_founder_with_a_wrong_certificate() {
         .await
         .unwrap();
     let refused = RaftPeerClient::new(open)
-        .enlist(EnlistRequest { header: Some(header) })
+        .enlist(EnlistRequest {
+            header: Some(header),
+            ..Default::default()
+        })
         .await
         .unwrap_err();
     assert!(
