@@ -105,7 +105,7 @@ def check(cluster, routers):
     for router in routers:
         router.holds(left, not_from=cluster.address(seed))
         router.first("lost")
-    cluster.done("cluster", "readdress", "4", "--router", moved)
+    cluster.done("cluster", "set-address", "4", "--router", moved)
     for router in routers:
         router.holds([cluster.address(leader), cluster.address(seed), moved])
         router.stop()

@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
 """Upgrades, rolls back, upgrades again, finalizes and restores as the manual says, while clients send requests.
 
-Usage: upgrade.py BINARY --older=ABSOLUTE_PATH
+Usage: upgrade.py BINARY --older=ABSOLUTE_PATH [--long]
+
+With `--long`, the second case has a router of each release, and otherwise only one of the previous release.
 """
 
 import contextlib
@@ -11,11 +13,12 @@ import pathlib
 import shutil
 
 import hosts
+from builds import releases
 from cluster import OLDER
 from fronts import report
-from hosts import BINARY, sh, until
+from hosts import BINARY, PORTS, sh, start, until
 from scripted import Edge, Site, addresses, check, clients, run, server_of, succeed
-from servers import NUMBERS
+from servers import NUMBERS, host
 
 # The routers run this file, which is replaced as a package would replace it.
 INSTALLED = "./pilothouse"
@@ -115,7 +118,47 @@ def upgrade_rollback_and_restore_fail_no_request(network):
     return f"none of {reached.total()} requests failed"
 
 
+class ReleasedRouter(Edge):
+    """The router of a release, with a configuration that every release reads. It forwards from version 0.6 on."""
+
+    def __init__(self, number, release):
+        self.home, self.port, self.http = f"edge-{number}", 7100 + number, f"127.0.0.1:{7080 + number}"
+        self.forwards = release.minor >= 6
+        sh(f"{OLDER} pki issue router {self.home} --out {self.home}/tls")
+        seeds = [f"https://{host(number)}:{PORTS['router']}" for number in NUMBERS]
+        keys = f'id = "{self.home}"\ndata_dir = "{self.home}/data"\nseeds = {seeds}\nhttp = "{self.http}"\ntls.dir = "{self.home}/tls"\n'
+        if self.forwards:
+            keys += f'[[output.forward]]\nservice = "api"\nlisten = "127.0.0.1:{self.port}"\n'
+        pathlib.Path(f"{self.home}.toml").write_text(keys)
+        self.process = start(self.home, release.binary, "router", "run", "--config", f"{self.home}.toml")
+
+    def holds_the_list(self):
+        status = self.status()
+        return status["sessions"] and status["held"] and status["held"]["version_text"] == report("cluster", "status")["list_version"]
+
+
+def routers_of_every_release_fail_no_request_in_an_upgrade_and_a_rollback(network):
+    site = Site(network, older=NUMBERS)
+    sh(f"{OLDER} cluster services set api {addresses()} {check('ready')}")
+    # The build of level 1 has no TLS. releases.py runs its router.
+    with_tls = [release for release in releases() if release.level > 1]
+    routers = [ReleasedRouter(number, release) for number, release in enumerate(with_tls, 1)]
+    edges = [router for router in routers if router.forwards]
+    for edge in edges:
+        edge.until_only(*NUMBERS)
+    with clients(edges) as reached:
+        for binary in BINARY, OLDER:
+            move_controllers(site, edges, binary)
+            for router in routers:
+                until(f"the newest list at {router.home}", router.holds_the_list)
+    assert set(reached) == set(NUMBERS), reached
+    assert all(router.process.poll() is None for router in routers)
+    return f"{len(routers)} routers; none of {reached.total()} requests through {len(edges)} of them failed"
+
+
 if __name__ == "__main__":
-    CASES = {case.__name__: case for case in [upgrade_rollback_and_restore_fail_no_request]}
+    ALL = [upgrade_rollback_and_restore_fail_no_request, routers_of_every_release_fail_no_request_in_an_upgrade_and_a_rollback]
+    CASES = {case.__name__: case for case in ALL}
+    hosts.CASES_AT_ONCE = 1
     hosts.enter_case(CASES, hosts.Switch)
     hosts.main(CASES)
