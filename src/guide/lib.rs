@@ -39,13 +39,10 @@ macro_rules! pages {
         $($(page!($module: $topic, $file, $about);)+)+
         $(page!($unlisted: $unlisted_topic, $unlisted_file, $unlisted_about);)+
 
-        /// All pages. Those that `pilothouse help` lists come first, in its order. The last three repeat a page under a
-        /// former topic.
-        pub const PAGES: &[Page] =
-            &[$($($module::PAGE,)+)+ $($unlisted::PAGE,)+ release::PAGE, setup::PAGE, operations::PAGE];
+        /// All pages. Those that `pilothouse help` lists come first, in its order.
+        pub const PAGES: &[Page] = &[$($($module::PAGE,)+)+ $($unlisted::PAGE,)+];
 
         /// Each listed page, below the heading of its group. `README.md` beside this file groups the pages in the same way.
-        #[doc(hidden)]
         pub const GROUPS: &[(&str, &[Page])] = &[$(($group, &[$($module::PAGE),+])),+];
 
         /// The file and the topic of each page.
@@ -92,39 +89,13 @@ pages! {
         limits: "limits", "limits.md", "Size limits, timeouts and rate limits";
     }
     unlisted {
-        versions: "versions", "versions.md", "The upgrade steps for 0.9 and older";
         commands: "commands", "commands.md", "All commands";
         architecture: "architecture", "architecture.md", "Where things are in the code, and why";
         robustness: "robustness", "robustness.md", "How the promises are tested with faults";
     }
 }
 
-/// This page is now part of [`upgrades`].
-pub mod release {
-    pub(crate) const PAGE: crate::Page = crate::Page {
-        topic: "release",
-        ..crate::upgrades::PAGE
-    };
-}
-
-/// This page is now part of [`controllers`] and [`fleet`].
-pub mod setup {
-    pub(crate) const PAGE: crate::Page = crate::Page {
-        topic: "setup",
-        ..crate::controllers::PAGE
-    };
-}
-
-/// This page is now part of [`controllers`] and [`fleet`].
-pub mod operations {
-    pub(crate) const PAGE: crate::Page = crate::Page {
-        topic: "operations",
-        ..crate::controllers::PAGE
-    };
-}
-
 /// The page with this topic or file name. A file name may lack its `.md`, or begin with its folder.
-#[doc(hidden)]
 #[must_use]
 pub fn find(name: &str) -> Option<&'static Page> {
     let file = name.rsplit('/').next().unwrap_or(name);
