@@ -73,8 +73,7 @@
 //!
 //! # For the binary
 //!
-//! All other items are public so that the crates of the `pilothouse` binary can use each other. Released ones stay
-//! valid unless they are hidden, but your program should not need them.
+//! The crates behind this one are internal: what this crate does not export can change in any release.
 //!
 //! ```text
 //!              main ── cli
@@ -90,37 +89,52 @@
 //! ```
 //!
 //! `ops`, `proto`, `guide` and `conformance` are left out of the picture.
-//! Each folder of `src` is a crate, whose manifest limits what it may use. This one only joins them.
+//! Each folder of `src` is a crate, whose manifest limits what it may use. This one only exports the API.
 //!
 //! | crate | what it is |
 //! |---|---|
-//! | [`domain`] | every decision, as a plain function: list, membership, acceptance, negotiation, state |
-//! | [`storage`] | the only crate that knows sled: log, votes, format marker, snapshot files |
-//! | [`raft`] | the only crate that knows openraft: log store, state machine, peer protocol |
-//! | [`rpc`] | clients, wire <-> domain, errors |
-//! | [`net`] | from a host name to a connection: look-ups, last good addresses, staggered attempts |
-//! | [`tls`] | the only crate that knows rustls and X.509: identities, verification, reload, a small authority |
-//! | [`controller`] | the controller daemon: its start and stop, its gRPC services, and the health checks |
-//! | [`router`] | the router agent: its sessions with controllers, and the list that it holds and saves |
-//! | [`conformance`] | the fake controller, the fake router, and the cases that test routers |
-//! | [`ops`] | HTTP, metrics, events, alerts, liveness, files and notifications for systemd |
-//! | [`cli`] | commands and their rendering |
-//! | [`guide`] | pages for operators: `pilothouse help TOPIC` prints them |
-//! | [`proto`] | generated messages, and the codec that bounds what decoding them may allocate |
+//! | `domain` | every decision, as a plain function: list, membership, acceptance, negotiation, state |
+//! | `storage` | the only crate that knows sled: log, votes, format marker, snapshot files |
+//! | `raft` | the only crate that knows openraft: log store, state machine, peer protocol |
+//! | `rpc` | clients, wire <-> domain, errors |
+//! | `net` | from a host name to a connection: look-ups, last good addresses, staggered attempts |
+//! | `tls` | the only crate that knows rustls and X.509: identities, verification, reload, a small authority |
+//! | `controller` | the controller daemon: its start and stop, its gRPC services, and the health checks |
+//! | `router` | the router agent: its sessions with controllers, and the list that it holds and saves |
+//! | `conformance` | the fake controller, the fake router, and the cases that test routers |
+//! | `ops` | HTTP, metrics, events, alerts, liveness, files and notifications for systemd |
+//! | `cli` | commands and their rendering |
+//! | `guide` | pages for operators: `pilothouse help TOPIC` prints them |
+//! | `proto` | generated messages, and the codec that bounds what decoding them may allocate |
 //!
 //! `architecture.md` beside this file follows a list through these crates, and says where a change goes.
 
-pub use pilothouse_cli as cli;
 #[cfg(feature = "lab")]
 pub use pilothouse_conformance as conformance;
-pub use pilothouse_controller as controller;
-pub use pilothouse_domain as domain;
 pub use pilothouse_guide as guide;
-pub use pilothouse_net as net;
-pub use pilothouse_ops as ops;
 pub use pilothouse_proto as proto;
-pub use pilothouse_raft as raft;
-pub use pilothouse_router as router;
-pub use pilothouse_rpc as rpc;
-pub use pilothouse_storage as storage;
-pub use pilothouse_tls as tls;
+
+/// Plain values: the list of controllers, and the names and addresses in it.
+pub mod domain {
+    pub use pilothouse_domain::{controller_list, endpoint, ids, principal};
+}
+
+/// The parts of a configuration that both daemons have, and their events.
+pub mod ops {
+    pub use pilothouse_ops::{config, events};
+}
+
+/// A router inside your process.
+pub mod router {
+    pub use pilothouse_router::{Agent, AgentError, AgentParts, HeldList, Verdict, config, enrolling, outputs, status};
+}
+
+/// The client of the admin service, and the token with which a router enrolls.
+pub mod rpc {
+    pub use pilothouse_rpc::{client, join_token};
+}
+
+/// Certificates, and connections that use them.
+pub mod tls {
+    pub use pilothouse_tls::{CredentialsError, Security, TlsConfig, TlsFile};
+}

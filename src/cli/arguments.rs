@@ -8,33 +8,21 @@ use time::OffsetDateTime;
 #[cfg(feature = "lab")]
 use crate::lab::demo::{DemoArguments, trials::TrialArguments};
 
-pub use crate::cluster::arguments::{
-    AdminsCommand, Change, ClusterCommand, ClusterServices, ClusterSetAddress, RemovalFlags, ServicesCommand, Status,
-    TimeCommand,
-};
-pub use crate::cluster::setup::arguments::{ClusterInit, ClusterInvite, RouterPurpose};
-pub use crate::cluster::upgrade::arguments::{UpgradeCommand, UpgradeFinalize};
-pub use crate::daemon::arguments::{CommonFlags, ControllerCommand, ControllerFlags, RouterCommand, RouterFlags};
-pub use crate::daemon::arguments::{ControllerRecover, ControllerRestore};
-pub use crate::daemon::change::RunningDaemon;
-pub use crate::daemon::config::arguments::{ConfigCommand, ConfigShow, Role};
-pub use crate::daemon::enrolment_arguments::{ControllerJoin, Owner, RouterEnroll, RouterPrepare, SecretText};
-pub use crate::daemon::health::arguments::Health;
-pub use crate::diagnose::arguments::{Check, Dashboard, DebugCommand};
-pub use crate::events::arguments::{EventsArguments, MinSeverity};
+use crate::cluster::arguments::{AdminsCommand, ClusterCommand, Status};
+use crate::daemon::arguments::{ControllerCommand, RouterCommand};
+use crate::daemon::config::arguments::ConfigCommand;
+use crate::daemon::health::arguments::Health;
+use crate::diagnose::arguments::{Check, Dashboard, DebugCommand};
+use crate::events::arguments::EventsArguments;
 #[cfg(feature = "lab")]
-pub use crate::lab::bench::arguments::{BenchCommand, BenchFanout, BenchLoad, BenchWrites};
+use crate::lab::bench::arguments::BenchCommand;
 #[cfg(feature = "lab")]
-pub use crate::lab::conformance::arguments::{
-    CaseSelection, ConformanceCommand, LiarConformance, ReportForm, RouterConformance,
-};
-pub use crate::pki::arguments::{
-    PkiCluster, PkiCommand, PkiInit, PkiIssue, PkiOperator, PkiRenew, PkiRotate, PkiShow, RotationRisk,
-};
-pub use crate::routers::arguments::{Filter, RoutersCommand, Targets};
-pub use crate::routers::token::arguments::{TokenCommand, TokenCreate};
-pub use crate::shell::flags::{ADMIN_SOCKET, Output, OutputFlag, Reach};
-pub use crate::snapshot::arguments::{SnapshotCommand, SnapshotSave};
+use crate::lab::conformance::arguments::ConformanceCommand;
+use crate::pki::arguments::PkiCommand;
+use crate::routers::arguments::RoutersCommand;
+use crate::routers::token::arguments::TokenCommand;
+use crate::shell::flags::Reach;
+use crate::snapshot::arguments::SnapshotCommand;
 
 /// A Raft-backed controller cluster for fleets of routers, which register over gRPC and forward TCP to working servers.
 #[derive(Debug, Parser)]
@@ -139,7 +127,6 @@ pub enum Command {
     /// Open the dashboard in your browser, with the certificate of this command line
     Dashboard(Dashboard),
     /// Do the work of a script that the demo has written
-    #[doc(hidden)]
     #[command(hide = true)]
     #[cfg(feature = "lab")]
     DemoTrial(TrialArguments),

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use super::arguments::{ClusterCommand, Command, PkiCommand};
+use super::arguments::Command;
+use crate::cluster::arguments::ClusterCommand;
 use crate::cluster::{self, admins, status};
 use crate::daemon::{config, controller, health, router};
 use crate::diagnose::{self, check, dashboard, debug};
@@ -11,22 +12,14 @@ use crate::help::{self, man};
 use crate::lab::demo;
 #[cfg(feature = "lab")]
 use crate::lab::{bench, conformance};
+use crate::pki::arguments::PkiCommand;
 use crate::routers::{self, token};
 use crate::shell::authority_dir::in_use::authority_for;
-use crate::shell::homes;
-use crate::shell::if_needed::IfDone;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::process::runtime::wait_for;
 use crate::{events, pki, snapshot};
-
-/// Runs a command that another program has constructed. The binary calls `choose_authority` and `execute` from `entry`
-/// instead. If the command's `--dir` has the default value, the configuration file in use decides which CA it gets.
-pub fn dispatch(mut command: Command, console: Console) -> Result<ExitStatus, Failure> {
-    choose_authority(&mut command)?;
-    execute(command, IfDone::Refuse, console)
-}
 
 /// Replaces the default of a command's `--dir` with the CA that belongs to the configuration file in use.
 pub(crate) fn choose_authority(command: &mut Command) -> Result<(), Failure> {
@@ -41,15 +34,11 @@ pub(crate) fn choose_authority(command: &mut Command) -> Result<(), Failure> {
         Command::Cluster(ClusterCommand::Restore(asked)) => (&mut asked.dir, asked.config.clone()),
         _ => return Ok(()),
     };
-    if *dir == homes::authority() {
-        *dir = authority_for(config.as_deref())?;
-    }
+    *dir = authority_for(config.as_deref())?;
     Ok(())
 }
 
-/// Runs a command with its arguments as they are. `if_done` says whether a change that is already done counts as a
-/// success, as with `--if-needed`.
-pub(crate) fn execute(command: Command, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) fn execute(command: Command, console: Console) -> Result<ExitStatus, Failure> {
     match command {
         Command::Status(asked) => wait_for(diagnose::status::of_host(asked, console)),
         Command::Members(reach) => wait_for(status::show_members(&reach, console)),
@@ -57,9 +46,9 @@ pub(crate) fn execute(command: Command, if_done: IfDone, console: Console) -> Re
         Command::Debug(command) => wait_for(debug::dispatch(command, console)),
         Command::Controller(command) => controller::dispatch(command, console),
         Command::Router(command) => router::dispatch(command, console),
-        Command::Cluster(command) => wait_for(cluster::dispatch(command, if_done, console)),
-        Command::Routers(command) => wait_for(routers::dispatch(command, if_done, console)),
-        Command::Admins(command) => wait_for(admins::dispatch(command, if_done, console)),
+        Command::Cluster(command) => wait_for(cluster::dispatch(command, console)),
+        Command::Routers(command) => wait_for(routers::dispatch(command, console)),
+        Command::Admins(command) => wait_for(admins::dispatch(command, console)),
         Command::Events(arguments) => wait_for(events::dispatch(arguments, console)),
         Command::Token(command) => wait_for(token::dispatch(command, console)),
         Command::Snapshot(command) => wait_for(snapshot::dispatch(command, console)),

@@ -7,9 +7,7 @@ use clap::parser::ValueSource;
 use tracing::Level;
 
 use crate::arguments::{Arguments, Command};
-use crate::cluster::naming;
 use crate::shell::host_daemons;
-use crate::shell::if_needed::{IF_NEEDED, IfDone};
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -17,15 +15,7 @@ use crate::{commands, help};
 
 pub(crate) fn run(words: Vec<OsString>) -> ExitStatus {
     let console = Console::detect();
-    let mut matches = program(&words, console).try_get_matches_from(&words);
-    // The user may have given a controller's name or host instead of its id. Then the cluster is asked for the id, and
-    // the words are parsed again.
-    if matches.as_ref().is_err_and(naming::lacks_an_id) {
-        match naming::accepting_names(program(&words, console), &words, console) {
-            Ok(program) => matches = program.try_get_matches_from(&words),
-            Err(failure) => return report(&failure, console),
-        }
-    }
+    let matches = program(&words, console).try_get_matches_from(&words);
     let parsed = matches.and_then(|matches| Ok((Arguments::from_arg_matches(&matches)?, matches)));
     let (arguments, matches) = match parsed {
         Ok(parsed) => parsed,
@@ -70,19 +60,14 @@ fn report(failure: &Failure, console: Console) -> ExitStatus {
     failure.status()
 }
 
-/// Runs a command. `matches` supplies what the parsed command lacks: whether `--dir` and `--if-needed` were typed.
+/// Runs a command. `matches` supplies what the parsed command lacks: whether `--dir` was typed.
 fn execute(mut command: Command, matches: &clap::ArgMatches, console: Console) -> Result<ExitStatus, Failure> {
     // Without `--dir`, a command uses the CA that belongs to its configuration. The parsed arguments cannot tell the
     // default directory from the same path given on purpose.
     if !was_typed(matches, "dir") {
         commands::choose_authority(&mut command)?;
     }
-    let if_done = if was_typed(matches, IF_NEEDED) {
-        IfDone::Succeed
-    } else {
-        IfDone::Refuse
-    };
-    commands::execute(command, if_done, console)
+    commands::execute(command, console)
 }
 
 fn was_typed(matches: &clap::ArgMatches, flag: &str) -> bool {

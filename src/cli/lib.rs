@@ -1,6 +1,6 @@
 //! The command line: parses arguments, runs a command and prints its result.
 //!
-//! [`arguments`] has the tree of commands, and [`commands`] calls the one that was chosen. A command lives in one
+//! [`arguments`] has the tree of commands, and `commands` calls the one that was chosen. A command lives in one
 //! folder: `arguments.rs` has its flags, `render.rs` turns its result into text, and the other files run it. Each row
 //! uses only those above it.
 //!
@@ -17,7 +17,7 @@
 
 pub mod arguments;
 mod cluster;
-pub mod commands;
+mod commands;
 mod daemon;
 mod diagnose;
 #[cfg_attr(test, allow(dead_code, reason = "the unit tests lack `run`"))]
@@ -31,21 +31,17 @@ mod help;
 )]
 mod lab;
 mod pki;
-pub mod render;
 mod routers;
 mod shell;
 mod snapshot;
 
-#[cfg(all(feature = "lab", not(test)))]
-pub use self::lab::demo;
 pub use self::shell::config_layers;
-pub use self::shell::output::{console, exit, failure, progress};
-pub use self::shell::process::{logging, panics, parent, signals};
+pub use self::shell::output::exit::ExitStatus;
 
 /// Parses the arguments, runs the command and prints its error. Returns the exit status of the process.
 // The unit tests are built without this function. They run no command, but rustc would compile all that an exported
 // generic or async function calls.
 #[cfg(not(test))]
-pub fn run(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> exit::ExitStatus {
+pub fn run(arguments: impl IntoIterator<Item = std::ffi::OsString>) -> ExitStatus {
     entry::run(Vec::from_iter(arguments))
 }

@@ -34,19 +34,14 @@ pub use self::admin::upgrade;
 pub use self::daemon::{recovering, stopping};
 pub use self::health::findings;
 pub use self::routers::{enrolment, service as router_service};
-#[doc(hidden)]
 pub use self::services::checks::attempt::Attempts;
-#[doc(hidden)]
 pub use self::transport::dialer::Dialer;
 pub use self::transport::{accept, call_limits, listeners, rate_limits, tasks};
 
-#[cfg(not(test))]
-pub use self::daemon::run;
 pub use self::daemon::{ControllerParts, RunningController};
 pub use self::error::ControllerError;
 
 /// The metrics that only controllers have, for the manual.
-#[doc(hidden)]
 pub fn declared_metrics() -> Vec<pilothouse_ops::table::Declared> {
     let counted = metrics::Metrics::DECLARED.iter().copied();
     counted.chain(health::gauges::declared_metrics()).collect()

@@ -67,7 +67,6 @@
 //! | [`debounce`] | Has a condition lasted long enough to report it? |
 //! | [`session_pacing`] | How often do routers send heartbeats, and how fast do they reconnect? |
 //! | [`transfer`], [`window`] | How far is a snapshot transfer, and how many bytes may be in flight? |
-#![warn(missing_docs)]
 
 // All crates with system calls depend on this one, so the build ends before their errors.
 #[cfg(not(target_os = "linux"))]
@@ -82,14 +81,12 @@ mod list;
 mod replicated;
 
 pub use self::change::{crowding, membership_change, placement, recovery, state_change, state_digest, upgrade};
-#[doc(hidden)]
 pub use self::identity::host_names;
 pub use self::identity::{endpoint, ids, labels, negotiation, principal, release, text};
 pub use self::limits::{
     clocks, debounce, disk_space, rate_limit, renewal, retry, session_pacing, timing, transfer, window,
 };
 pub use self::list::{acceptance, controller_list, endorsement, membership, services};
-#[doc(hidden)]
 pub use self::replicated::absence;
 pub use self::replicated::{access, certificates, command, feature, invitation, starts, state, token};
 

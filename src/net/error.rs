@@ -66,7 +66,6 @@ impl DialError {
     }
 
     /// Whether the process at any address [hangs](Failure::hangs).
-    #[doc(hidden)]
     #[must_use]
     pub fn hangs(&self) -> bool {
         matches!(self, Self::Unreached { failures, .. } if failures.iter().any(|failure| failure.hangs))

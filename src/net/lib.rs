@@ -38,12 +38,9 @@ pub mod stagger;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use cached_name::CachedName;
 pub use connect::{ADDRESS_TIMEOUT, Handshake, connect, connect_to};
 pub use error::{DialError, Failure, Stage};
-#[doc(hidden)]
 pub use probe::probe;
 pub use resolver::{AddressSink, Lookup, Resolver};
-#[doc(hidden)]
 pub use server_name::ServerName;

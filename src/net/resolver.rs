@@ -101,7 +101,6 @@ impl Progress {
 }
 
 /// The look-ups of a name that have failed in a row.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct Unresolved {
     pub since: Instant,

@@ -14,7 +14,6 @@
 
 #[cfg(feature = "alerts")]
 pub mod alerts;
-#[doc(hidden)]
 pub mod change;
 pub mod config;
 pub mod events;
@@ -23,13 +22,11 @@ mod host;
 pub mod http;
 mod logging;
 mod measuring;
-mod renamed;
 
 pub use health::check::Check;
 pub use health::liveness::Liveness;
 pub use health::service_manager::{ReadySignal, ServiceStatus};
 pub use health::{check, liveness, service_manager};
-#[doc(hidden)]
 pub use host::tasks::{blocking, join_all};
 pub use host::{command, descriptors, files, process};
 #[cfg(feature = "http")]
@@ -37,7 +34,4 @@ pub use http::{HttpService, Incoming, serve};
 pub use logging::log_throttle::{KeyedLogThrottle, LogThrottle};
 pub use logging::{library_log_throttle, log_filter, log_queue, log_throttle};
 pub use measuring::latency::Latency;
-#[doc(hidden)]
 pub use measuring::table;
-#[doc(hidden)]
-pub use renamed::*;

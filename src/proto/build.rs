@@ -9,16 +9,6 @@ const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet a
     admin.v1.NotAsked router.v1.ReportedEvent router.v1.Fact router.v1.Diagnosis router.v1.Candidate \
     router.v1.Service admin.v1.RouterCertificate admin.v1.ServiceStatus admin.v1.AddressStatus \
     router.v1.ForwardedAddress admin.v1.Definition admin.v1.StoredCheck admin.v1.AddressTrial";
-/// Messages that implemented `Hash` in a release, and the messages nested in them. prost stops deriving `Hash` once a
-/// repeated message is added, so it is derived here.
-const AS_KEYS: &str = "router.v1.Hello router.v1.Outputs router.v1.ReportedEvent relay.v1.LiveSession \
-    router.v1.Forwarding";
-/// Calls that were added after a release, by package. Servers that were written against that release must still compile.
-const OPTIONAL_CALLS: [(&str, &str); 3] = [
-    ("admin", "define_service install_certificates retire_service"),
-    ("enrolment", "accept"),
-    ("relay", "dial exchange_checks try_service"),
-];
 /// How generated clients and servers pass a unary call to tonic, and how they pass it to `unary.rs` instead. If tonic
 /// changes its text, the calls still work, and the compiler warns that `unary.rs` is unused.
 const UNARY_CALLS: [(&str, &str); 2] = [
@@ -41,10 +31,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let messages = pool.all_messages().filter(|message| !message.is_map_entry());
     std::fs::write(out.join("schemas.rs"), messages.map(schema).collect::<String>())?;
     let mut builder = tonic_prost_build::configure();
-    for (names, traits) in [(AS_JSON, "serde::Serialize"), (AS_KEYS, "Eq, Hash")] {
-        for name in names.split_whitespace() {
-            builder = builder.message_attribute(format!(".pilothouse.{name}"), format!("#[derive({traits})]"));
-        }
+    for name in AS_JSON.split_whitespace() {
+        builder = builder.message_attribute(format!(".pilothouse.{name}"), "#[derive(serde::Serialize)]");
     }
     builder
         // JSON has the id as text, not as bytes.
@@ -69,15 +57,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".pilothouse.admin.v1.InstallCertificatesRequest",
         ])
         .compile_fds(descriptors)?;
-    // The remaining steps edit the text of the code that tonic has generated.
-    for (package, calls) in OPTIONAL_CALLS {
-        let file = out.join(format!("pilothouse.{package}.v1.rs"));
-        let mut code = std::fs::read_to_string(&file)?;
-        for call in calls.split_whitespace() {
-            add_default_body(&mut code, call).ok_or_else(|| format!("the {package} service has no call {call}"))?;
-        }
-        std::fs::write(file, code)?;
-    }
     for service in pool.services() {
         let file = out.join(format!("{}.rs", service.package_name()));
         let mut code = std::fs::read_to_string(&file)?;
@@ -98,15 +77,6 @@ fn untype_unary_calls(code: &mut String) -> Option<()> {
             code.replace_range(codec_at..codec_at + codec.len(), "crate::unary::Untyped");
         }
     }
-    Some(())
-}
-
-/// Makes a method of a server trait optional. tonic's `generate_default_stubs` would also remove the trait's stream types.
-fn add_default_body(code: &mut String, call: &str) -> Option<()> {
-    // The client's method of the same name comes first.
-    let start = code.rfind(&format!("async fn {call}("))?;
-    let end = start + code[start..].find(';')?;
-    code.replace_range(end..=end, &format!("{{ Err(tonic::Status::unimplemented({call:?})) }}"));
     Some(())
 }
 

@@ -43,11 +43,9 @@ pub use self::state::{digest as state_digest, machine as state_machine, snapshot
 pub use self::log::threads::{Threads, off_worker};
 pub use self::network::peer_record::PeerRecord;
 pub use self::node::level_trial::STATE_HASH_TIMEOUT;
-#[doc(hidden)]
 pub use self::node::peer_checks::Twin;
 pub use self::node::status::{Progress, RaftRole, Status};
 pub use self::peer_port::server::PEER_CONNECTIONS_MAX;
-#[doc(hidden)]
 pub use self::peer_port::service::Accepted;
 pub use self::peers::dial::{Dial, DialFuture, Io};
 pub use self::peers::identity::Identity;

@@ -27,7 +27,7 @@
 //! forwarders, and the programs that read the router's files. The *warm* session is the spare, which takes over if the
 //! active one ends. A *verdict* is the controllers' decision on a server's health.
 //!
-//! `http`, `alerts` and `templates` are cargo features, on by default. `pilothouse router run` calls [`run`], which needs `http`.
+//! `http`, `alerts` and `templates` are cargo features, on by default.
 #![warn(missing_docs)]
 
 pub mod agent;
@@ -48,7 +48,6 @@ mod http;
 pub mod keeper;
 pub mod list_store;
 pub mod outputs;
-mod renamed;
 mod reporting;
 #[cfg(test)]
 mod sequences;
@@ -61,7 +60,7 @@ mod verdicts;
 #[doc(hidden)]
 pub use self::http::connect_to_socket;
 #[cfg(feature = "http")]
-pub use self::http::{listen, run};
+pub use self::http::listen;
 pub use agent::{Agent, AgentError, AgentParts};
 pub use config::NO_CONTROLLER_AFTER;
 #[doc(inline)]
@@ -69,8 +68,6 @@ pub use pilothouse_domain::acceptance::HeldList;
 #[doc(inline)]
 pub use pilothouse_domain::services::verdicts::Verdict;
 pub use pilothouse_tls::TlsFile;
-#[doc(hidden)]
-pub use renamed::*;
 pub use reporting::{metrics, status, telemetry};
 pub use sessions::{ConnectError, Connected, Connector, TcpConnector, Timing};
 

@@ -143,9 +143,7 @@ pub enum EnrolmentError {
     OutdatedInvitation,
 }
 
-#[doc(hidden)]
 pub const NOT_REACHED: &str = "not_reached";
-#[doc(hidden)]
 pub const OUTDATED_INVITATION: &str = "outdated_invitation";
 
 impl EnrolmentError {

@@ -20,9 +20,7 @@ pub mod errors;
 pub mod fleet;
 pub mod join_token;
 pub mod list_codec;
-#[doc(hidden)]
 pub mod problems;
-#[doc(hidden)]
 pub mod readiness;
 pub mod session;
 pub mod status;

@@ -2,8 +2,7 @@
 //! trials. Nothing here does I/O.
 //!
 //! A *trial* is one run of a server's health check, made for this question. A command that waits for a server, such as
-//! `undrain --wait`, asks the leader whether it is ready. The command line decides by itself only for a leader before
-//! 0.11, which sends no answer.
+//! `undrain --wait`, asks the leader whether it is ready.
 
 use std::collections::BTreeSet;
 

@@ -26,7 +26,6 @@ pub const MISSED_HEARTBEATS_MAX: u32 = 20;
 /// Most addresses of controllers in the diagnosis of a router.
 pub const DIAGNOSED_CANDIDATES_MAX: usize = 32;
 /// Most failing servers whose names a diagnosis explains. It must fit into a heartbeat.
-#[doc(hidden)]
 pub const DIAGNOSED_SERVERS_MAX: usize = 16;
 /// Longest text of a router that is stored, in characters.
 pub const TEXT_CHARS_MAX: usize = 200;
@@ -189,14 +188,12 @@ impl LiveSession {
     }
 
     /// Reads the state without a copy.
-    #[doc(hidden)]
     pub fn read<T>(&self, read: impl FnOnce(&Facts) -> T) -> T {
         read(&self.facts.lock())
     }
 
     /// Wakes the session, so that it sends the changed verdicts of the health checks. No flag in `Requests` stands for
     /// this.
-    #[doc(hidden)]
     pub fn verdicts_changed(&self) {
         self.requested.notify_one();
     }
@@ -209,7 +206,6 @@ impl LiveSession {
     }
 
     /// Records that a message of the router has just arrived, for a message that changes no other fact.
-    #[doc(hidden)]
     pub fn record_contact(&self) {
         self.facts.lock().heard = Instant::now();
     }

@@ -17,22 +17,14 @@ use pilothouse_domain::upgrade::Blocker;
 /// The reason with which a controller rejects a request that its leader does not know yet.
 pub const LEADER_TOO_OLD: &str = "leader_too_old";
 /// The reason with which a controller rejects a request that it could not forward.
-#[doc(hidden)]
 pub const LEADER_UNREACHABLE: &str = "leader_unreachable";
 // Commands recognize the following reasons of refusals, and act on them.
-#[doc(hidden)]
 pub const NO_WORKING_ADDRESS: &str = "no_working_address";
-#[doc(hidden)]
 pub const STRANDS_ROUTERS: &str = "strands_routers";
-#[doc(hidden)]
 pub const REACH_UNKNOWN: &str = "reach_unknown";
-#[doc(hidden)]
 pub const CHANGE_IN_PROGRESS: &str = "change_in_progress";
-#[doc(hidden)]
 pub const NOT_INSTALLED: &str = "not_installed";
-#[doc(hidden)]
 pub const LOSES_QUORUM: &str = "loses_quorum";
-#[doc(hidden)]
 pub const ALREADY_MEMBER: &str = "already_member";
 /// The reason of a request that found no leader with a majority.
 pub const NO_LEADER: &str = "no_leader";

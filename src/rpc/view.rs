@@ -16,7 +16,7 @@ pub enum Respondent {
     Removed,
     /// It has no contact with a leader, so its state may be outdated.
     WithoutLeader,
-    /// It runs an older build, which does not state its role.
+    /// It states no role, or one that this build does not know.
     Unstated,
     /// It has contact with the leader but could not ask it, so the latest changes may be missing.
     Follower,
@@ -46,7 +46,6 @@ impl Respondent {
 
     /// A warning that the response of this controller may be outdated; `None` for the leader, and for an unstated role.
     /// `leader_heard_ms` is the time since the controller's last contact with a leader, or `None` if it had none.
-    #[doc(hidden)]
     #[must_use]
     pub fn warning(self, controller: Option<u64>, leader_heard_ms: Option<u64>) -> Option<String> {
         let who = match controller {
@@ -70,32 +69,27 @@ impl Respondent {
 /// A response with the state of the cluster.
 pub trait HasView {
     fn respondent(&self) -> Respondent {
-        stated(self.view())
+        self.view()
+            .map_or(Respondent::Unstated, |view| Respondent::from_name(&view.respondent))
     }
 
     /// The last log entry that the responding controller has applied; 0 if the response does not say.
-    #[doc(hidden)]
     fn applied_index(&self) -> u64 {
         0
     }
 
     /// Whether the responding controller tries to form the cluster, and so knows best what prevents that.
-    #[doc(hidden)]
     fn is_founding(&self) -> bool {
         false
     }
 
-    /// The view as it was stated; `None` from older builds.
+    /// The view as it was stated.
     fn view(&self) -> Option<&admin::View>;
 }
 
 pub(crate) fn warning_of(answer: &impl HasView) -> Option<String> {
     let view = answer.view().cloned().unwrap_or_default();
     answer.respondent().warning(Some(view.controller), view.leader_heard_ms)
-}
-
-fn stated(view: Option<&admin::View>) -> Respondent {
-    view.map_or(Respondent::Unstated, |view| Respondent::from_name(&view.respondent))
 }
 
 impl HasView for admin::StatusResponse {
@@ -110,18 +104,6 @@ impl HasView for admin::StatusResponse {
             .is_some_and(|obstacle| obstacle.from_first_founder)
     }
 
-    /// Older builds do not state the role, but it follows from the other fields.
-    fn respondent(&self) -> Respondent {
-        let is_member = self.members.iter().any(|member| member.id == self.answered_by);
-        match stated(self.view.as_ref()) {
-            Respondent::Unstated if self.cluster_id.is_empty() => Respondent::Blank,
-            Respondent::Unstated if !is_member => Respondent::Removed,
-            Respondent::Unstated if self.leader == 0 => Respondent::WithoutLeader,
-            Respondent::Unstated if self.leader == self.answered_by => Respondent::Leader,
-            stated => stated,
-        }
-    }
-
     fn view(&self) -> Option<&admin::View> {
         self.view.as_ref()
     }
@@ -134,13 +116,6 @@ impl HasView for admin::ListRoutersResponse {
 }
 
 impl HasView for admin::UpgradeResponse {
-    fn respondent(&self) -> Respondent {
-        match stated(self.view.as_ref()) {
-            Respondent::Unstated if self.leader == 0 => Respondent::WithoutLeader,
-            stated => stated,
-        }
-    }
-
     fn view(&self) -> Option<&admin::View> {
         self.view.as_ref()
     }
@@ -169,29 +144,5 @@ mod tests {
         assert!(respondents.is_sorted());
         assert_eq!(respondents.map(Respondent::as_str), names);
         assert_eq!(Respondent::from_name("of a later build"), Respondent::Unstated);
-    }
-
-    #[test]
-    fn derives_the_role_of_an_older_build_from_its_status() {
-        let member = |id| admin::MemberStatus {
-            id,
-            ..Default::default()
-        };
-        let answer = |cluster: &[u8], answered_by, leader| admin::StatusResponse {
-            cluster_id: cluster.to_vec(),
-            answered_by,
-            leader,
-            members: vec![member(1), member(2)],
-            ..Default::default()
-        };
-        let cases = [
-            (answer(&[], 0, 0), Respondent::Blank),
-            (answer(&[7; 16], 3, 0), Respondent::Removed),
-            (answer(&[7; 16], 2, 0), Respondent::WithoutLeader),
-            (answer(&[7; 16], 2, 2), Respondent::Leader),
-        ];
-        for (answer, expected) in cases {
-            assert_eq!(answer.respondent(), expected);
-        }
     }
 }

@@ -295,7 +295,6 @@ pub enum LogError {
 
 impl LogError {
     /// What is missing or damaged, without the remedy; `None` for other errors.
-    #[doc(hidden)]
     #[must_use]
     pub fn damage(&self) -> Option<String> {
         Some(match self {

@@ -44,13 +44,10 @@ mod snapshots;
 pub use self::directory::format;
 pub use self::files::{disk, free_space};
 pub use self::log::{flusher, journaled_log, memory_log, record, sled_log, sync_watch};
-#[allow(deprecated, reason = "it keeps a released path")]
-pub use self::recovery::replacement;
 pub use self::snapshots::{snapshot_file, snapshot_files};
 
 pub use self::directory::format::{Assignment, Marker};
 pub use self::files::append_file::AppendFile;
-#[doc(hidden)]
 pub use self::files::disk::free_inodes;
 pub use self::files::free_space::{FreeSpace, SyncDelay};
 pub use self::files::side_file::SideFile;

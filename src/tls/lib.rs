@@ -32,7 +32,6 @@ mod tests;
 
 pub use connections::bootstrap_trust::{BootstrapClient, BootstrapError};
 #[cfg(feature = "alerts")]
-#[doc(hidden)]
 pub use connections::check_tls;
 pub use connections::config::{ControllerTlsFile, TlsConfig, TlsFile};
 pub use connections::security::{ControllerConnection, PeerCheck, Security, Stream, expect_controller, failure_kind};
@@ -46,7 +45,3 @@ pub use files::{credentials, store};
 pub use trust::handshake::ListenerKind;
 pub use trust::verify;
 pub use validity::{Expiry, Validity};
-
-#[doc(hidden)]
-#[deprecated(note = "use `CredentialsError`")]
-pub type MaterialError = CredentialsError;

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::OnceLock;
 
-use pilothouse::domain::feature::FeatureLevel;
-use pilothouse::domain::negotiation::ProtocolRange;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_domain::release::Release;
 
 use support::process::{binary, write_script};
 
@@ -74,53 +74,18 @@ pub(crate) fn this() -> Build {
     }
 }
 
-/// The older builds to test: the newest one, or with `COMPAT_BUILDS` either `all` or the start of one commit.
-pub(crate) fn older() -> Vec<Build> {
+/// The previous release, which is the only one that mixes with this build.
+pub(crate) fn previous() -> Build {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
-    let wanted = std::env::var("COMPAT_BUILDS").unwrap_or_else(|_| commits().last().unwrap().to_owned());
-    let lines = listed()
-        .into_iter()
-        .filter(|line| wanted == "all" || line.commit.starts_with(&wanted));
-    let found = lines.map(|line| {
-        let program = target.join("compat").join(line.commit).join("pilothouse");
-        assert!(
-            program.exists(),
-            "{} is not built: run .ci/compat.sh",
-            program.display()
-        );
-        let program = if line.levels.1 == 1 {
-            without_tls(&program)
-        } else {
-            program
-        };
-        let (version, levels, protocol_max) = (line.version.to_owned(), line.levels, line.protocols.1);
-        Build {
-            program,
-            version,
-            levels,
-            protocol_max,
-        }
-    });
-    let found: Vec<_> = found.collect();
-    assert!(!found.is_empty(), "COMPAT_BUILDS={wanted} names no build of builds.txt");
-    found
-}
-
-/// The build of level 1 knows no TLS, and so not the table that allows plain text. Its wrapper leaves that out.
-fn without_tls(program: &Path) -> PathBuf {
-    static WRAPPER: OnceLock<PathBuf> = OnceLock::new();
-    let write = || {
-        let script = r#"for word; do
-            shift
-            case $word in *.toml) sed '/^.tls.$/d; /^insecure = true$/d' "$word" > "$word.plain"; word=$word.plain;; esac
-            set -- "$@" "$word"
-        done
-        exec env -u PILOTHOUSE_INSECURE"#;
-        let path = program.with_file_name("without-tls");
-        write_script(&path, &format!("{script} '{}' \"$@\"", program.display()));
-        path
-    };
-    WRAPPER.get_or_init(write).clone()
+    let line = listed().pop().unwrap();
+    let program = target.join("compat").join(line.commit).join("pilothouse");
+    assert!(program.exists(), "{} is not built: run .ci/compat.sh newest", program.display());
+    Build {
+        program,
+        version: line.version.to_owned(),
+        levels: line.levels,
+        protocol_max: line.protocols.1,
+    }
 }
 
 fn output(command: &mut Command) -> (bool, String) {
@@ -130,17 +95,12 @@ fn output(command: &mut Command) -> (bool, String) {
 }
 
 #[test]
-fn every_listed_binary_reports_its_version() {
-    assert!(!listed().is_empty());
-    for build in older() {
-        let said = output(Command::new(&build.program).arg("--version"));
-        assert_eq!(
-            said,
-            (true, format!("pilothouse {}\n", build.version)),
-            "{}",
-            build.program.display()
-        );
-    }
+fn the_window_begins_with_the_last_listed_release() {
+    let previous = previous();
+    let said = output(Command::new(&previous.program).arg("--version"));
+    assert_eq!(said, (true, format!("pilothouse {}\n", previous.version)));
+    assert_eq!(Release::of(&previous.version), Some(Release::PREVIOUS));
+    assert_eq!(previous.levels.1, FeatureLevel::OF_PREVIOUS_RELEASE.get());
     let this = this();
     for line in listed() {
         assert!(

@@ -11,10 +11,6 @@ use support::process::{binary, write_script};
 /// Longest run of the demo, which has its own limit of two minutes.
 const END_WITHIN: Duration = Duration::from_secs(150);
 
-/// The build of level 1 has no TLS.
-fn with_tls() -> impl Iterator<Item = builds::Build> {
-    builds::older().into_iter().filter(|older| older.levels.1 > 1)
-}
 
 /// Runs the demo with this older binary. Returns its exit code and output.
 async fn upgraded_from(older: &Path) -> (Option<i32>, String) {
@@ -43,7 +39,7 @@ async fn upgraded_from(older: &Path) -> (Option<i32>, String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_demo_upgrades_an_older_cluster_and_reports_the_result() {
     let _alone = super::ALONE.lock().await;
-    for older in with_tls() {
+    let older = builds::previous();
         let (code, said) = upgraded_from(&older.program).await;
         assert_eq!(code, Some(0), "{said}");
         let went = format!(
@@ -62,7 +58,6 @@ async fn the_demo_upgrades_an_older_cluster_and_reports_the_result() {
                 .unwrap_or_default()
                 .trim()
         );
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,7 +65,7 @@ async fn the_demo_fails_if_the_older_binary_reports_a_wrong_version() {
     let _alone = super::ALONE.lock().await;
     let folder = tempfile::tempdir().unwrap();
     let liar = folder.path().join("pilothouse");
-    let Some(older) = with_tls().last() else { return };
+    let older = builds::previous();
     let text = format!(
         "[ \"$1\" = --version ] && echo pilothouse 0.0.9 && exit\nexec {} \"$@\"",
         older.program.display()

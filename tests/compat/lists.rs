@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::proto::router::{ControllerList, ListUpdate, WatchRequest};
-use pilothouse::rpc::client::AdminClient;
-use pilothouse::tls::Security;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_proto::router::{ControllerList, ListUpdate, WatchRequest};
+use pilothouse_rpc::client::AdminClient;
+use pilothouse_tls::Security;
 use prost::Message as _;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -169,7 +169,7 @@ async fn is_committed(admins: &[Endpoint], (_, index): Version) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use pilothouse::proto::router::{ListVersion, ListedController};
+    use pilothouse_proto::router::{ListVersion, ListedController};
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! Mixed clusters of this build and a real older one, in every order in which an operator may upgrade or go back.
+//! Mixed clusters of this build and the previous release, in every order in which an operator may upgrade or go back.
 //!
 //! ```text
 //! builds ─── the older builds and their binaries        mixed ── a cluster of both builds, with load and monitors

@@ -7,10 +7,10 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::proto::admin::StatusResponse;
-use pilothouse::rpc::client::AdminClient;
-use pilothouse::tls::Security;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_proto::admin::StatusResponse;
+use pilothouse_rpc::client::AdminClient;
+use pilothouse_tls::Security;
 use serde_json::Value;
 
 use super::builds::{self, Build};
@@ -181,19 +181,6 @@ impl Mixed {
         self.all_hold_the_list().await;
     }
 
-    /// Commands for upgrades use another endpoint if the first one is too old, and fail if there is no other one.
-    pub(crate) async fn commands_skip_older_controllers(&self, older: usize) {
-        let admin = |place: usize| format!("http://127.0.0.1:{}", self.fleet.controllers[place].0.admin);
-        let others = (0..self.fleet.controllers.len()).filter(|place| *place != older);
-        let endpoints: Vec<_> = std::iter::once(older).chain(others).map(admin).collect();
-        let asks = ["cluster", "upgrade", "status", "-o", "json"];
-        let report = ask(&self.newer.program, &asks, &endpoints.join(",")).await.unwrap();
-        assert_eq!(report["finalized"], false, "{report}");
-        let alone = self.fleet.cli_at(older, &["cluster", "upgrade", "status"]).await;
-        // The build of level 1 gives no reason for an unknown request.
-        let knows_why = self.older.levels.1 > 1;
-        alone.is(1, if knows_why { "does not support this command" } else { "" });
-    }
 
     /// Checks that the upgrade cannot be finalized yet, for this reason. `place` is a controller of the newer build.
     pub(crate) async fn finalizing_is_refused(&self, place: usize, why: &str) {
@@ -295,8 +282,14 @@ impl Mixed {
             .any(|member| place_of(member.id) == leader && member.router[0].contains("localhost"));
         let host = if is_named { "127.0.0.1" } else { "localhost" };
         let address = format!("http://{host}:{}", self.fleet.controllers[leader].0.router);
-        self.done(&["cluster", "readdress", &(leader + 1).to_string(), "--router", &address])
-            .await;
+        self.done(&[
+            "cluster",
+            "set-address",
+            &(leader + 1).to_string(),
+            "--router",
+            &address,
+        ])
+        .await;
         self.all_hold_the_list().await;
     }
 
@@ -480,9 +473,5 @@ fn start(unit: &mut Unit, build: &Build) {
 /// Checks that the process runs the binary of this build.
 fn is(unit: &mut Unit, build: &Build) {
     let runs = std::fs::read_link(format!("/proc/{}/exe", unit.id())).unwrap();
-    // The build of level 1 is started by a script.
-    assert!(
-        build.levels.1 == 1 || runs == build.program.canonicalize().unwrap(),
-        "{runs:?}"
-    );
+    assert_eq!(runs, build.program.canonicalize().unwrap());
 }

@@ -1,8 +1,6 @@
 //! The orders in which an operator may upgrade, stop halfway and go back. After each step a new list has to reach all
 //! controllers and routers. Meanwhile routers register, and monitors record violations.
 
-use pilothouse::domain::feature::FeatureLevel;
-
 use super::builds::{self, Build};
 use super::mixed::Mixed;
 
@@ -11,20 +9,19 @@ const SNAPSHOTS: &str = "snapshot_every_entries = 100\n";
 /// A controller that lacks this many entries gets a snapshot: the leader no longer has them in its log.
 const AWAY_ENTRIES: u64 = 300;
 
-/// Runs the steps with every older build to test.
-async fn with_each(order: &str, raft: &str, play: impl AsyncFn(&mut Mixed, &Build, &Build)) {
+/// Runs the steps on a cluster of the previous release. `play` gets that build and this one.
+async fn run(order: &str, raft: &str, play: impl AsyncFn(&mut Mixed, &Build, &Build)) {
     let _alone = super::ALONE.lock().await;
-    for older in builds::older() {
-        let mut mixed = Mixed::all_older(&older, raft).await;
-        let newer = mixed.newer.clone();
-        play(&mut mixed, &older, &newer).await;
-        mixed.end(&format!("{order}, from {}", older.version)).await;
-    }
+    let older = builds::previous();
+    let mut mixed = Mixed::all_older(&older, raft).await;
+    let newer = mixed.newer.clone();
+    play(&mut mixed, &older, &newer).await;
+    mixed.end(&format!("{order}, from {}", older.version)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn controllers_first_and_the_leader_last() {
-    with_each("controllers first, the leader last", "", async |mixed, _, newer| {
+    run("controllers first, the leader last", "", async |mixed, _, newer| {
         // Old routers connect to new controllers, and an old leader replicates to new followers.
         let (leader, followers) = mixed.leader_and_others().await;
         for place in followers {
@@ -39,18 +36,15 @@ async fn controllers_first_and_the_leader_last() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn routers_first_and_then_the_leader() {
-    with_each("routers first, then the leader", "", async |mixed, older, newer| {
+    run("routers first, then the leader", "", async |mixed, _, newer| {
         // New routers connect to old controllers, and a new leader replicates to old followers.
         mixed.replace_routers(newer).await;
         let (leader, followers) = mixed.leader_and_others().await;
         mixed.replace_controller(leader, newer).await;
         mixed.transfer_to(leader).await;
         mixed.change_the_list().await;
-        if older.levels.1 >= FeatureLevel::TWO.get() {
-            // These entries raise the feature level to one that both builds support.
-            mixed.done(&["routers", "forget", "edge-9", "--ban"]).await;
-            mixed.done(&["routers", "allow", "edge-9"]).await;
-        }
+        mixed.done(&["routers", "ban", "edge-9"]).await;
+        mixed.done(&["routers", "unban", "edge-9"]).await;
         for place in followers {
             mixed.replace_controller(place, newer).await;
         }
@@ -60,7 +54,7 @@ async fn routers_first_and_then_the_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stopped_half_way_and_taken_back() {
-    with_each("half-way, and back", "", async |mixed, older, newer| {
+    run("half-way, and back", "", async |mixed, older, newer| {
         let (leader, followers) = mixed.leader_and_others().await;
         mixed.replace_controller(followers[0], newer).await;
         mixed.replace_routers(newer).await;
@@ -78,7 +72,7 @@ async fn stopped_half_way_and_taken_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgraded_as_a_whole_and_taken_back() {
-    with_each("all of it, and back", SNAPSHOTS, async |mixed, older, newer| {
+    run("all of it, and back", SNAPSHOTS, async |mixed, older, newer| {
         let (leader, followers) = mixed.leader_and_others().await;
         let places = [followers[0], followers[1], leader];
         for place in places {
@@ -103,7 +97,7 @@ async fn upgraded_as_a_whole_and_taken_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_of_both_builds_are_killed_half_way() {
-    with_each("leaders are killed half-way", "", async |mixed, older, newer| {
+    run("leaders are killed half-way", "", async |mixed, older, newer| {
         let (leader, followers) = mixed.leader_and_others().await;
         mixed.replace_controller(followers[0], newer).await;
         // One build takes over the leadership from the other, with its log.
@@ -123,17 +117,14 @@ async fn leaders_of_both_builds_are_killed_half_way() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_go_from_old_to_new_and_from_new_to_old() {
-    with_each("snapshots both ways", SNAPSHOTS, async |mixed, older, newer| {
+    run("snapshots both ways", SNAPSHOTS, async |mixed, older, newer| {
         let (leader, followers) = mixed.leader_and_others().await;
         // From an old leader to a new follower.
         let before = mixed.snapshots_received(followers[0]);
         mixed.stop_controller(followers[0]).await;
         let lacks_after = mixed.entries_later(0).await;
         mixed.entries_later(AWAY_ENTRIES).await;
-        // From version 0.3 on, a leader keeps more of its log for a while, and reports where it starts.
-        if older.levels.1 >= FeatureLevel::FOUR.get() {
-            mixed.log_begins_after(leader, lacks_after).await;
-        }
+        mixed.log_begins_after(leader, lacks_after).await;
         mixed.start_controller(followers[0], newer).await;
         assert!(
             mixed.snapshots_received(followers[0]) > before,
@@ -162,7 +153,7 @@ async fn snapshots_go_from_old_to_new_and_from_new_to_old() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn controllers_of_either_build_join_and_leave() {
-    with_each("both builds join and leave", "", async |mixed, older, newer| {
+    run("both builds join and leave", "", async |mixed, older, newer| {
         let (leader, followers) = mixed.leader_and_others().await;
         // A new one joins under an old leader, an old one leaves.
         let joined = mixed.join(newer).await;
@@ -185,23 +176,13 @@ async fn controllers_of_either_build_join_and_leave() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_finalizing_only_the_newer_build_can_run() {
-    with_each("finalized", "", async |mixed, older, newer| {
+    run("finalized", "", async |mixed, older, newer| {
         if older.levels.1 == newer.levels.1 {
             println!("{} supports every level: there is nothing to finalize", older.version);
             return;
         }
         let (leader, followers) = mixed.leader_and_others().await;
         mixed.replace_controller(followers[0], newer).await;
-        // Builds below level 3 have no commands for upgrades.
-        if older.levels.1 < FeatureLevel::THREE.get() {
-            mixed.commands_skip_older_controllers(leader).await;
-            mixed
-                .finalizing_is_refused(
-                    followers[0],
-                    "which leads, runs a version that does not know this request",
-                )
-                .await;
-        }
         mixed.transfer_to(followers[0]).await;
         let (min, max) = older.levels;
         let reads = format!("runs {}, which reads feature levels {min} to {max}", older.version);

@@ -31,10 +31,13 @@ fn git(arguments: &[&str]) -> String {
     String::from_utf8(done.stdout).unwrap()
 }
 
-/// Lines that no longer exist.
+/// Lines that no longer exist. `tests/tidy/wire.rs` checks which lines may be retired.
 fn broken(then: &str, now: &str) -> Vec<String> {
     then.lines()
-        .filter(|line| !now.lines().any(|other| other == *line))
+        .filter(|line| {
+            !now.lines()
+                .any(|other| other == *line || other.strip_prefix("retired ") == Some(line))
+        })
         .map(str::to_owned)
         .collect()
 }

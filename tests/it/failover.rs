@@ -52,7 +52,7 @@ async fn clients_outlive_the_host_of_the_leader_which_then_returns() {
 /// A child of another test may have inherited the server's listener for a moment.
 async fn refuses(number: u8, port: u16) {
     eventually("the server's port is closed", SOON, async || {
-        let connected = pilothouse::net::connect_to(([127, 0, 0, number], port).into()).await;
+        let connected = pilothouse_net::connect_to(([127, 0, 0, number], port).into()).await;
         connected.err().ok_or("it still accepts connections")
     })
     .await;

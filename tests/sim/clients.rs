@@ -3,13 +3,13 @@
 use std::cell::Cell;
 
 use futures::future::join_all;
-use pilothouse::proto::admin::admin_client::AdminClient;
-use pilothouse::proto::admin::{ForgetRouterRequest, ListRoutersRequest, RouterStatus, StatusRequest};
-use pilothouse::proto::peer::IdentifyRequest;
-use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
-use pilothouse::proto::router::RegisterRequest;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
-use pilothouse::rpc::status::reason_of;
+use pilothouse_proto::admin::admin_client::AdminClient;
+use pilothouse_proto::admin::{ForgetRouterRequest, ListRoutersRequest, RouterStatus, StatusRequest};
+use pilothouse_proto::peer::IdentifyRequest;
+use pilothouse_proto::peer::raft_peer_client::RaftPeerClient;
+use pilothouse_proto::router::RegisterRequest;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
+use pilothouse_rpc::status::reason_of;
 use tokio::task::spawn_local;
 use tonic::transport::Channel;
 
@@ -244,7 +244,7 @@ async fn list(world: &World, through: &Daemon, only: &str) -> Option<Vec<RouterS
     let has_all = !page.more || page.routers.last().is_some_and(|last| last.id.starts_with("large-"));
     assert!(has_all, "all routers with a history fit on one page");
     let written_ms = page.routers.iter().map(|router| router.updated_ms).max().unwrap_or(0);
-    let ahead_ms = written_ms.saturating_sub(pilothouse::ops::events::since_1970().as_millis() as u64);
+    let ahead_ms = written_ms.saturating_sub(pilothouse_ops::events::since_1970().as_millis() as u64);
     let mut record = world.record();
     record.time_ahead_ms = ahead_ms.max(record.time_ahead_ms);
     (page.view?.respondent == "leader").then_some(page.routers)

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::future::{Either, join_all, select};
 use nix::sys::signal::Signal;
-use pilothouse::proto::admin::ForgetRoutersRequest;
-use pilothouse::proto::admin::admin_client::AdminClient;
+use pilothouse_proto::admin::ForgetRoutersRequest;
+use pilothouse_proto::admin::admin_client::AdminClient;
 use rand::prelude::*;
 use tokio::time::Instant;
 

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pilothouse::conformance::server::{Event, FakeController, Service};
-use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
-use pilothouse::proto::peer::{AppendRequest, Header, IdentifyRequest, IdentifyResponse, Party, VoteRequest};
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::proto::router::{
+use pilothouse_conformance::server::{Event, FakeController, Service};
+use pilothouse_proto::peer::raft_peer_client::RaftPeerClient;
+use pilothouse_proto::peer::{AppendRequest, Header, IdentifyRequest, IdentifyResponse, Party, VoteRequest};
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_proto::router::{
     ControllerHeartbeat, ControllerList, Endorsement, ListUpdate, ListVersion, ListedController, VoterSet, Welcome,
 };
-use pilothouse::proto::store::{Blank, Entry, LogId, Vote, entry};
-use pilothouse::rpc::list_codec::{digest, digest_to_wire, endorsement_to_wire};
+use pilothouse_proto::store::{Blank, Entry, LogId, Vote, entry};
+use pilothouse_rpc::list_codec::{digest, digest_to_wire, endorsement_to_wire};
 use prost::Message;
 use rand::prelude::*;
 use tokio::net::TcpListener;

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use pilothouse::ops::http::client;
-use pilothouse::proto::router::WatchRequest;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
-use pilothouse::rpc::list_codec::digest;
+use pilothouse_ops::http::client;
+use pilothouse_proto::router::WatchRequest;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
+use pilothouse_rpc::list_codec::digest;
 use prost::Message;
 use serde_json::Value;
 use tokio::task::spawn_local;
@@ -108,7 +108,7 @@ async fn follow_router(world: &World, router: &Daemon) {
 
 pub(crate) async fn router_status(world: &World, router: &Daemon) -> Option<Value> {
     let process = router.process_id();
-    let stream = within(CALL_MS_MAX, pilothouse::net::connect_to(router.host.get().port(HTTP))).await?;
+    let stream = within(CALL_MS_MAX, pilothouse_net::connect_to(router.host.get().port(HTTP))).await?;
     let observed = || world.record().held.get(&router.name).map(Vec::len);
     let before = observed();
     let (_, body) = within(CALL_MS_MAX, client::get(stream, "localhost", "/api/v1/status")).await?;

@@ -1,6 +1,6 @@
 //! An operator with the real commands, who follows the guide.
 
-use pilothouse::proto::admin::StatusResponse;
+use pilothouse_proto::admin::StatusResponse;
 use rand::prelude::*;
 use tokio::time::Instant;
 

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pilothouse::domain::endorsement::Rank;
-use pilothouse::proto::admin::StatusResponse;
-use pilothouse::proto::router::{ControllerList, FlatList};
+use pilothouse_domain::endorsement::Rank;
+use pilothouse_proto::admin::StatusResponse;
+use pilothouse_proto::router::{ControllerList, FlatList};
 
 /// Epoch and index of a list.
 pub(crate) type Version = (u32, u64);

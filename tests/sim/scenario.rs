@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use futures::future::join_all;
-use pilothouse::proto::admin::UpgradeRequest;
+use pilothouse_proto::admin::UpgradeRequest;
 use rand::prelude::*;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use pilothouse::proto::admin::StatusResponse;
+use pilothouse_proto::admin::StatusResponse;
 use rand::prelude::*;
 use tokio::task::spawn_local;
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use pilothouse::proto::admin::admin_client::AdminClient;
-use pilothouse::proto::admin::{StatusRequest, StatusResponse};
-use pilothouse::router::{Connector, TcpConnector};
-use pilothouse::tls::Security;
+use pilothouse_proto::admin::admin_client::AdminClient;
+use pilothouse_proto::admin::{StatusRequest, StatusResponse};
+use pilothouse_router::{Connector, TcpConnector};
+use pilothouse_tls::Security;
 use rand::prelude::*;
 use tokio::sync::{RwLock, watch};
 use tonic::transport::Channel;

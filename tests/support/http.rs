@@ -2,8 +2,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use pilothouse::net::connect_to;
-use pilothouse::ops::http::client;
+use pilothouse_net::connect_to;
+use pilothouse_ops::http::client;
 use tokio::time::timeout;
 
 /// Status and body of `GET path`.

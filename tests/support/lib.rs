@@ -5,9 +5,9 @@ use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::domain::timing::Timing;
-use pilothouse::raft::{ChangeError, Node, ProposeError};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::timing::Timing;
+use pilothouse_raft::{ChangeError, Node, ProposeError};
 use tokio::time::{Instant, sleep};
 
 pub mod application;

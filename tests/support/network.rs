@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::raft::network::dial::{Dial, DialFuture, Io, Tcp};
-use pilothouse::tls::{Security, expect_controller};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_raft::network::dial::{Dial, DialFuture, Io, Tcp};
+use pilothouse_tls::{Security, expect_controller};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};

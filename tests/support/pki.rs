@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
-use pilothouse::domain::principal::{Principal, Role, RoleKind, TrustDomain};
-use pilothouse::tls::authority::{
+use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
+use pilothouse_tls::authority::{
     Issuer, LeafSpec, PrivateKey, Request, ValidityPeriod, make_request, make_request_with_key, plural,
     write_certificates, write_key,
 };
-use pilothouse::tls::config::file_names;
-use pilothouse::tls::{CredentialFiles, CredentialStore, Security};
+use pilothouse_tls::config::file_names;
+use pilothouse_tls::{CredentialFiles, CredentialStore, Security};
 use strum::VariantArray as _;
 use tempfile::TempDir;
 

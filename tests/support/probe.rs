@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use pilothouse::proto::router::RegisterRequest;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
+use pilothouse_proto::router::RegisterRequest;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use tonic::transport::{Channel, Endpoint};

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use pilothouse::proto::store::Vote;
-use pilothouse::storage::log::Record;
+use pilothouse_proto::store::Vote;
+use pilothouse_storage::log::Record;
 use prost::Message as _;
 
 pub fn copy(from: &Path, to: &Path) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pilothouse::guide::{GROUPS, PAGES, find};
+use pilothouse_guide::{GROUPS, PAGES, find};
 
 use super::source::document;
 

@@ -1,7 +1,8 @@
 //! Checks that the protocols are append-only: a number keeps its name and type.
 //!
 //! `tests/data/wire.txt` lists every field, enum value and method of `proto/`. Never change or delete a line there;
-//! append new ones together with the change of the protocol.
+//! append new ones together with the change of the protocol. Only controllers speak the peer and relay protocols, so a
+//! line of those may get the prefix `retired` once the previous release no longer uses it.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +11,8 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 use super::source::document;
+
+const RETIRED: &str = "retired ";
 
 /// Lists the declarations of a package, as `package.Message number name type`.
 struct Lister<'a> {
@@ -75,7 +78,7 @@ fn is_map_entry(message: &DescriptorProto) -> bool {
 }
 
 fn declarations() -> BTreeSet<String> {
-    let files = FileDescriptorSet::decode(pilothouse::proto::DESCRIPTORS).unwrap().file;
+    let files = FileDescriptorSet::decode(pilothouse_proto::DESCRIPTORS).unwrap().file;
     let ours = files.iter().filter(|file| file.package().starts_with("pilothouse."));
     ours.flat_map(|file| {
         let mut lister = Lister {
@@ -109,7 +112,9 @@ fn declarations() -> BTreeSet<String> {
 #[test]
 fn the_protocols_are_append_only() {
     let now = declarations();
-    let listed: BTreeSet<String> = document("tests/data/wire.txt").lines().map(str::to_owned).collect();
+    let record = document("tests/data/wire.txt");
+    let in_use = record.lines().filter(|line| !line.starts_with(RETIRED));
+    let listed: BTreeSet<String> = in_use.map(str::to_owned).collect();
     let edited: Vec<&String> = listed.difference(&now).collect();
     let appended: Vec<&String> = now.difference(&listed).collect();
     assert!(
@@ -120,4 +125,19 @@ fn the_protocols_are_append_only() {
         appended.is_empty(),
         "append these to tests/data/wire.txt: {appended:#?}"
     );
+}
+
+#[test]
+fn only_lines_between_controllers_retire_and_none_is_used_again() {
+    // The message with the number of a field, or the service with the name of a call.
+    let key = |line: &str| Vec::from_iter(line.split([' ', '(']).take(2)).join(" ");
+    let in_use = BTreeSet::from_iter(declarations().iter().map(|line| key(line)));
+    let record = document("tests/data/wire.txt");
+    for line in record.lines().filter_map(|line| line.strip_prefix(RETIRED)) {
+        assert!(
+            line.starts_with("pilothouse.peer.") || line.starts_with("pilothouse.relay."),
+            "{line}"
+        );
+        assert!(!in_use.contains(&key(line)), "{line} is used again");
+    }
 }

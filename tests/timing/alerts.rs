@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 
 use axum::Json;
-use pilothouse::conformance::client::FakeRouter;
-use pilothouse::proto::router::router_message::Kind;
-use pilothouse::proto::router::{Conditions, Hello, ReportedEvent, RouterHeartbeat};
+use pilothouse_conformance::client::FakeRouter;
+use pilothouse_proto::router::router_message::Kind;
+use pilothouse_proto::router::{Conditions, Hello, ReportedEvent, RouterHeartbeat};
 use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

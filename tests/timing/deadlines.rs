@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use pilothouse::conformance::client::{FakeRouter, hello};
-use pilothouse::controller::stopping::STOP_WITHIN;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::raft::settings::{ELECTION_MS_MAX, ELECTION_MS_MIN};
+use pilothouse_conformance::client::{FakeRouter, hello};
+use pilothouse_controller::stopping::STOP_WITHIN;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_raft::settings::{ELECTION_MS_MAX, ELECTION_MS_MIN};
 use tonic::transport::Channel;
 
 use crate::{ALONE, found};

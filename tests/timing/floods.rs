@@ -6,14 +6,14 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use pilothouse::controller::call_limits::CANCELLED_CALLS;
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::domain::timing::millis;
-use pilothouse::net::connect_to;
-use pilothouse::proto::router::WatchRequest;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
-use pilothouse::router::{Connector, TcpConnector};
-use pilothouse::tls::Security;
+use pilothouse_controller::call_limits::CANCELLED_CALLS;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::timing::millis;
+use pilothouse_net::connect_to;
+use pilothouse_proto::router::WatchRequest;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
+use pilothouse_router::{Connector, TcpConnector};
+use pilothouse_tls::Security;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -307,7 +307,7 @@ impl Rude {
 /// accepted them, which evades the limit of h2.
 ///
 /// The frames are written by hand: an HTTP/2 client would take more of the machine than the controller does.
-async fn reset_for_ever(mut stream: pilothouse::tls::Stream, patient: bool, opened: &Cell<usize>) -> io::Result<()> {
+async fn reset_for_ever(mut stream: pilothouse_tls::Stream, patient: bool, opened: &Cell<usize>) -> io::Result<()> {
     const PATH: &[u8] = b"/pilothouse.router.v1.RouterControl/Watch";
     const CANCEL: [u8; 4] = [0, 0, 0, 8];
     // Anything else is refused at once, so there would be nothing left to cancel.
@@ -349,7 +349,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Returns when the controller has read all that was sent before.
-async fn ping(stream: &mut pilothouse::tls::Stream) -> io::Result<()> {
+async fn ping(stream: &mut pilothouse_tls::Stream) -> io::Result<()> {
     stream.write_all(&frame(PING, 0, 0, &[0; 8])).await?;
     let mut head = [0; 9];
     while head[3] != PING {

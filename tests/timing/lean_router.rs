@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use pilothouse::domain::retry;
-use pilothouse::net::connect_to;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::proto::router::{
+use pilothouse_domain::retry;
+use pilothouse_net::connect_to;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_proto::router::{
     Ack, ControllerList, ControllerMessage, HeldVersion, Hello, ListUpdate, RegisterRequest, RouterHeartbeat,
     RouterMessage,
 };
-use pilothouse::router::Timing;
+use pilothouse_router::Timing;
 use prost::Message as _;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{ActiveKeyExchange, CryptoProvider, SharedSecret, SupportedKxGroup};

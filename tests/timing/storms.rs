@@ -8,11 +8,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use pilothouse::domain::session_pacing::heartbeat_ms;
-use pilothouse::router::config::RouterFile;
-use pilothouse::router::status::SessionState;
-use pilothouse::router::{Agent, AgentParts};
-use pilothouse::tls::{ListenerKind, Security, TlsFile};
+use pilothouse_domain::session_pacing::heartbeat_ms;
+use pilothouse_router::config::RouterFile;
+use pilothouse_router::status::SessionState;
+use pilothouse_router::{Agent, AgentParts};
+use pilothouse_tls::{ListenerKind, Security, TlsFile};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
@@ -224,7 +224,7 @@ async fn flood(port: u16, bytes: Arc<[u8]>, stop: CancellationToken) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_routers_are_back_soon_after_they_lose_their_controller() {
     let _alone = crate::ALONE.lock().await;
-    pilothouse::ops::descriptors::raise_limit().unwrap();
+    pilothouse_ops::descriptors::raise_limit().unwrap();
     let count = std::env::var("PILOTHOUSE_ROUTERS").map_or(ROUTERS, |count| count.parse().unwrap());
     let mut controller = Controller::first_of(3).await;
     let routers = Routers::start(count, &controller).await;

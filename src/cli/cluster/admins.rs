@@ -6,7 +6,7 @@ use super::arguments::AdminsCommand;
 use crate::shell::authority_dir::AuthorityDir;
 use crate::shell::authority_dir::in_use::authority_for;
 use crate::shell::flags::{Output, Reach};
-use crate::shell::if_needed::IfDone;
+use crate::shell::if_needed::IfNeeded;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -17,13 +17,13 @@ use crate::shell::restore_notes::{self, Fact};
 use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::principal::{Role, RoleKind};
 
-pub(crate) async fn dispatch(command: AdminsCommand, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
-    let (id, reach, is_unban) = match command {
+pub(crate) async fn dispatch(command: AdminsCommand, console: Console) -> Result<ExitStatus, Failure> {
+    let (id, reach, is_unban, if_needed) = match command {
         AdminsCommand::Ban { id, yes, reach } => {
             confirm_own_ban(&id, yes, &reach, console)?;
-            (id, reach, false)
+            (id, reach, false, IfNeeded::default())
         }
-        AdminsCommand::Unban { id, reach } => (id, reach, true),
+        AdminsCommand::Unban { id, reach, if_needed } => (id, reach, true, if_needed),
     };
     // An operator who has banned their own name can no longer ask where the log stands.
     let before = if is_the_caller(&id, &reach) {
@@ -42,7 +42,7 @@ pub(crate) async fn dispatch(command: AdminsCommand, if_done: IfDone, console: C
     restore_notes::note_change_at(position, fact, &reach, console);
     if !changed && is_unban {
         let refusal = Failure::new(format!("admin {id} is not banned")).hint("the certificate contains the name");
-        return if_done.end(refusal, &reach, console);
+        return if_needed.end(refusal, &reach, console);
     }
     if !is_unban {
         warn_of_unknown(&id, &reach, console);

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::naming::IdOrName;
 use super::setup::arguments::{ClusterInit, ClusterInvite, ClusterRestore};
 use super::upgrade::arguments::UpgradeCommand;
 use crate::shell::flags::Reach;
-use crate::shell::if_needed;
+use crate::shell::if_needed::IfNeeded;
 use crate::shell::input::addresses::AddressList;
 use crate::shell::reach::WAIT_MAX;
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{AdminId, ControllerId};
+use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::services::{Address, ServiceName};
 
 const STRAND_ROUTERS: &str = "strand-routers";
@@ -33,7 +34,6 @@ pub enum ClusterCommand {
     /// Show the addresses of all members, and the next free id
     Members(Reach),
     /// Add a waiting controller (one with join = true) as a learner
-    #[command(arg = if_needed::flag())]
     Add {
         /// Peer address of the controller
         #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
@@ -41,54 +41,47 @@ pub enum ClusterCommand {
         /// How to carry out the change.
         #[command(flatten)]
         change: Change,
+        #[command(flatten)]
+        if_needed: IfNeeded,
     },
     /// Make learners voters, all in one change
-    #[command(arg = if_needed::flag())]
     Promote {
-        /// Ids, names or hosts of the controllers; only one while any controller runs version 0.4
+        /// Ids, names or hosts of the controllers
         #[arg(value_name = "ID", required = true)]
-        ids: Vec<ControllerId>,
+        ids: Vec<IdOrName>,
         /// How to carry out the change.
         #[command(flatten)]
         change: Change,
+        #[command(flatten)]
+        if_needed: IfNeeded,
     },
     /// Make a voter a learner
-    #[command(arg = if_needed::flag())]
     Demote {
         /// Id, name or host of the controller
-        id: ControllerId,
+        id: IdOrName,
         /// How to carry out the change.
         #[command(flatten)]
         change: Change,
+        #[command(flatten)]
+        if_needed: IfNeeded,
     },
     /// Remove a controller; its id is never used again
-    #[command(arg = if_needed::flag())]
     Remove {
         /// Id, name or host of the controller
-        id: ControllerId,
+        id: IdOrName,
         /// What routers need.
         #[command(flatten)]
         leaving: RemovalFlags,
         /// How to carry out the change.
         #[command(flatten)]
         change: Change,
-    },
-    /// As [`Self::Replacement`] with the usual grace. The command line never yields it.
-    #[command(skip)]
-    Replace {
-        /// Id of the old controller
-        id: ControllerId,
-        /// Peer address of the new controller
-        peer: Endpoint,
-        /// What routers need.
-        leaving: RemovalFlags,
-        /// How to carry out the change.
-        change: Change,
+        #[command(flatten)]
+        if_needed: IfNeeded,
     },
     /// Prepare a controller's host for maintenance: move the leadership, routers and new connections to other hosts
     Drain {
         /// Id, name or host of the controller
-        id: ControllerId,
+        id: IdOrName,
         /// Continue although routers, their outputs or a service would have no other controller
         #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
         accept_risk: Option<String>,
@@ -99,7 +92,7 @@ pub enum ClusterCommand {
     /// Let a drained controller lead and serve routers again
     Undrain {
         /// Id, name or host of the controller
-        id: ControllerId,
+        id: IdOrName,
         /// How to carry out the change.
         #[command(flatten)]
         change: Change,
@@ -107,8 +100,6 @@ pub enum ClusterCommand {
     /// Spread the sessions of routers evenly over the controllers of each zone, as after a rolling restart
     Rebalance(Reach),
     /// Change the addresses of a controller; kinds that are not given stay unchanged
-    #[command(alias = "readdress")]
-    #[command(arg = if_needed::flag())]
     SetAddress(ClusterSetAddress),
     /// Show, plan and finalize an upgrade of the whole cluster
     #[command(subcommand)]
@@ -120,7 +111,7 @@ pub enum ClusterCommand {
     Transfer {
         /// Id, name or host of the voter [default: the one with the most complete log]
         #[arg(long, value_name = "ID")]
-        to: Option<ControllerId>,
+        to: Option<IdOrName>,
         /// How to reach the cluster.
         #[command(flatten)]
         reach: Reach,
@@ -147,8 +138,8 @@ pub enum ClusterCommand {
     ///
     /// It waits for an invited controller to join, and for up to five minutes, or --timeout, until its servers work and a
     /// primary has left the old host. Repeat the command to continue an interrupted replacement.
-    #[command(name = "replace", display_order = 6)]
-    Replacement(ClusterReplace),
+    #[command(display_order = 6)]
+    Replace(ClusterReplace),
     /// Prepare the restore of a lost cluster from a snapshot: write an invitation, and point your settings to its host
     ///
     /// That host then runs `pilothouse controller run --invitation FILE --snapshot SNAPSHOT` within a day. The command
@@ -160,10 +151,9 @@ pub enum ClusterCommand {
 
 /// `cluster replace`
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ClusterReplace {
     /// Id, name or host of the old controller
-    pub id: ControllerId,
+    pub id: IdOrName,
     /// Peer address of the new controller
     #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
     pub peer: Endpoint,
@@ -192,7 +182,6 @@ fn grace(text: &str) -> Result<Duration, &'static str> {
 /// `cluster services`
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-#[non_exhaustive]
 pub struct ClusterServices {
     /// What to change.
     #[command(subcommand)]
@@ -204,7 +193,6 @@ pub struct ClusterServices {
 
 /// `cluster services …`
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum ServicesCommand {
     /// End a service: routers give up its addresses, whatever the controllers' configurations say
     #[command(display_order = 10)]
@@ -268,7 +256,6 @@ pub enum ServicesCommand {
     ///
     /// This is `retire` followed by `unset`. A later `set` creates the service again. With `-o json`: `service`, `changed`.
     #[command(display_order = 1)]
-    #[non_exhaustive]
     Remove {
         /// Name of the service
         name: ServiceName,
@@ -282,7 +269,6 @@ pub enum ServicesCommand {
 }
 
 /// Arguments of `cluster services set`.
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct SetService {
     /// Name of the service
@@ -319,7 +305,6 @@ pub struct SetService {
 }
 
 /// Flags of the commands that change the definitions of services.
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct DefinitionFlags {
     /// Try the change, and store nothing
@@ -333,7 +318,6 @@ pub struct DefinitionFlags {
 }
 
 /// Flags of `cluster services drain` and `undrain`.
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct DrainFlags {
     /// For up to five minutes, or --timeout: after a drain, until its connections have ended; before an undrain, until it
@@ -402,7 +386,7 @@ pub struct Change {
 #[group(id = "addresses", required = true, multiple = true, args = ["peer", "router", "admin"])]
 pub struct ClusterSetAddress {
     /// Id, name or host of the controller
-    pub id: ControllerId,
+    pub id: IdOrName,
     /// Address for other controllers (repeatable)
     #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
     pub peer: Vec<Endpoint>,
@@ -415,6 +399,8 @@ pub struct ClusterSetAddress {
     /// How to carry out the change.
     #[command(flatten)]
     pub change: Change,
+    #[command(flatten)]
+    pub if_needed: IfNeeded,
 }
 
 /// `admins …`
@@ -432,13 +418,13 @@ pub enum AdminsCommand {
         reach: Reach,
     },
     /// Lift the ban of an operator
-    #[command(alias = "allow")]
-    #[command(arg = if_needed::flag())]
     Unban {
         /// Name in the operator's certificate
         id: AdminId,
         /// How to reach the cluster.
         #[command(flatten)]
         reach: Reach,
+        #[command(flatten)]
+        if_needed: IfNeeded,
     },
 }

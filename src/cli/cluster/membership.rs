@@ -11,7 +11,7 @@ use super::{needed, render};
 use crate::routers::render_fleet::spread;
 use crate::routers::selection::converge;
 use crate::shell::flags::{Output, Reach};
-use crate::shell::if_needed::{IfDone, unchanged};
+use crate::shell::if_needed::{IfNeeded, unchanged};
 use crate::shell::lifetimes::KEYS_LEFT_BEHIND;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::{Console, Tone};
@@ -20,12 +20,11 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::text::json;
 use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, connect, endpoints, request, resolve_destination, within};
-use pilothouse_domain::access::Denial;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{ChangePlan, ChangeProgress, ChangeRequest};
 use pilothouse_rpc::client::{AdminClient, ClientError};
-use pilothouse_rpc::status::{LEADER_TOO_OLD, LEADER_UNREACHABLE};
+use pilothouse_rpc::status::LEADER_UNREACHABLE;
 
 /// Makes one change of the membership, after a dry run or a question if the flags call for that. `name` is the change
 /// as the output calls it, and `change` has the flags of the command.
@@ -33,10 +32,10 @@ pub(crate) async fn change_membership(
     name: &'static str,
     wire: Wire,
     change: Change,
-    if_done: IfDone,
+    if_needed: IfNeeded,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
-    if if_done == IfDone::Succeed && needed::is_done(&wire, &change.reach).await? {
+    if if_needed.is_given && needed::is_done(&wire, &change.reach).await? {
         return unchanged(&change.reach, console);
     }
     let asked = ChangeRequest {
@@ -145,19 +144,11 @@ async fn plan_and_confirm(asked: &ChangeRequest, change: &Change, console: Conso
     if !change.dry_run && (change.yes || !may_lower) {
         return Ok(true);
     }
-    let planned = request(&change.reach, async |mut client| {
-        Ok(client.plan_change(asked.clone()).await)
+    let plan = request(&change.reach, async |mut client| {
+        client.plan_change(asked.clone()).await
     })
     .await?;
-    if let Err(ClientError::Refused { reason, .. }) = &planned
-        && (reason == LEADER_TOO_OLD || reason == Denial::Unknown.code())
-        && !change.dry_run
-    {
-        console.note("this may lower the failure tolerance, or cut routers off: the controllers are too old to say");
-        confirm(console)?;
-        return Ok(true);
-    }
-    consent(&planned?, change, console)
+    consent(&plan, change, console)
 }
 
 /// Makes a membership change and prints its progress to stderr.

@@ -8,8 +8,8 @@ pub(crate) mod maintenance;
 pub(crate) mod membership;
 pub(crate) mod naming;
 mod needed;
-pub mod render;
-pub mod render_daemon;
+pub(crate) mod render;
+pub(crate) mod render_daemon;
 mod replace;
 pub(crate) mod services;
 pub(crate) mod setup;
@@ -17,10 +17,11 @@ pub(crate) mod status;
 pub(crate) mod upgrade;
 mod waiting;
 
-use self::arguments::{Change, ClusterCommand, ClusterReplace, ClusterSetAddress, TimeCommand};
+use self::arguments::{Change, ClusterCommand, ClusterSetAddress, TimeCommand};
 use self::membership::change_membership;
+use self::naming::IdOrName;
 use crate::shell::flags::{Output, Reach};
-use crate::shell::if_needed::{IfDone, unchanged};
+use crate::shell::if_needed::{IfNeeded, unchanged};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -28,7 +29,6 @@ use crate::shell::output::text::json;
 use crate::shell::process::signals;
 use crate::shell::reach::{ANSWER_MAX, connect, within};
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{AddMember, DrainRequest, Learners, Readdress, ResetTimeResponse};
 
@@ -37,18 +37,14 @@ const INTERRUPTED: &str = "error: interrupted: the controllers continue a change
 const DRAIN_INTERRUPTED: &str = "error: interrupted: a drain that has begun stays in effect, but clients may still use the host\n\
     hint: repeat the command before you stop the host, or run `pilothouse cluster undrain ID`";
 
-pub(crate) async fn dispatch(
-    command: ClusterCommand,
-    if_done: IfDone,
-    console: Console,
-) -> Result<ExitStatus, Failure> {
-    use ClusterCommand::{Add, Demote, Promote, Remove, Replace, Replacement, SetAddress};
+pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Result<ExitStatus, Failure> {
+    use ClusterCommand::{Add, Demote, Promote, Remove, Replace, SetAddress};
     // Ctrl-C does not undo a change that has begun, so these commands install a handler that says so and exits.
     match command {
         Add { .. } | Promote { .. } | Demote { .. } | Remove { .. } | SetAddress(_) => {
             signals::explain_interruption(INTERRUPTED, console)?
         }
-        Replace { .. } | Replacement(_) => signals::explain_interruption(replace::INTERRUPTED, console)?,
+        Replace(_) => signals::explain_interruption(replace::INTERRUPTED, console)?,
         ClusterCommand::Drain { .. } => signals::explain_interruption(DRAIN_INTERRUPTED, console)?,
         _ => {}
     }
@@ -58,33 +54,40 @@ pub(crate) async fn dispatch(
         ClusterCommand::Restore(arguments) => setup::restore::restore(&arguments, console).await,
         ClusterCommand::Status(arguments) => status::of_cluster(arguments, console).await,
         ClusterCommand::Members(reach) => status::show_members(&reach, console).await,
-        ClusterCommand::Add { peer, change } => {
-            let addition = Wire::Add(AddMember { peer: peer.to_string() });
-            change_membership("add", addition, change, if_done, console).await
-        }
-        ClusterCommand::Promote { ids, change } => promote(ids, change, if_done, console).await,
-        ClusterCommand::Demote { id, change } => {
-            change_membership("demote", Wire::Demote(id.get()), change, if_done, console).await
-        }
-        ClusterCommand::Remove { id, leaving, change } => match if_done {
-            // The 0 sets no minimum for the number of voters that remain.
-            IfDone::Refuse => membership::remove(id, 0, &leaving, &change, console).await,
-            IfDone::Succeed => membership::remove_if_needed(id, &leaving, &change, console).await,
-        },
-        ClusterCommand::Replace {
-            id,
+        Add {
             peer,
+            change,
+            if_needed,
+        } => {
+            let addition = Wire::Add(AddMember { peer: peer.to_string() });
+            change_membership("add", addition, change, if_needed, console).await
+        }
+        Promote { ids, change, if_needed } => promote(&ids, change, if_needed, console).await,
+        Demote { id, change, if_needed } => {
+            let id = id.resolve(&change.reach, console).await?;
+            change_membership("demote", Wire::Demote(id.get()), change, if_needed, console).await
+        }
+        Remove {
+            id,
             leaving,
             change,
-        } => replace::run(ClusterReplace::with_usual_grace(id, peer, leaving, change), console).await,
-        ClusterCommand::Replacement(arguments) => replace::run(arguments, console).await,
+            if_needed,
+        } => {
+            let id = id.resolve(&change.reach, console).await?;
+            if if_needed.is_given {
+                return membership::remove_if_needed(id, &leaving, &change, console).await;
+            }
+            // The 0 sets no minimum for the number of voters that remain.
+            membership::remove(id, 0, &leaving, &change, console).await
+        }
+        Replace(arguments) => replace::run(arguments, console).await,
         ClusterCommand::Drain {
             id,
             accept_risk,
             change,
         } => {
             let request = DrainRequest {
-                controller: id.get(),
+                controller: id.resolve(&change.reach, console).await?.get(),
                 accept_stranded_routers: accept_risk.is_some(),
                 ..Default::default()
             };
@@ -92,7 +95,7 @@ pub(crate) async fn dispatch(
         }
         ClusterCommand::Undrain { id, change } => {
             let request = DrainRequest {
-                controller: id.get(),
+                controller: id.resolve(&change.reach, console).await?.get(),
                 lift: true,
                 ..Default::default()
             };
@@ -100,7 +103,7 @@ pub(crate) async fn dispatch(
         }
         ClusterCommand::Services(arguments) => services::dispatch(arguments, console).await,
         ClusterCommand::Rebalance(reach) => maintenance::rebalance(&reach, console).await,
-        ClusterCommand::SetAddress(arguments) => set_address(arguments, if_done, console).await,
+        SetAddress(arguments) => set_address(arguments, console).await,
         ClusterCommand::Upgrade(command) => upgrade::dispatch(command, console).await,
         ClusterCommand::Time(TimeCommand::Reset(reach)) => reset_time(reach, console).await,
         ClusterCommand::Transfer { to, reach } => transfer(to, reach, console).await,
@@ -108,12 +111,16 @@ pub(crate) async fn dispatch(
 }
 
 async fn promote(
-    mut ids: Vec<ControllerId>,
+    learners: &[IdOrName],
     change: Change,
-    if_done: IfDone,
+    if_needed: IfNeeded,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
-    if if_done == IfDone::Succeed {
+    let mut ids = Vec::new();
+    for learner in learners {
+        ids.push(learner.resolve(&change.reach, console).await?);
+    }
+    if if_needed.is_given {
         ids = needed::without_voters(ids, &change.reach).await?;
         if ids.is_empty() {
             return unchanged(&change.reach, console);
@@ -126,18 +133,25 @@ async fn promote(
         }),
     };
     // With `--if-needed`, the voters are already left out above, so the test is not repeated.
-    change_membership("promote", wire, change, IfDone::Refuse, console).await
+    change_membership("promote", wire, change, IfNeeded::default(), console).await
 }
 
-async fn set_address(arguments: ClusterSetAddress, if_done: IfDone, console: Console) -> Result<ExitStatus, Failure> {
+async fn set_address(arguments: ClusterSetAddress, console: Console) -> Result<ExitStatus, Failure> {
     let texts = |list: Vec<Endpoint>| list.iter().map(Endpoint::to_string).collect();
     let wire = Readdress {
-        id: arguments.id.get(),
+        id: arguments.id.resolve(&arguments.change.reach, console).await?.get(),
         peer: texts(arguments.peer),
         router: texts(arguments.router),
         admin: texts(arguments.admin),
     };
-    change_membership("readdress", Wire::Readdress(wire), arguments.change, if_done, console).await
+    change_membership(
+        "readdress",
+        Wire::Readdress(wire),
+        arguments.change,
+        arguments.if_needed,
+        console,
+    )
+    .await
 }
 
 async fn reset_time(reach: Reach, console: Console) -> Result<ExitStatus, Failure> {
@@ -154,7 +168,11 @@ async fn reset_time(reach: Reach, console: Console) -> Result<ExitStatus, Failur
     Ok(ExitStatus::Done)
 }
 
-async fn transfer(to: Option<ControllerId>, reach: Reach, console: Console) -> Result<ExitStatus, Failure> {
+async fn transfer(to: Option<IdOrName>, reach: Reach, console: Console) -> Result<ExitStatus, Failure> {
+    let to = match to {
+        Some(to) => Some(to.resolve(&reach, console).await?),
+        None => None,
+    };
     let asking = async { Ok(connect(&reach).await?.transfer(to).await?) };
     let leader = within(reach.deadline_or(ANSWER_MAX), asking).await?;
     let Some(leader) = leader else {

@@ -49,10 +49,5 @@ fn was_removed(id: u64, status: &StatusResponse) -> bool {
 
 /// Whether a controller that is no member was one before. An id that no member ever had is probably a typing mistake.
 async fn was_member(id: u64, reach: &Reach) -> Result<bool, Failure> {
-    let used_ids = status::ask(reach).await?.used_ids;
-    if used_ids.is_empty() {
-        let message = format!("controller {id} is not a member, and the controllers are too old to say whether it was");
-        return Err(Failure::new(message).hint("if the id is right, nothing has to be done"));
-    }
-    Ok(used_ids.contains(&id))
+    Ok(status::ask(reach).await?.used_ids.contains(&id))
 }

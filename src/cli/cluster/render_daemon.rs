@@ -30,11 +30,11 @@ use pilothouse_rpc::convert::verdicts;
 const NO_OUTPUT: &str = "none; --forward is not saved, so give it at every start, or put the forwarder into a file";
 
 /// An address or member, with its response or the reason why there is none.
-pub type InspectionResult = (String, Result<Inspection, String>);
+pub(crate) type InspectionResult = (String, Result<Inspection, String>);
 
 /// A controller's report about itself.
 #[must_use]
-pub fn controller(own: &Inspection, style: Style) -> String {
+pub(crate) fn controller(own: &Inspection, style: Style) -> String {
     let expires = own
         .certificates
         .iter()
@@ -72,7 +72,7 @@ pub fn controller(own: &Inspection, style: Style) -> String {
 
 /// A router's report about itself, as text. `own` is the status from its HTTP API, with its `conditions` added.
 #[must_use]
-pub fn router(own: &Value, style: Style) -> String {
+pub(crate) fn router(own: &Value, style: Style) -> String {
     // The primary of one service may be a server of another service too, where it rightly fails a check for replicas.
     // So each forwarder is judged with the passing primaries of all forwarders.
     let primaries: Vec<_> = items(own, "outputs")
@@ -274,7 +274,7 @@ fn with_problems(style: Style, mut lines: Vec<(&str, String)>, problems: Vec<Str
 
 /// What the controllers that responded do not agree on.
 #[must_use]
-pub fn disagreements(asked: &[InspectionResult]) -> Vec<&'static str> {
+pub(crate) fn disagreements(asked: &[InspectionResult]) -> Vec<&'static str> {
     let topics = [
         ("cluster", differ_in(asked, |own| own.cluster.clone())),
         ("leader", differ_in(asked, |own| own.leader.to_string())),
@@ -295,7 +295,7 @@ fn differ_in(asked: &[InspectionResult], field: fn(&Inspection) -> String) -> bo
 
 /// The table of `cluster status --all`, followed by a line for each controller that gave no report.
 #[must_use]
-pub fn views(asked: &[InspectionResult], style: Style) -> String {
+pub(crate) fn views(asked: &[InspectionResult], style: Style) -> String {
     let mut table = Table::new(&["ASKED", "ID", "CLUSTER", "LEADER", "TERM", "APPLIED", "LIST"]);
     let mut silent = String::new();
     for (whom, own) in asked {

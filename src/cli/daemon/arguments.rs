@@ -9,7 +9,6 @@ use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::change::RunningDaemon;
-use super::controller::restoring::flags::RestoreFlags;
 use super::enrolment_arguments::{ControllerJoin, RouterEnroll, RouterPrepare};
 use super::reset::arguments::ResetFlags;
 use crate::cluster::setup::arguments::{RouterPurpose, key_value, pair, services};
@@ -23,8 +22,7 @@ use pilothouse_router::config::TemplateSource;
 #[derive(Debug, Subcommand)]
 pub enum ControllerCommand {
     /// Run a controller until SIGINT or SIGTERM
-    #[command(args = RestoreFlags::arguments())]
-    Run(Box<ControllerFlags>),
+    Run(Box<ControllerRun>),
     /// Check the configuration, the data directory and the ports without starting
     Check(Box<ControllerFlags>),
     /// Create the key, certificate request and configuration of a controller that will join a cluster
@@ -55,6 +53,19 @@ pub enum ControllerCommand {
     /// It deletes nothing, and does not remove the controller from its cluster. After a manual setup it only prints the
     /// paths, and the exit code is 1.
     Reset(ResetFlags),
+}
+
+/// Flags of `controller run`.
+#[derive(Debug, Args)]
+pub struct ControllerRun {
+    #[command(flatten)]
+    pub flags: ControllerFlags,
+    /// Snapshot for an invitation of `cluster restore`; only the first start reads it, and saves --check and --service
+    #[arg(long, value_name = "FILE", requires = "invitation")]
+    pub snapshot: Option<PathBuf>,
+    /// Restore although controllers of the snapshot's cluster still answer; what only they have is lost
+    #[arg(long, requires = "snapshot")]
+    pub despite_answers: bool,
 }
 
 /// Flags of `controller recover`.
@@ -181,7 +192,7 @@ pub struct CommonFlags {
     pub exit_with_parent: bool,
 }
 
-/// Flags of `controller run` and `controller check`.
+/// Flags that say where a controller lives, and that override its configuration.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ControllerFlags {
     /// Configuration file
@@ -224,9 +235,6 @@ pub struct ControllerFlags {
     /// Unix socket for operators on this host
     #[arg(long, value_name = "PATH")]
     pub admin_socket: Option<String>,
-    #[doc(hidden)]
-    #[command(flatten)]
-    pub restore: RestoreFlags,
     /// Flags that both daemons have.
     #[command(flatten)]
     pub common: CommonFlags,

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use crate::cluster::naming::IdOrName;
 use crate::shell::flags::Reach;
-use pilothouse_domain::ids::ControllerId;
 
 /// `check`
 #[derive(Debug, Args)]
@@ -46,9 +46,8 @@ pub enum DebugCommand {
         /// subjects
         filter: String,
         /// Only on the controller with this id, name or host [default: on all]
-        // If the user gives a name or a host, `cluster::naming` asks the cluster for its id.
         #[arg(long, value_name = "ID")]
-        controller: Option<ControllerId>,
+        controller: Option<IdOrName>,
         /// How to reach the cluster.
         #[command(flatten)]
         reach: Reach,
@@ -57,7 +56,6 @@ pub enum DebugCommand {
 
 /// `dashboard`
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct Dashboard {
     /// Port on 127.0.0.1 [default: any free one]
     #[arg(long, default_value_t = 0, hide_default_value = true)]

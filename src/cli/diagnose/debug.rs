@@ -9,6 +9,7 @@ use futures::future::join_all;
 
 use super::arguments::DebugCommand;
 use super::check;
+use crate::cluster::naming::IdOrName;
 use crate::cluster::render::status_json;
 use crate::cluster::status;
 use crate::events;
@@ -22,7 +23,6 @@ use crate::shell::output::progress::Progress;
 use crate::shell::output::text::json;
 use crate::shell::process::logging;
 use crate::shell::reach::{ANSWER_MAX, connect, request, within};
-use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::events::{Severity, since_1970};
 use pilothouse_proto::admin::{InspectRequest, RouterFilter, SetLogFilterRequest};
 
@@ -41,7 +41,7 @@ pub(crate) async fn dispatch(command: DebugCommand, console: Console) -> Result<
 /// the last failure is returned after the successes are printed.
 async fn log_level(
     filter: &str,
-    only: Option<ControllerId>,
+    only: Option<IdOrName>,
     reach: &Reach,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
@@ -50,7 +50,7 @@ async fn log_level(
         console.note(&format!("warning: {warning}"));
     }
     let ids = match only {
-        Some(id) => vec![id.get()],
+        Some(only) => vec![only.resolve(reach, console).await?.get()],
         None => status::ask(reach)
             .await?
             .members

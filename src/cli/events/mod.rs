@@ -5,7 +5,7 @@
 //! events are missing.
 
 pub(crate) mod arguments;
-pub mod render;
+pub(crate) mod render;
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::time::Duration;

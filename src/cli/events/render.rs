@@ -16,7 +16,7 @@ use pilothouse_proto::router::ReportedEvent;
 
 /// The events of several controllers.
 #[derive(Debug)]
-pub struct Events {
+pub(crate) struct Events {
     /// Sorted by time.
     pub events: Vec<Event>,
     /// Controllers whose events are missing.
@@ -27,7 +27,7 @@ pub struct Events {
 
 /// An event with its source. It is unique by source, instance and number.
 #[derive(Debug)]
-pub struct Event {
+pub(crate) struct Event {
     /// The process that has raised the event, as in `router edge-7`, or `cluster` for an event that several controllers
     /// may report.
     pub source: String,
@@ -40,7 +40,7 @@ pub struct Event {
 
 /// Events, as `events -o json` prints them.
 #[must_use]
-pub fn as_json(merged: &Events) -> impl Serialize {
+pub(crate) fn as_json(merged: &Events) -> impl Serialize {
     object! {
         events: merged.events.iter().map(event_json).collect::<Vec<_>>(),
         not_asked: merged.not_asked.iter().map(|gap| object! {
@@ -53,7 +53,7 @@ pub fn as_json(merged: &Events) -> impl Serialize {
 
 /// An event, as `events --follow -o json` prints it on one line.
 #[must_use]
-pub fn event_json(event: &Event) -> impl Serialize {
+pub(crate) fn event_json(event: &Event) -> impl Serialize {
     let record = &event.record;
     object! {
         time: rfc3339(record.at_ms),
@@ -83,7 +83,7 @@ impl Event {
     }
 
     #[must_use]
-    pub fn is_audit(&self) -> bool {
+    pub(crate) fn is_audit(&self) -> bool {
         self.record.code == AUDIT
     }
 
@@ -132,7 +132,7 @@ impl Event {
 
 /// Merges the responses of several controllers, sorted by time, without events below the severity `least`.
 #[must_use]
-pub fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> Events {
+pub(crate) fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> Events {
     let mut merged = Events {
         events: Vec::new(),
         not_asked: Vec::new(),
@@ -153,7 +153,7 @@ pub fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> Events {
 
 /// Formats events as a table; empty if there are none.
 #[must_use]
-pub fn table(events: &[Event], style: Style) -> String {
+pub(crate) fn table(events: &[Event], style: Style) -> String {
     if events.is_empty() {
         return String::new();
     }
@@ -187,7 +187,7 @@ fn folded(event: &Event, style: Style) -> String {
 
 /// Formats one event of `--follow`. Its columns are not aligned, because later events are not known yet.
 #[must_use]
-pub fn line(event: &Event, style: Style) -> String {
+pub(crate) fn line(event: &Event, style: Style) -> String {
     let ReportedEvent { at_ms, severity, .. } = &event.record;
     let hint = event.hint();
     let text = format!(

@@ -6,7 +6,7 @@ pub(crate) mod groups;
 pub(crate) mod guesses;
 pub(crate) mod man;
 mod markdown;
-pub mod render;
+pub(crate) mod render;
 mod search;
 
 use clap::CommandFactory as _;
@@ -99,15 +99,6 @@ mod tests {
         assert_eq!(page("events.md").unwrap().topic, "alerts");
         assert!(page("events").is_none(), "the help of the command comes first");
         assert!(page("proto/README.md").is_none());
-    }
-
-    #[test]
-    fn former_topics_lead_to_their_new_page() {
-        for topic in ["setup", "operations"] {
-            assert!(page(topic).unwrap().text.starts_with("# Run the controllers"));
-        }
-        assert!(page("release").unwrap().text.starts_with("# Upgrade Pilothouse"));
-        assert!(page("fleet").unwrap().text.starts_with("# Run the routers"));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::shell::output::exit::ExitStatus;
 const SECTION: &str = "1";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
+pub(crate) struct Page {
     /// File name, as in `pilothouse-cluster-status.1`.
     pub file: String,
     /// Content in roff.
@@ -25,7 +25,7 @@ pub struct Page {
 
 /// Generates the page of the program, then those of all commands, with the date `changed` at the bottom.
 #[must_use]
-pub fn pages(changed: Option<Date>) -> Vec<Page> {
+pub(crate) fn pages(changed: Option<Date>) -> Vec<Page> {
     let mut program = Arguments::command().disable_help_subcommand(true);
     program.build();
     // Quote a missing date, or roff would use the next word instead.

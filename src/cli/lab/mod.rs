@@ -2,4 +2,4 @@
 
 pub(crate) mod bench;
 pub(crate) mod conformance;
-pub mod demo;
+pub(crate) mod demo;

@@ -56,7 +56,6 @@ pub enum PkiCommand {
 
 /// `pki operator`
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct PkiOperator {
     /// Name in the certificate and in the audit trail
     pub name: AdminId,
@@ -76,7 +75,6 @@ pub struct PkiOperator {
 
 /// `pki rotate`
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct PkiRotate {
     /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
     #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::homes::authority(), hide_default_value = true)]
@@ -103,7 +101,6 @@ pub struct PkiRotate {
 
 /// What `pki rotate` avoids by default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-#[non_exhaustive]
 pub enum RotationRisk {
     /// Routers that depend on the old issuer are cut off
     StrandRouters,

@@ -8,7 +8,7 @@ pub(crate) mod arguments;
 mod cluster;
 mod identities;
 mod operator;
-pub mod render;
+pub(crate) mod render;
 mod rollover;
 mod rotate;
 mod show;

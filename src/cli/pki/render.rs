@@ -7,7 +7,7 @@ use time::OffsetDateTime;
 
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::Table;
-pub use crate::shell::output::text::instant;
+pub(crate) use crate::shell::output::text::instant;
 use pilothouse_tls::authority::CertificateInfo;
 
 /// Certificates that expire within this many days are highlighted.
@@ -15,13 +15,13 @@ const SOON_DAYS: i64 = 14;
 
 /// Certificates, as `pki show -o json` prints them.
 #[derive(Debug, Clone, Serialize)]
-pub struct Certificates {
+pub(crate) struct Certificates {
     /// Sorted by file.
     pub certificates: Vec<CertificateView>,
 }
 
 #[derive(Debug, Clone, Serialize)]
-pub struct CertificateView {
+pub(crate) struct CertificateView {
     pub file: String,
     /// SPIFFE id; `null` for an issuer or a certificate without a Pilothouse identity.
     pub identity: Option<String>,
@@ -44,7 +44,7 @@ pub struct CertificateView {
 impl CertificateView {
     /// Converts the description of a certificate; `now` determines the remaining days.
     #[must_use]
-    pub fn of(file: String, described: CertificateInfo, now: OffsetDateTime) -> Self {
+    pub(crate) fn of(file: String, described: CertificateInfo, now: OffsetDateTime) -> Self {
         Self {
             file,
             identity: described.principal.map(|principal| principal.to_string()),
@@ -69,7 +69,7 @@ impl CertificateView {
 }
 
 #[must_use]
-pub fn show(certificates: &Certificates, style: Style) -> String {
+pub(crate) fn show(certificates: &Certificates, style: Style) -> String {
     let mut table = Table::new(&[
         "FILE",
         "IDENTITY",

@@ -4,9 +4,9 @@ use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
 
-pub use super::filter::Filter;
+use super::filter::Filter;
 use crate::shell::flags::Reach;
-use crate::shell::if_needed;
+use crate::shell::if_needed::IfNeeded;
 use crate::shell::input::selector::Selector;
 use pilothouse_domain::ids::RouterId;
 
@@ -57,16 +57,14 @@ pub enum RoutersCommand {
         reach: Reach,
     },
     /// Delete decommissioned routers from the registry
-    #[command(arg = if_needed::flag())]
     Forget {
         #[command(flatten)]
         targets: Targets,
-        /// The former name of `routers ban`.
-        #[arg(long, hide = true)]
-        ban: bool,
         /// How to reach the cluster.
         #[command(flatten)]
         reach: Reach,
+        #[command(flatten)]
+        if_needed: IfNeeded,
     },
     /// After a recovery, make routers accept the cluster's list although they hold a newer one
     ///
@@ -77,8 +75,8 @@ pub enum RoutersCommand {
         #[arg(required_unless_present = "selector")]
         ids: Vec<RouterId>,
         /// All routers whose labels match, as in site=north,rack!=a7 (repeatable)
-        #[arg(short = 'l', long, value_name = "LABEL=VALUE", conflicts_with = "ids", value_parser = label)]
-        selector: Vec<(String, String)>,
+        #[arg(short = 'l', long, value_name = "LABEL=VALUE", conflicts_with = "ids")]
+        selector: Vec<Selector>,
         /// How to reach the cluster.
         #[command(flatten)]
         reach: Reach,
@@ -92,14 +90,14 @@ pub enum RoutersCommand {
         reach: Reach,
     },
     /// Lift the ban of a router
-    #[command(alias = "allow")]
-    #[command(arg = if_needed::flag())]
     Unban {
         /// Id of the router
         id: RouterId,
         /// How to reach the cluster.
         #[command(flatten)]
         reach: Reach,
+        #[command(flatten)]
+        if_needed: IfNeeded,
     },
 }
 
@@ -117,11 +115,4 @@ pub struct Targets {
     /// Do not ask before the change of all routers that match
     #[arg(long, short = 'y')]
     pub yes: bool,
-}
-
-/// Parses a selector of labels. A plain `KEY=VALUE` becomes that pair. Any other selector becomes a pair of an empty
-/// key and its whole text, which `Selector::of` parses again.
-pub(super) fn label(text: &str) -> Result<(String, String), &'static str> {
-    let selector = Selector::parse(text).ok_or("write it as in site=north,rack!=a7 or 'tier in (1,2),!spare'")?;
-    Ok(selector.plain().unwrap_or_else(|| (String::new(), text.to_owned())))
 }

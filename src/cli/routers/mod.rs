@@ -6,8 +6,8 @@
 
 pub(crate) mod arguments;
 mod filter;
-pub mod render;
-pub mod render_fleet;
+pub(crate) mod render;
+pub(crate) mod render_fleet;
 pub(crate) mod selection;
 pub(crate) mod token;
 
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use self::arguments::RoutersCommand;
 use self::render::{list, router_json, show, show_json};
 use crate::shell::flags::{Output, Reach};
-use crate::shell::if_needed::IfDone;
+use crate::shell::if_needed::IfNeeded;
 use crate::shell::input::selector::Selector;
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
@@ -35,11 +35,7 @@ use pilothouse_proto::router::Diagnosis;
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
-pub(crate) async fn dispatch(
-    command: RoutersCommand,
-    if_done: IfDone,
-    console: Console,
-) -> Result<ExitStatus, Failure> {
+pub(crate) async fn dispatch(command: RoutersCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
         RoutersCommand::List {
             filter,
@@ -67,24 +63,19 @@ pub(crate) async fn dispatch(
         }
         RoutersCommand::Show { id, live, reach } => show_one(&id, live, &reach, console).await,
         RoutersCommand::TrustReset { ids, selector, reach } => trust_reset(ids, &selector, &reach, console).await,
-        RoutersCommand::Ban { targets, reach }
-        | RoutersCommand::Forget {
-            targets,
-            ban: true,
-            reach,
-        } => match &targets.id {
+        RoutersCommand::Ban { targets, reach } => match &targets.id {
             Some(id) => ban(id, &reach, console).await,
             // Without an id, a filter selects the routers. `true` bans them as well as deleting them.
-            None => selection::forget(targets, true, if_done, &reach, console).await,
+            None => selection::forget(targets, true, IfNeeded::default(), &reach, console).await,
         },
-        RoutersCommand::Unban { id, reach } => unban(&id, if_done, &reach, console).await,
+        RoutersCommand::Unban { id, reach, if_needed } => unban(&id, if_needed, &reach, console).await,
         RoutersCommand::Forget {
             targets,
-            ban: false,
             reach,
+            if_needed,
         } => match &targets.id {
-            Some(id) => forget(id, if_done, &reach, console).await,
-            None => selection::forget(targets, false, if_done, &reach, console).await,
+            Some(id) => forget(id, if_needed, &reach, console).await,
+            None => selection::forget(targets, false, if_needed, &reach, console).await,
         },
     }
 }
@@ -138,21 +129,19 @@ async fn diagnose(id: &RouterId, router: &RouterStatus, reach: &Reach) -> Result
     request(reach, async |mut client| client.diagnose_router(asked).await).await
 }
 
-async fn ids_with_labels(selector: &[(String, String)], reach: &Reach) -> Result<Vec<String>, Failure> {
-    let selectors = Vec::from_iter(selector.iter().map(Selector::of));
-    // All routers are fetched, because older controllers cannot search.
+async fn ids_with_labels(selectors: &[Selector], reach: &Reach) -> Result<Vec<String>, Failure> {
     let mut routers = selection::find(reach, &RouterFilter::default(), "", None)
         .await?
         .routers;
     routers.retain(|router| selectors.iter().all(|selector| selector.matches(&router.labels)));
-    selection::refuse_ambiguous(&selectors, &routers)?;
+    selection::refuse_ambiguous(selectors, &routers)?;
     Ok(routers.into_iter().map(|router| router.id).collect())
 }
 
 /// Asks routers to accept the cluster's list, and waits up to `FOLLOWS_WITHIN` until they use it. Fails if some do not.
 async fn trust_reset(
     ids: Vec<RouterId>,
-    selector: &[(String, String)],
+    selector: &[Selector],
     reach: &Reach,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
@@ -231,7 +220,7 @@ async fn ban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatu
     Ok(ExitStatus::Done)
 }
 
-async fn unban(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+async fn unban(id: &RouterId, if_needed: IfNeeded, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let asking = async { Ok(connect(reach).await?.allow(id).await?) };
     let was_banned = within(reach.deadline_or(ANSWER_MAX), asking).await?;
     // Another machine may have lifted the ban, which this machine's notes do not know yet.
@@ -239,7 +228,7 @@ async fn unban(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console) 
     if !was_banned {
         let refusal = Failure::new(format!("router {id} is not banned"))
             .hint("`pilothouse routers list` shows the banned routers");
-        return if_done.end(refusal, reach, console);
+        return if_needed.end(refusal, reach, console);
     }
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "allowed": id.to_string() })),
@@ -250,7 +239,7 @@ async fn unban(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console) 
     Ok(ExitStatus::Done)
 }
 
-async fn forget(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+async fn forget(id: &RouterId, if_needed: IfNeeded, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let only = ListRoutersRequest {
         only: id.to_string(),
         ..Default::default()
@@ -262,7 +251,7 @@ async fn forget(id: &RouterId, if_done: IfDone, reach: &Reach, console: Console)
     .await?;
     let asking = async { Ok(connect(reach).await?.forget(id).await?) };
     if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
-        return if_done.end(unknown(id), reach, console);
+        return if_needed.end(unknown(id), reach, console);
     }
     selection::warn_of_connected(&before.routers, console);
     console.note(selection::ENDS_GRACE);

@@ -20,7 +20,7 @@ use pilothouse_proto::router::Diagnosis;
 
 /// The routers, as `routers list -o json` prints them.
 #[must_use]
-pub fn list_json(answer: &ListRoutersResponse) -> impl Serialize {
+pub(crate) fn list_json(answer: &ListRoutersResponse) -> impl Serialize {
     object! {
         routers: answer.routers.iter().map(router_json).collect::<Vec<_>>(),
         unreachable: &answer.unreachable,
@@ -30,7 +30,11 @@ pub fn list_json(answer: &ListRoutersResponse) -> impl Serialize {
 
 /// One router of a response, as `routers show -o json` prints it.
 #[must_use]
-pub fn show_json(answer: &ListRoutersResponse, router: &RouterStatus, diagnosis: Option<Diagnosis>) -> impl Serialize {
+pub(crate) fn show_json(
+    answer: &ListRoutersResponse,
+    router: &RouterStatus,
+    diagnosis: Option<Diagnosis>,
+) -> impl Serialize {
     object! {
         #[serde(flatten)]
         router: router_json(router),
@@ -41,7 +45,7 @@ pub fn show_json(answer: &ListRoutersResponse, router: &RouterStatus, diagnosis:
 }
 
 #[must_use]
-pub fn router_json(router: &RouterStatus) -> impl Serialize {
+pub(crate) fn router_json(router: &RouterStatus) -> impl Serialize {
     object! {
         id: &router.id,
         registered: router.registered,
@@ -125,7 +129,7 @@ fn held(router: &RouterStatus) -> String {
 
 /// Formats who has signed a list, as in `majority, signed by 1, 2`. `rank` is `unsigned`, `single` or `majority`.
 #[must_use]
-pub fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
+pub(crate) fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
     if signers.is_empty() {
         rank.to_owned()
     } else {
@@ -135,7 +139,7 @@ pub fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
 
 /// The table of `routers list`. A narrow terminal gets fewer columns.
 #[must_use]
-pub fn list(routers: &[RouterStatus], style: Style) -> String {
+pub(crate) fn list(routers: &[RouterStatus], style: Style) -> String {
     let table = table(routers);
     let mut optional = vec!["SOURCE", "PROTOCOL", "VERSION"];
     if !table.is_filled("LAST REFUSAL") {
@@ -146,7 +150,7 @@ pub fn list(routers: &[RouterStatus], style: Style) -> String {
 
 /// As [`list`], with all columns.
 #[must_use]
-pub fn wide_list(routers: &[RouterStatus], style: Style) -> String {
+pub(crate) fn wide_list(routers: &[RouterStatus], style: Style) -> String {
     let mut table = table(routers);
     table.column("ENDORSED", routers.iter().map(|router| or_hyphen(known(&router.rank))));
     table.column("LABELS", routers.iter().map(labels));
@@ -224,7 +228,7 @@ fn certificate(known: &RouterCertificate) -> String {
 }
 
 #[must_use]
-pub fn show(router: &RouterStatus, style: Style) -> String {
+pub(crate) fn show(router: &RouterStatus, style: Style) -> String {
     let mut lines = vec![
         ("router", router.id.clone()),
         ("registered", registered(router).into()),

@@ -11,7 +11,7 @@ use pilothouse_proto::router::Diagnosis;
 
 /// How far the committed list has spread, in one line.
 #[must_use]
-pub fn spread(summary: &RouterSummary) -> String {
+pub(crate) fn spread(summary: &RouterSummary) -> String {
     pilothouse_rpc::problems::routers::spread(summary)
 }
 
@@ -28,13 +28,13 @@ pub(crate) fn some_routers(group: &RouterGroup) -> String {
 
 /// The output of `routers convergence`: the counts by state, list, refusal and condition (a router's lasting problem).
 #[must_use]
-pub fn convergence(summary: &RouterSummary, style: Style) -> String {
+pub(crate) fn convergence(summary: &RouterSummary, style: Style) -> String {
     groups(summary, &[], style)
 }
 
 /// The output of `routers list --summary`: that of `convergence`, with further counts.
 #[must_use]
-pub fn summary(summary: &RouterSummary, style: Style) -> String {
+pub(crate) fn summary(summary: &RouterSummary, style: Style) -> String {
     let RouterSummary {
         by_source,
         by_software,
@@ -83,7 +83,7 @@ fn groups(summary: &RouterSummary, more: &[(&str, &Vec<RouterGroup>)], style: St
 /// controller. Its resolutions concern servers that are down, or that accept connections but send nothing. Each says
 /// what the name of such a server resolves to.
 #[must_use]
-pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
+pub(crate) fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
     let mut table = Table::new(&["CANDIDATE", "CONTROLLER", "KNOWN FROM", "SESSION", "LAST FAILURE"]);
     for candidate in &diagnosis.candidates {
         let cells = vec![
@@ -111,7 +111,7 @@ pub fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
 }
 
 #[must_use]
-pub fn tokens(tokens: &[TokenStatus], style: Style) -> String {
+pub(crate) fn tokens(tokens: &[TokenStatus], style: Style) -> String {
     let mut table = Table::new(&["ID", "FOR", "USED", "EXPIRES"]);
     for token in tokens {
         let cells = vec![

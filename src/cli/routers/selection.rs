@@ -9,12 +9,12 @@
 
 use tokio::time::Instant;
 
-use super::arguments::{Filter, Targets};
-use super::filter::ID_PREFIX;
+use super::arguments::Targets;
+use super::filter::Filter;
 use super::render::{list, list_json, wide_list};
 use super::render_fleet::spread;
 use crate::shell::flags::{Output, Reach};
-use crate::shell::if_needed::{IfDone, unchanged};
+use crate::shell::if_needed::{IfNeeded, unchanged};
 use crate::shell::input::selector::Selector;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::{Console, Style, Tone};
@@ -31,10 +31,9 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::text::{counted, routers_that, time_span};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{
-    FindRoutersRequest, ForgetRoutersRequest, ListRoutersRequest, ListRoutersResponse, RouterFilter, RouterStatus,
-    RouterSummary,
+    FindRoutersRequest, ForgetRoutersRequest, ListRoutersResponse, RouterFilter, RouterStatus, RouterSummary,
 };
-use pilothouse_rpc::fleet::{EXAMPLES, RouterState, matches, summarize};
+use pilothouse_rpc::fleet::{EXAMPLES, RouterState, summarize};
 
 /// The note that forgetting a router ends its grace period, in which it may still renew an expired certificate.
 pub(crate) const ENDS_GRACE: &str =
@@ -51,25 +50,6 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    /// `flags` has the form of `Filter::selector`, so it may include a prefix of ids. The selectors that are a plain
-    /// `KEY=VALUE` become the labels of `filter`.
-    pub(crate) fn of_labels(flags: &[(String, String)], filter: RouterFilter) -> Self {
-        let prefix = flags.iter().find(|(key, _)| key == ID_PREFIX);
-        let prefix = prefix.map(|(_, prefix)| prefix.clone()).unwrap_or_default();
-        let of_labels = flags.iter().filter(|(key, _)| key != ID_PREFIX);
-        let selectors: Vec<_> = of_labels.map(Selector::of).collect();
-        let labels = selectors.iter().filter_map(Selector::plain).collect();
-        let mut filter = RouterFilter { labels, ..filter };
-        if !prefix.is_empty() {
-            filter.id_contains.clone_from(&prefix);
-        }
-        Self {
-            filter,
-            selectors,
-            prefix,
-        }
-    }
-
     /// Whether `filter` expresses all conditions, so that the controllers can also limit and count the result.
     fn is_left_to_controllers(&self) -> bool {
         self.filter.labels.len() == self.selectors.len() && self.prefix.is_empty()
@@ -89,12 +69,9 @@ impl Selection {
             limit.filter(|_| self.is_left_to_controllers()),
         )
         .await?;
-        // The conditions are checked again, because an older controller ignores those that it does not know. Only the
-        // silence cannot be checked, because such a controller does not report it. `u64::MAX` passes that condition.
-        found.routers.retain(|router| {
-            matches(&self.filter, router, u64::MAX)
-                && self.selectors.iter().all(|selector| selector.matches(&router.labels))
-        });
+        found
+            .routers
+            .retain(|router| self.selectors.iter().all(|selector| selector.matches(&router.labels)));
         found.routers.retain(|router| router.id.starts_with(&self.prefix));
         let limit = limit.map_or(usize::MAX, |limit| limit as usize);
         found.more |= found.routers.len() > limit;
@@ -145,7 +122,8 @@ impl Selection {
 
 pub(crate) fn selection(filter: Filter) -> Result<Selection, Failure> {
     let Filter {
-        selector,
+        selector: selectors,
+        prefix,
         state,
         held,
         source,
@@ -154,7 +132,11 @@ pub(crate) fn selection(filter: Filter) -> Result<Selection, Failure> {
         silent_for,
     } = filter;
     let [state, held, source, software_version] = [state, held, source, software].map(Option::unwrap_or_default);
+    let prefix = prefix.map(String::from).unwrap_or_default();
+    let labels = Vec::from_iter(selectors.iter().filter_map(Selector::plain));
     let filter = RouterFilter {
+        labels: labels.iter().cloned().collect(),
+        id_contains: prefix.clone(),
         state,
         held,
         source,
@@ -164,12 +146,15 @@ pub(crate) fn selection(filter: Filter) -> Result<Selection, Failure> {
         silent_ms: silent_for.map_or(0, |time| millis(time).max(1)),
         ..RouterFilter::default()
     };
-    let selection = Selection::of_labels(&selector, filter);
     // The labels of the filter are a map, so a repeated key has made it shorter.
-    if selection.filter.labels.len() < selection.selectors.iter().filter_map(Selector::plain).count() {
+    if filter.labels.len() < labels.len() {
         return Err(Failure::usage("a label is given twice").hint("a router must have all given labels"));
     }
-    Ok(selection)
+    Ok(Selection {
+        filter,
+        selectors,
+        prefix,
+    })
 }
 
 /// Fetches pages until `limit` routers are found, or all. It begins after the id `after`, or with the first router if
@@ -185,24 +170,12 @@ pub(crate) async fn find(
         let mut left = limit.unwrap_or(u32::MAX);
         loop {
             let after = found.routers.last().map_or(after, |last| &last.id).to_owned();
-            // Older builds know only the call without a filter.
-            let mut page = if *filter == RouterFilter::default() {
-                client
-                    .list_routers(ListRoutersRequest {
-                        after,
-                        limit: left,
-                        only: String::new(),
-                    })
-                    .await?
-            } else {
-                client
-                    .find_routers(FindRoutersRequest {
-                        filter: Some(filter.clone()),
-                        after,
-                        limit: left,
-                    })
-                    .await?
+            let asked = FindRoutersRequest {
+                filter: Some(filter.clone()),
+                after,
+                limit: left,
             };
+            let mut page = client.find_routers(asked).await?;
             // If one page may be outdated or incomplete, the whole list may be.
             if found.routers.is_empty() || View::of(&found).current {
                 found.view = page.view;
@@ -344,7 +317,7 @@ pub(super) fn warn_of_connected(selected: &[RouterStatus], console: Console) {
 pub(crate) async fn forget(
     targets: Targets,
     ban: bool,
-    if_done: IfDone,
+    if_needed: IfNeeded,
     reach: &Reach,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
@@ -368,7 +341,7 @@ pub(crate) async fn forget(
     }
     found.routers.retain(|router| !router.banned);
     let is_complete = View::of(&found).current && found.unreachable.is_empty();
-    if found.routers.is_empty() && is_complete && if_done == IfDone::Succeed {
+    if found.routers.is_empty() && is_complete && if_needed.is_given {
         return unchanged(reach, console);
     }
     if !ban {

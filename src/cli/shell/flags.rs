@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches, ValueEnum};
 use pilothouse_domain::endpoint::Endpoint;
 
 /// Admin socket of a packaged controller. Commands use it unless `--endpoint` or a configuration names another address.
-pub const ADMIN_SOCKET: &str = "/run/pilothouse/admin.sock";
+pub(crate) const ADMIN_SOCKET: &str = "/run/pilothouse/admin.sock";
 
 /// Output formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -1,7 +1,6 @@
-//! The flag `--if-needed`, with which a script can repeat a change. It is not a field of the parsed arguments, because
-//! other programs construct those.
+//! The flag `--if-needed`, with which a script can repeat a change.
 
-use clap::{Arg, ArgAction};
+use clap::Args;
 
 use super::flags::{Output, Reach};
 use super::output::console::Console;
@@ -9,30 +8,20 @@ use super::output::exit::ExitStatus;
 use super::output::failure::Failure;
 use super::output::text::json;
 
-pub(crate) const IF_NEEDED: &str = "if_needed";
-
-/// What a command does if its goal already holds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum IfDone {
-    /// It fails. This is the default.
-    Refuse,
-    /// It prints `unchanged` and exits with 0, because `--if-needed` was given.
-    Succeed,
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub struct IfNeeded {
+    /// If this is already done, print `unchanged` and exit with 0
+    #[arg(id = "if_needed", long = "if-needed")]
+    pub(crate) is_given: bool,
 }
 
-pub(crate) fn flag() -> Arg {
-    Arg::new(IF_NEEDED)
-        .long("if-needed")
-        .action(ArgAction::SetTrue)
-        .help("If this is already done, print `unchanged` and exit with 0")
-}
-
-impl IfDone {
+impl IfNeeded {
     /// The end of a command that has found nothing to do.
     pub(crate) fn end(self, refusal: Failure, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
-        match self {
-            Self::Refuse => Err(refusal),
-            Self::Succeed => unchanged(reach, console),
+        if self.is_given {
+            unchanged(reach, console)
+        } else {
+            Err(refusal)
         }
     }
 }

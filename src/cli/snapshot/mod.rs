@@ -1,7 +1,7 @@
 //! `snapshot …`: downloads and checks snapshots of the cluster.
 
 pub(crate) mod arguments;
-pub mod render;
+pub(crate) mod render;
 mod target;
 
 use std::io::Write;

@@ -50,12 +50,12 @@ pub(crate) fn age(state: &ClusterState) -> String {
 }
 
 /// What a restore needs besides the snapshot.
-pub const KEPT_BESIDE: &str = "also keep what a snapshot does not contain: the directory of the CA (from `cluster init` or `pki init`), the \
+pub(crate) const KEPT_BESIDE: &str = "also keep what a snapshot does not contain: the directory of the CA (from `cluster init` or `pki init`), the \
      controllers' router-issuer.pem and router-issuer-key.pem, and the configurations";
 
 /// Summarizes a snapshot in one line.
 #[must_use]
-pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
+pub(crate) fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
     let (cluster, epoch) = identity(state);
     let members = counted(members(state).len(), "member");
     let routers = counted(state.routers.len(), "router");
@@ -68,7 +68,7 @@ pub fn summary(file: &SnapshotFile, state: &ClusterState) -> String {
 }
 
 #[must_use]
-pub fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String {
+pub(crate) fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String {
     let (cluster, epoch) = identity(state);
     let names: Vec<_> = members(state)
         .iter()
@@ -97,7 +97,7 @@ pub fn table(file: &SnapshotFile, state: &ClusterState, style: Style) -> String 
 }
 
 #[must_use]
-pub fn as_json(file: &SnapshotFile, state: &ClusterState) -> Value {
+pub(crate) fn as_json(file: &SnapshotFile, state: &ClusterState) -> Value {
     let (cluster, epoch) = identity(state);
     json!({
         "cluster": cluster,
@@ -122,7 +122,7 @@ pub fn as_json(file: &SnapshotFile, state: &ClusterState) -> Value {
 /// Formats the states of several data directories, the most advanced first. Each comes with the id of its controller,
 /// if the directory has one.
 #[must_use]
-pub fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, style: Style) -> String {
+pub(crate) fn survey(mut found: Vec<(&Path, Option<ControllerId>, ClusterState)>, style: Style) -> String {
     found
         .sort_by_key(|(_, _, state)| std::cmp::Reverse((state.identity.map(|identity| identity.epoch), state.applied)));
     let mut rows = Table::new(&[

@@ -233,7 +233,7 @@ impl Handover<'_> {
         let unsteady = short_reigns.find(|(_, times)| *times >= SHORT_REIGNS_REPORTED);
         report_unsteady(self.events, &mut self.reported, unsteady);
         self.preference
-            .successor_by(own_priority, fit, self.began.elapsed(), |id| {
+            .successor(own_priority, fit, self.began.elapsed(), |id| {
                 let doublings = self.reigns.lock().short_in_a_row(id).saturating_add(self.failures);
                 self.steady * (1 << DOUBLINGS_MAX.min(doublings))
             })

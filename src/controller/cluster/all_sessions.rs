@@ -59,11 +59,7 @@ impl Sessions {
     pub(crate) fn own(&self, request: &SessionsRequest) -> SessionsResponse {
         let only = &request.only;
         if request.ids_only {
-            return if request.grouped {
-                self.own_contacts()
-            } else {
-                self.own_ids()
-            };
+            return self.own_contacts();
         }
         let node = self.serving.node();
         let publisher = &self.publisher;
@@ -108,18 +104,6 @@ impl Sessions {
             },
             remembers_ms: Some(millis(complete_for)),
             ..own
-        }
-    }
-
-    /// The response to `ids_only` without `grouped`, which a leader of 0.9 or older sends. Such a leader would see only
-    /// the first router of each group of sessions, so this response names all connected routers in `watching`.
-    fn own_ids(&self) -> SessionsResponse {
-        let mut watching = self.publisher.watching();
-        let sessions = self.publisher.sessions();
-        watching.extend(sessions.iter().map(|session| session.router.to_string()));
-        SessionsResponse {
-            watching,
-            ..SessionsResponse::default()
         }
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::maintenance::membership;
 use crate::transport::peers;
@@ -79,7 +79,7 @@ async fn dial(node: &Node, to: ControllerId, addresses: &[Endpoint]) -> Failures
 }
 
 /// Checks that member `from` connects to member `to` on at least one address of each group. A group usually has the
-/// addresses of one of `to`'s ports. The check passes if the build of `from` is too old to be asked.
+/// addresses of one of `to`'s ports.
 pub(crate) async fn check(
     node: &Node,
     from: ControllerId,
@@ -97,7 +97,6 @@ pub(crate) async fn check(
         };
         match peers::ask(node, from, request, ANSWER_WITHIN).await {
             Ok(answer) => answer.failures.into_iter().collect(),
-            Err(status) if status.code() == Code::Unimplemented => Failures::new(),
             Err(_) => return Err(Unreached::Unknown(from)),
         }
     };

@@ -13,7 +13,6 @@ const GRACE_DAYS_MAX: u32 = 3_650;
 /// The table as written. Unknown keys are errors.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct CertificatesFile {
     /// Days after the end of a router's certificate in which the router may renew it; 0 switches that off.
     pub grace_days: Option<u32>,
@@ -23,7 +22,6 @@ pub struct CertificatesFile {
 
 /// The validated table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CertificatesConfig {
     /// The time after the end of a router's certificate in which the router may still renew it; zero allows none.
     pub grace: Duration,

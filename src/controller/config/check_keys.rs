@@ -7,7 +7,6 @@ use super::checks::{CheckFile, DEFAULT_S, spelled_out};
 use pilothouse_domain::services::definitions::StoredCheck;
 
 /// Why the cluster cannot store a check.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnstorableCheck {
     #[error("the cluster stores no command and no client certificate")]
@@ -20,7 +19,6 @@ pub enum UnstorableCheck {
 
 impl CheckFile {
     /// Converts the check to its stored form. `certificates` are those in the file that `ca` names, in DER.
-    #[doc(hidden)]
     pub fn into_stored(self, certificates: Vec<Vec<u8>>) -> Result<StoredCheck, UnstorableCheck> {
         let Self {
             url,
@@ -58,7 +56,6 @@ impl CheckFile {
 
     /// Converts a stored check to its written form, without the keys that have their defaults. If the check has
     /// certificates, `ca_name` becomes the value of `ca`.
-    #[doc(hidden)]
     #[must_use]
     pub fn from_stored(stored: StoredCheck, ca_name: PathBuf) -> Self {
         let StoredCheck {

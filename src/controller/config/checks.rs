@@ -37,7 +37,6 @@ const SHOWN_CHARS_MAX: usize = 80;
 /// How to check the addresses of one service, as written. It has either `url` or `command`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[non_exhaustive]
 pub struct CheckFile {
     /// Passes with a status from 200 to 299. It must contain `{address}` or `{host}`, and may contain `{port}`.
     /// `tcp`, `tcp://{address}` and `tcp://{host}:PORT` pass if the port accepts connections.
@@ -116,7 +115,6 @@ impl Check {
     }
 
     /// Why a valid check probably does not do what its author meant.
-    #[doc(hidden)]
     #[must_use]
     pub fn flaw(&self) -> Option<&'static str> {
         match &self.method {

@@ -26,11 +26,9 @@ mod validation;
 
 pub use backup::{BACKUP_EVERY_MAX, BACKUP_EVERY_MIN, BACKUPS_MAX, BackupConfig, BackupFile};
 pub use certificates::{CertificatesConfig, CertificatesFile};
-#[doc(hidden)]
 pub use check_keys::UnstorableCheck;
 pub use checks::{Check, CheckFile};
 pub use pilothouse_raft::InitialMember;
-#[doc(hidden)]
 pub use stored_checks::STORED_CHECK_BYTES_MAX;
 pub use traces::{TracesConfig, TracesFile};
 

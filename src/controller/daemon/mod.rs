@@ -30,7 +30,7 @@ use pilothouse_ops::alerts::{AlertMetrics, AlertSender, AlertSource, POST_TIMEOU
 use pilothouse_ops::change::{self, Change, Changed, Changes};
 use pilothouse_ops::events::Events;
 use pilothouse_ops::service_manager::with_first_problem;
-use pilothouse_ops::{HttpService, Liveness, ReadySignal, ServiceStatus, log_queue};
+use pilothouse_ops::{HttpService, Liveness, ServiceStatus, log_queue};
 use pilothouse_raft::{Node, Seams, StartError};
 use pilothouse_rpc::list_codec::{self, Codec};
 use pilothouse_storage::{Directory, OnFatal};
@@ -57,21 +57,6 @@ pub struct ControllerParts {
     pub soak_intervals: crate::admin::upgrade::watching::SoakIntervals,
     /// How long a problem must last before it is reported.
     pub patience: crate::health::findings::Patience,
-}
-
-/// Runs a controller until `stop`, then drains it. The caller has bound its ports before any data is touched. The
-/// controller reports that it is ready once it can take part, with or without a leader: without a majority, a restart
-/// would not help.
-#[cfg(not(test))]
-pub async fn run(
-    config: ControllerConfig,
-    listeners: Listeners,
-    ready: ReadySignal,
-    stop: CancellationToken,
-) -> Result<(), ControllerError> {
-    let running = RunningController::start(&config, listeners, ControllerParts::default()).await?;
-    ready.notify(running.service_status());
-    running.until(stop).await
 }
 
 pub struct RunningController {
@@ -165,7 +150,6 @@ impl RunningController {
 
     /// Starts a task that applies `[services]` and `[checks]` of each reloaded configuration, and replies with the
     /// outcome.
-    #[doc(hidden)]
     pub fn follow(&self, mut changes: Changes<ControllerConfig>) {
         let applications = self.controller.sessions.applications.clone();
         let events = self.events().clone();
@@ -214,7 +198,6 @@ impl RunningController {
 
     /// Returns a function that works like [`Self::is_removed`], and stays usable after [`Self::until`] has consumed
     /// this controller.
-    #[doc(hidden)]
     pub fn removal_probe(&self) -> impl Fn() -> bool + use<> {
         let serving = self.controller.serving.clone();
         move || serving.is_removed()

@@ -100,7 +100,6 @@ pub struct Plan {
 
 /// What an operator accepts to make a recovery possible.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct Accepted {
     /// A damaged log is used up to the damage. All later writes are lost.
     pub loss: bool,
@@ -146,12 +145,8 @@ fn read(directory: &Stopped, data_dir: &Path, accepted: Accepted) -> Result<Foun
 
 /// Reads the state in a data directory from a temporary copy, and leaves the data unchanged. Its controller must not
 /// run. Also returns that controller's id, or `None` if none is assigned yet.
-pub fn survey(data_dir: &Path) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
-    survey_with(data_dir, Accepted::default())
-}
-
-/// Like [`survey`]. With [`Accepted::loss`], it returns what a recovery would salvage of a damaged directory.
-pub fn survey_with(data_dir: &Path, accepted: Accepted) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
+/// With [`Accepted::loss`], it returns what a recovery would salvage of a damaged directory.
+pub fn survey(data_dir: &Path, accepted: Accepted) -> Result<(Option<ControllerId>, ClusterState), RecoveryError> {
     let found = read(&Stopped::at(data_dir)?, data_dir, accepted)?;
     Ok((found.marker.assignment.map(|assignment| assignment.id), found.state))
 }
@@ -160,13 +155,8 @@ pub fn survey_with(data_dir: &Path, accepted: Accepted) -> Result<(Option<Contro
 /// new ids follow a gap.
 ///
 /// # Errors
-/// Among others, [`RecoveryError::Answering`] while any other member responds.
-pub async fn plan_recovery(config: &ControllerConfig) -> Result<Plan, RecoveryError> {
-    plan_recovery_with(config, Accepted::default()).await
-}
-
-/// Like [`plan_recovery`], but goes on in spite of what is `accepted`.
-pub async fn plan_recovery_with(config: &ControllerConfig, accepted: Accepted) -> Result<Plan, RecoveryError> {
+/// Among others, [`RecoveryError::Answering`] while any other member responds, unless that is `accepted`.
+pub async fn plan_recovery(config: &ControllerConfig, accepted: Accepted) -> Result<Plan, RecoveryError> {
     let directory = Stopped::at(&config.data_dir)?;
     let Found {
         marker,
@@ -222,7 +212,6 @@ pub async fn plan_restore(
 
 /// Like [`plan_restore`], for a snapshot that is already read. The caller must make sure that the snapshot's cluster no
 /// longer runs. `epoch` is the new epoch, if an invitation has fixed it.
-#[doc(hidden)]
 pub fn plan_restore_of(
     config: &ControllerConfig,
     file: &SnapshotFile,

@@ -139,13 +139,9 @@ impl ClusterEvents {
             match answer {
                 Ok(answer) => add_page(&mut gathered, cursors, id, answer),
                 Err(status) => {
-                    let why = match status.code() {
-                        tonic::Code::Unimplemented => "its build is older and does not report events".to_owned(),
-                        _ => status.message().to_owned(),
-                    };
                     gathered.not_asked.push(admin::NotAsked {
                         controller: id.get(),
-                        why,
+                        why: status.message().to_owned(),
                     });
                 }
             }

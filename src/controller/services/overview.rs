@@ -68,20 +68,16 @@ impl Overview {
             differing: differing_checks(&known),
             ..Self::default()
         };
-        overview.add_unreporting(&known, answers);
+        overview.add_unreporting(&known);
         overview.add_checks(answers);
-        // An older controller does not send routers to a primary in place of failed replicas.
-        if known.iter().all(|applications| applications.sends_fallback) {
-            overview.mark_fallbacks();
-        }
+        overview.mark_fallbacks();
         overview.add_states();
         overview.date_failures();
         overview
     }
 
-    /// Finds the routers whose connections are not all counted: old ones, those with a partial report, and all routers
-    /// of an old controller.
-    fn add_unreporting(&mut self, known: &[&Applications], answers: &Answers) {
+    /// Finds the routers whose connections are not all counted: old ones, and those with a partial report.
+    fn add_unreporting(&mut self, known: &[&Applications]) {
         let partial = largest(known.iter().map(|applications| &applications.partial));
         for group in self.outdated.iter().chain(&partial) {
             join(
@@ -89,18 +85,6 @@ impl Overview {
                 group.count,
                 group.examples.iter().map(String::as_str),
             );
-        }
-        for (id, answer) in answers {
-            if let Some(answer) = answer
-                && answer.applications.is_none()
-                && answer.count > 0
-            {
-                join(
-                    &mut self.unreporting,
-                    answer.count,
-                    [format!("those of controller {id}").as_str()],
-                );
-            }
         }
     }
 

@@ -60,38 +60,14 @@ pub(super) fn cut_off(service: &str, known: &[&Applications]) -> Option<RouterGr
 
 /// The different sets of a service's servers that single routers cannot use.
 pub(super) fn unusable_by_router(service: &str, known: &[&Applications]) -> BTreeSet<UnusableServers> {
-    let mut unusable = BTreeSet::new();
-    for applications in known {
-        match applications.services.iter().find(|used| used.service == service) {
-            Some(used) => {
-                unusable.extend(
-                    used.viewpoints
-                        .iter()
-                        .take(VIEWPOINTS_MAX)
-                        .map(|viewpoint| UnusableServers {
-                            down: viewpoint.down.iter().flat_map(|text| text.parse()).collect(),
-                            mute: viewpoint.mute.iter().flat_map(|text| text.parse()).collect(),
-                        }),
-                )
-            }
-            None => unusable.extend(of_older_controller(service, applications)),
-        }
-    }
-    unusable
-}
-
-/// Derives those sets for a controller before 0.10, which reports only on which servers some routers depend.
-fn of_older_controller(service: &str, applications: &Applications) -> Vec<UnusableServers> {
-    let uses = applications.uses.iter().filter(|used| used.service == service);
-    let mut unusable = Vec::new();
-    for needed in uses.clone().filter(|used| used.dependent > 0.0) {
-        let down = uses
-            .clone()
-            .filter(|used| used.down > 0.0 && used.address != needed.address);
-        unusable.push(UnusableServers {
-            down: down.flat_map(|used| used.address.parse()).collect(),
-            mute: BTreeSet::new(),
-        });
-    }
-    unusable
+    let uses = known
+        .iter()
+        .flat_map(|applications| applications.services.iter().find(|used| used.service == service));
+    let viewpoints = uses.flat_map(|used| used.viewpoints.iter().take(VIEWPOINTS_MAX));
+    viewpoints
+        .map(|viewpoint| UnusableServers {
+            down: viewpoint.down.iter().flat_map(|text| text.parse()).collect(),
+            mute: viewpoint.mute.iter().flat_map(|text| text.parse()).collect(),
+        })
+        .collect()
 }

@@ -217,7 +217,7 @@ async fn first_page(
 }
 
 /// How many routers are connected to a controller, and how many of them hold the list with the index `list_index` or a
-/// newer one. Both are 0 for an older build, which does not report them. `None` if the controller does not respond.
+/// newer one. `None` if the controller does not respond.
 pub(crate) async fn holders(
     node: &Node,
     member: ControllerId,
@@ -230,7 +230,7 @@ pub(crate) async fn holders(
         ..Default::default()
     };
     let page = first_page(node, member, request, within).await.ok()?;
-    Some(page.holders.map_or((0, 0), |holders| (page.count, holders)))
+    Some((page.count, page.holders?))
 }
 
 /// The index that a leader has applied, after a majority has confirmed that it leads.
@@ -243,7 +243,7 @@ pub(crate) async fn applied_by_leader(node: &Node, leader: ControllerId, within:
     Ok(first_page(node, leader, request, within).await?.applied_index)
 }
 
-/// The newest state hashes of a controller. `Unimplemented` if its build has none.
+/// The newest state hashes of a controller.
 pub(crate) async fn checkpoints(node: &Node, member: ControllerId, within: Duration) -> Result<Checkpoints, Status> {
     let answer = ask(node, member, CheckpointsRequest::default(), within);
     Ok(upgrade::checkpoints_from_wire(answer.await?))

@@ -54,12 +54,6 @@ impl Tasks {
         self.spawn_boxed_until_stop(name, Box::pin(task));
     }
 
-    /// Runs a task until it ends by itself or [`Tasks::stop`] is called. This is the released name of
-    /// `spawn_until_stop`.
-    pub fn follow(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_until_stop(name, task);
-    }
-
     fn spawn_boxed_until_stop(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         self.spawn(name, async move {
@@ -67,7 +61,7 @@ impl Tasks {
         });
     }
 
-    /// Ends the tasks of `spawn_until_stop` and `follow`. Those of `spawn` and `spawn_in_connection` keep running.
+    /// Ends the tasks of `spawn_until_stop`. Those of `spawn` and `spawn_in_connection` keep running.
     pub fn stop(&self) {
         self.stop.cancel();
     }
@@ -100,7 +94,7 @@ mod tests {
     async fn a_stop_ends_only_tasks_that_follow_it() {
         let tasks = Tasks::default();
         let (held, follows) = tokio::sync::oneshot::channel::<()>();
-        tasks.follow("follows", async move {
+        tasks.spawn_until_stop("follows", async move {
             let _held = held;
             std::future::pending::<()>().await;
         });

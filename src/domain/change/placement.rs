@@ -54,21 +54,10 @@ impl LeaderPreference {
     /// Each call also records since when the voters have been fit, so the leader must call this regularly.
     ///
     /// `own` is the leader's configured priority. `fit` has the priorities of the other voters that are live, caught up
-    /// and not drained. A successor needs a higher priority, and must have been fit for the time `steady`. Otherwise a
+    /// and not drained. A successor needs a higher priority, and must have been fit for its time `steady`. Otherwise a
     /// controller that keeps crashing would take the leadership with it each time. `own` is `None` if the leader must
     /// leave, and then the fit voter with the highest priority takes over at once.
     pub fn successor(
-        &mut self,
-        own: Option<u32>,
-        fit: &BTreeMap<ControllerId, u32>,
-        now: Duration,
-        steady: Duration,
-    ) -> Option<ControllerId> {
-        self.successor_by(own, fit, now, |_| steady)
-    }
-
-    /// Works like [`Self::successor`], with a separate time `steady` for each voter.
-    pub fn successor_by(
         &mut self,
         own: Option<u32>,
         fit: &BTreeMap<ControllerId, u32>,
@@ -207,7 +196,7 @@ mod tests {
         let mut preference = LeaderPreference::default();
         let mut at = |second, own, fit: &[(u64, u32)]| {
             let fit = fit.iter().map(|(voter, priority)| (id(*voter), *priority)).collect();
-            preference.successor(own, &fit, Duration::from_secs(second), Duration::from_secs(10))
+            preference.successor(own, &fit, Duration::from_secs(second), |_| Duration::from_secs(10))
         };
         assert_eq!(at(0, Some(1), &[(2, 5), (3, 1)]), None);
         assert_eq!(at(9, Some(1), &[(3, 1)]), None);
@@ -264,7 +253,7 @@ mod tests {
     fn leadership_stays_among_voters_of_equal_priority() {
         let (fit, now) = ([(id(2), 1)].into(), Duration::ZERO);
         assert_eq!(
-            LeaderPreference::default().successor(Some(1), &fit, now, Duration::ZERO),
+            LeaderPreference::default().successor(Some(1), &fit, now, |_| Duration::ZERO),
             None
         );
     }

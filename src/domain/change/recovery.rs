@@ -122,7 +122,6 @@ pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
 
 /// The epoch that the invitation of a restore fixes, so that a second use of it cannot outrank the first. It exceeds the
 /// snapshot's epoch, and the epochs that the operator's machine has `seen`.
-#[doc(hidden)]
 #[must_use]
 pub fn epoch_for_restore(state: &ClusterState, seen: &[Epoch], now_s: u64) -> Option<Epoch> {
     // Routers reject an epoch from a clock that was far ahead, so it must not drag every later restore along.
@@ -133,7 +132,6 @@ pub fn epoch_for_restore(state: &ClusterState, seen: &[Epoch], now_s: u64) -> Op
 }
 
 /// A ban that is newer than a snapshot, and that a restore adds to the snapshot's state.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CarriedBan {
     pub owner: Role,
@@ -143,7 +141,6 @@ pub struct CarriedBan {
 }
 
 /// Adds bans to a state, and raises its feature level to one that can store them.
-#[doc(hidden)]
 #[must_use]
 pub fn with_bans(mut state: ClusterState, bans: &[CarriedBan]) -> ClusterState {
     for ban in bans {
@@ -180,7 +177,6 @@ const RESTORE_BLOCKS: u64 = 100_000;
 ///
 /// Later members count upwards from that id, so it must be far from the id of any other restore of the same snapshot.
 /// Neither a clock nor the CA's directory can ensure that: a clock may be wrong, and the CA may come from a backup.
-#[doc(hidden)]
 #[must_use]
 pub fn id_for_restore(state: &ClusterState, random: u64) -> Option<ControllerId> {
     let ids = state.used_ids.iter().map(|id| id.get());

@@ -27,7 +27,6 @@ pub struct MemberObservation {
 /// A reason why the feature level cannot be raised now.
 #[derive(Debug, Clone, PartialEq, Eq, strum::IntoStaticStr, strum::VariantNames)]
 #[strum(serialize_all = "snake_case")]
-#[allow(missing_docs, reason = "most fields are explained by their names")]
 pub enum Blocker {
     /// A membership change is in progress.
     JointChange,

@@ -1,6 +1,7 @@
 //! The address of a listener, such as a controller's port: `http://HOST:PORT` (plain text) or `https://HOST:PORT`.
 //!
 //! An [`Endpoint`] is always well-formed. That does not mean that anything listens there.
+#![warn(missing_docs)]
 
 use std::cmp::Ordering;
 use std::fmt;

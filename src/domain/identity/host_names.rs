@@ -8,7 +8,6 @@ use super::ids::NAME_BYTES_MAX;
 
 /// Makes a controller's name from its peer address. The name is the host, followed by the port unless that is 7001.
 /// Colons become hyphens, so `10.0.0.3:7011` gives `10.0.0.3-7011`.
-#[doc(hidden)]
 #[must_use]
 pub fn name(peer: &Endpoint) -> String {
     let name = peer.authority().replace(['[', ']'], "").replace(':', "-");
@@ -18,7 +17,6 @@ pub fn name(peer: &Endpoint) -> String {
 }
 
 /// The name for a new controller at an address whose name a moved controller has kept, as in `10.0.0.3_4`.
-#[doc(hidden)]
 #[must_use]
 pub fn name_with_id(peer: &Endpoint, id: u64) -> String {
     let ending = format!("_{id}");
@@ -30,7 +28,6 @@ pub fn name_with_id(peer: &Endpoint, id: u64) -> String {
 }
 
 /// A controller's name for a message. If the name looks like the address of another host, the current address follows.
-#[doc(hidden)]
 #[must_use]
 pub fn with_current_address(own_name: &str, peers: &[Endpoint]) -> String {
     // `name` turns the `::` of an IPv6 address into `--`, and `name_with_id` appends `_ID`.
@@ -49,7 +46,6 @@ pub fn with_current_address(own_name: &str, peers: &[Endpoint]) -> String {
 }
 
 /// A member of a cluster, as an operator may name it.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct NamedMember {
     /// Its id, as the admin protocol reports it.
@@ -73,7 +69,6 @@ impl NamedMember {
 }
 
 /// Returns the members that an operator may mean with a name or a host. A command needs exactly one member.
-#[doc(hidden)]
 #[must_use]
 pub fn meant_by<'a>(text: &str, members: &'a [NamedMember]) -> Vec<&'a NamedMember> {
     let mut meant = Vec::new();

@@ -1,6 +1,7 @@
 //! Identifiers that are valid by construction.
 //!
 //! The caller passes in the 128 random bits for random identifiers.
+#![warn(missing_docs)]
 
 use std::borrow::Borrow;
 use std::fmt;

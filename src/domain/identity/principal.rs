@@ -1,6 +1,7 @@
 //! The identity in a certificate: `spiffe://<trust domain>/{controller,router,admin,viewer}/<id>`.
 //!
 //! This is a SPIFFE id (standard "SPIFFE-ID", section 2) with one of four paths. Certificates are verified elsewhere.
+#![warn(missing_docs)]
 
 use std::fmt;
 use std::str::FromStr;

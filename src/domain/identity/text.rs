@@ -20,7 +20,6 @@ pub fn counted(count: impl ToString, noun: &str) -> String {
 
 /// Names some routers as the subject of a sentence, with the verb that fits. `examples` are ids with commas between
 /// them. The result reads `router a is`, or `5 routers (a, b, c, …) are`.
-#[doc(hidden)]
 #[must_use]
 pub fn routers_that(count: impl ToString, examples: &str, singular: &str, plural: &str) -> String {
     let count = count.to_string();
@@ -36,7 +35,6 @@ pub fn routers_that(count: impl ToString, examples: &str, singular: &str, plural
 
 /// A path, an address or another value as one word of a shell command. Hints are copied into shells, where a space would
 /// split a path, and the brackets of an IPv6 address would be a pattern.
-#[doc(hidden)]
 #[must_use]
 pub fn shell_word(value: impl ToString) -> String {
     let text = value.to_string();
@@ -73,7 +71,6 @@ pub fn xml_escaped(text: &str) -> String {
 }
 
 /// A time span in its largest useful unit, as in `12 s`.
-#[doc(hidden)]
 #[must_use]
 pub fn time_span(ms: u64) -> String {
     match ms {

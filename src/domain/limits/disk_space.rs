@@ -32,7 +32,6 @@ const LOW_BELOW_INODES: u64 = 1_000;
 const LOW_UNTIL_INODES: u64 = 1_250;
 
 /// Whether to warn about few inodes. `before` is the previous result.
-#[doc(hidden)]
 #[must_use]
 pub const fn lacks_inodes(before: bool, free_inodes: u64) -> bool {
     free_inodes < if before { LOW_UNTIL_INODES } else { LOW_BELOW_INODES }

@@ -199,7 +199,6 @@ pub enum RegistrationEffect {
 /// Why a registration is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-#[allow(missing_docs, reason = "most fields are explained by their names")]
 pub enum RegistrationRefusal {
     /// A delayed message: a newer registration was already applied.
     #[error("router {router} has a newer registration: this one was delayed and is ignored")]

@@ -42,7 +42,6 @@ impl FeatureLevel {
     /// service may have a TCP check, and backups.
     pub const NINE: Self = Self(NonZeroU32::MIN.saturating_add(8));
     /// A stored service may let its clients return from a backup by themselves.
-    #[doc(hidden)]
     pub const TEN: Self = Self(NonZeroU32::MIN.saturating_add(9));
     /// The newest level that this build can read.
     pub const SUPPORTED: Self = Self::TEN;

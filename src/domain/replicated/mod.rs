@@ -1,6 +1,5 @@
 //! What the cluster replicates, and who may call what according to it.
 
-#[doc(hidden)]
 pub mod absence;
 pub mod access;
 pub mod certificates;

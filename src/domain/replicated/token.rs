@@ -257,7 +257,6 @@ impl TokenRecord {
     }
 
     /// Whether this is the hash of the token's secret.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_secret(&self, secret_sha256: &Sha256) -> bool {
         equal_in_constant_time(&self.secret_sha256, secret_sha256)

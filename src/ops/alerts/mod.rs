@@ -44,9 +44,7 @@ use outbox::Outbox;
 use webhook::{PostError, Webhook};
 
 use super::LogThrottle;
-// Version 0.2 released these types under this path.
-#[doc(hidden)]
-pub use super::config::{AlertsConfig, AlertsFile};
+use super::config::AlertsConfig;
 use super::events::{Event, EventRecord, Events, Kind, NumberedEvent, Phase, Subject, since_1970};
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_domain::timing::millis;

@@ -48,7 +48,6 @@ use crate::KeyedLogThrottle;
 use ring::EventRing;
 
 crate::metrics! {
-    #[doc(hidden)]
     pub struct EventMetrics {
         counted: Counter[kind] = "pilothouse_events_total", "Events by kind";
         lasting: Gauge[kind] = "pilothouse_events_lasting", "Conditions that last now, by kind";
@@ -199,10 +198,6 @@ pub fn since_1970() -> Duration {
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default()
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `NumberedEvent`")]
-pub type Recorded = NumberedEvent;
 
 #[cfg(test)]
 mod tests;

@@ -29,7 +29,6 @@ impl Kind {
 
     /// Whether the kind with this name is one of the conditions that the controllers derive from the current health of
     /// a service's servers.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_of_a_service(code: &str) -> bool {
         let kinds = [
@@ -46,7 +45,6 @@ impl Kind {
     }
 
     /// Whether several controllers may report one condition of the kind with this name.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_of_the_cluster(code: &str) -> bool {
         let mut kinds = <Self as strum::VariantArray>::VARIANTS.iter();

@@ -52,7 +52,6 @@ pub async fn run_captured(
 }
 
 /// Like [`run_captured`], for a command that runs often: the processes that it leaves behind are killed.
-#[doc(hidden)]
 pub async fn run_contained(
     line: &str,
     within: Duration,

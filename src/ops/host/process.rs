@@ -35,7 +35,6 @@ pub fn register(registry: &mut Registry) {
 }
 
 /// The declarations of the metrics that `register` adds, for the manual.
-#[doc(hidden)]
 pub fn declared_metrics() -> Vec<Declared> {
     PROCESS.iter().map(|(declared, _)| *declared).chain([BUILD]).collect()
 }

@@ -66,7 +66,6 @@ pub async fn get(stream: impl ByteStream, host: &str, path: &str) -> io::Result<
 ///
 /// # Errors
 /// If the connection breaks, or the response is not HTTP.
-#[doc(hidden)]
 pub async fn status<S: ByteStream>(
     stream: S,
     host: &str,

@@ -10,7 +10,6 @@ mod server;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 #[cfg(feature = "http")]
-#[doc(hidden)]
 pub use server::{AliasKey, Client};
 #[cfg(feature = "http")]
 pub use server::{CONNECTIONS_MAX, HttpService, Incoming, serve, serve_callers, tcp, unix};

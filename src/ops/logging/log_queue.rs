@@ -56,7 +56,6 @@ impl LogQueue {
     }
 
     /// A clone that writes this before each line. The lines of [`tail`] have no prefix.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_prefix(&self, prefix: &'static str) -> Self {
         Self { prefix, ..self.clone() }

@@ -109,7 +109,6 @@ where
 }
 
 /// A struct whose clones share their values, from rows of the form `field: Type[labels] = "name", "help";`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! metrics {
     (@field $kind:ident) => { $crate::table::$kind };
@@ -132,7 +131,7 @@ macro_rules! metrics {
         }
 
         impl $table {
-            #[doc(hidden)]
+            /// The declarations of these metrics, for the manual.
             $vis const DECLARED: &[$crate::table::Declared] = &[$($crate::declared!($kind $([$($label),+])? $name, $help)),+];
 
             /// Creates the metrics, and registers them.
@@ -146,7 +145,6 @@ macro_rules! metrics {
     };
 }
 
-#[doc(hidden)]
 #[macro_export]
 macro_rules! declared {
     ($kind:ident $([$($label:ident),+])? $name:literal, $help:literal) => {
@@ -160,7 +158,6 @@ macro_rules! declared {
 }
 
 /// The rows of [`register_scraped`], each of the form `Type[labels] "name", "help" => |source| value;`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! scraped {
     ($($kind:ident $([$($label:ident),+])? $name:literal, $help:literal => |$source:pat_param| $value:expr;)+) => {

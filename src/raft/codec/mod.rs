@@ -6,7 +6,6 @@
 //! replicas that apply half an entry diverge.
 
 mod command;
-#[doc(hidden)]
 pub mod definitions;
 mod invitation;
 mod membership;

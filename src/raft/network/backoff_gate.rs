@@ -11,9 +11,6 @@ use tokio::time::Instant;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry::{self, Backoff};
 
-/// Released log lines keep their target, which filters and programs may use.
-const LOG_TARGET: &str = "pilothouse_raft::network::peer_channel";
-
 /// The same failure of a channel is logged at most this often.
 pub(super) const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -75,7 +72,6 @@ impl BackoffGate {
         failures.logged.retain(|(at, _)| *at + FAILURE_LOG_INTERVAL > now);
         if failures.logged.len() < FAILURES_LOGGED_MAX && !failures.logged.iter().any(|(_, logged)| logged == reason) {
             tracing::warn!(
-                target: LOG_TARGET,
                 controller = self.to.get(),
                 reason,
                 in_a_row = failures.count,
@@ -88,7 +84,7 @@ impl BackoffGate {
     pub(super) fn succeeded(&self) {
         let mut failures = self.lock();
         if failures.count > 0 {
-            tracing::info!(target: LOG_TARGET, controller = self.to.get(), "another controller responds again");
+            tracing::info!(controller = self.to.get(), "another controller responds again");
             *failures = Failures::default();
         }
     }

@@ -13,12 +13,12 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::append::{AppendSession, AppendStream};
 use super::convert::{self, MalformedMessage};
 use super::peer_channel::{ChannelPool, PeerChannel, Traffic};
-use super::{commit_delay, snapshot_pieces, snapshot_stream};
+use super::{commit_delay, snapshot_pieces};
 use crate::elections::limits::VOTE_TIMEOUT;
 use crate::state::snapshot::RaftSnapshot;
 use crate::types::{NodeRecord, TypeConfig, Vote};
@@ -234,7 +234,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     }
 }
 
-/// Sends a snapshot and waits until it is installed. Falls back to a stream for older builds.
+/// Sends a snapshot and waits until it is installed.
 async fn send_snapshot(
     pool: &ChannelPool,
     channel: &PeerChannel,
@@ -243,11 +243,7 @@ async fn send_snapshot(
 ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
     channel.snapshot_refusals.wait().await;
     let attempt = channel.backoff.wait().await;
-    let sent = match snapshot_pieces::send(pool, channel, vote, file).await {
-        Err(status) if status.code() == Code::Unimplemented => snapshot_stream::send(channel, vote, file).await,
-        sent => sent,
-    };
-    match sent {
+    match snapshot_pieces::send(pool, channel, vote, file).await {
         Ok(mut response) => {
             attempt.succeeded();
             channel.snapshot_refusals.installed(channel.member());

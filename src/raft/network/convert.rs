@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use openraft::errors::Unreachable;
 use openraft::raft::{
-    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
@@ -252,20 +252,6 @@ pub(crate) fn parse_vote_response(
         .map(|last| parse_log_id(last, bounds))
         .transpose()?;
     Ok(VoteResponse::new(vote, last, message.granted))
-}
-
-pub(crate) fn snapshot_response(response: &SnapshotResponse<TypeConfig>, from: Party) -> peer::SnapshotResponse {
-    peer::SnapshotResponse {
-        vote: Some(vote(&response.vote)),
-        from: Some(from),
-    }
-}
-
-pub(crate) fn parse_snapshot_response(
-    message: &peer::SnapshotResponse,
-    bounds: &TermAndIndexBounds,
-) -> Result<SnapshotResponse<TypeConfig>, MalformedMessage> {
-    Ok(SnapshotResponse::new(parse_vote(message.vote.as_ref(), bounds)?))
 }
 
 pub(crate) fn transfer(request: &TransferLeaderRequest<TypeConfig>, header: Header) -> peer::TransferLeaderRequest {

@@ -13,15 +13,12 @@ pub(crate) mod client;
 mod commit_delay;
 pub(crate) mod convert;
 pub(crate) mod discovery;
-#[doc(hidden)]
 pub mod founders;
 pub(crate) mod peer_channel;
 pub mod peer_record;
-#[doc(hidden)]
 pub mod reencode;
 mod snapshot_pieces;
 mod snapshot_refusals;
-pub(crate) mod snapshot_stream;
 pub mod window;
 
 pub use crate::peer_port::service;
@@ -48,4 +45,8 @@ fn reason(status: &Status) -> String {
         cause = error.source();
     }
     reason
+}
+
+pub(crate) fn internal(error: impl std::fmt::Display) -> Status {
+    Status::internal(error.to_string())
 }

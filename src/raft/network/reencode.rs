@@ -60,13 +60,6 @@ pub fn transfer_response(message: peer::TransferLeaderResponse) -> Result<peer::
     Ok(convert::transfer_response(&response, Party::default()))
 }
 
-pub fn snapshot_response(message: peer::SnapshotResponse) -> Result<peer::SnapshotResponse, Status> {
-    Ok(convert::snapshot_response(
-        &convert::parse_snapshot_response(&message, &bounds())?,
-        Party::default(),
-    ))
-}
-
 pub fn identify_response(message: peer::IdentifyResponse) -> Result<peer::IdentifyResponse, Status> {
     Ok(PeerRecord::from_wire(message)
         .map_err(Status::invalid_argument)?

@@ -1,6 +1,5 @@
 //! Sends a snapshot in pieces, each of which gets a response. Pieces are small on a slow link, and an interrupted
-//! transfer is resumed. The deadline applies to progress, and not to the whole transfer. Older builds use
-//! `snapshot_stream` instead.
+//! transfer is resumed. The deadline applies to progress, and not to the whole transfer.
 
 use std::time::Duration;
 
@@ -10,8 +9,8 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::convert::{self};
+use super::internal;
 use super::peer_channel::{ChannelPool, PeerChannel};
-use super::snapshot_stream::{INSTALL_MS_MAX, read};
 use crate::types::{TypeConfig, Vote};
 use pilothouse_domain::retry::Backoff;
 use pilothouse_domain::timing::millis;
@@ -22,10 +21,12 @@ use pilothouse_storage::SnapshotFile;
 
 /// Timeout of one piece, which a working link transfers within a second.
 const PIECE_MS_MAX: u64 = 15_000;
+/// Timeout of the last request, for which the receiver verifies and installs the snapshot.
+const INSTALL_MS_MAX: u64 = 300_000;
 /// A transfer without progress is given up after this time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends a snapshot and waits until it is installed. Returns `Unimplemented` if the member has an older build.
+/// Sends a snapshot and waits until it is installed.
 pub(super) async fn send(
     pool: &ChannelPool,
     channel: &PeerChannel,
@@ -150,4 +151,10 @@ async fn next_piece(
         data: data.into(),
         install: received.is_some_and(|member_bytes| member_bytes >= total),
     })
+}
+
+async fn read(file: &SnapshotFile, offset: u64) -> Result<Bytes, Status> {
+    let file = file.clone();
+    let reading = tokio::task::spawn_blocking(move || file.read_chunk(offset));
+    reading.await.map_err(internal)?.map_err(internal)
 }

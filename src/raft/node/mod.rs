@@ -139,7 +139,6 @@ impl Node {
     }
 
     /// Sends the id of each router whose registration a log entry deletes.
-    #[doc(hidden)]
     pub fn forgotten_routers(&self) -> broadcast::Receiver<RouterId> {
         self.inner.applied.forgotten.subscribe()
     }
@@ -200,7 +199,6 @@ impl Node {
     }
 
     /// Free inodes on the same disk; `None` if it has no such limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn free_inodes(&self) -> Option<u64> {
         pilothouse_storage::free_inodes(self.inner.directory.path())
@@ -208,14 +206,12 @@ impl Node {
 
     /// Checks the files of the log, and returns one that was deleted or replaced under this process. The controller
     /// then takes no part in Raft. The result stays even if the file comes back.
-    #[doc(hidden)]
     #[must_use]
     pub fn lost_file(&self) -> Option<&std::path::Path> {
         self.inner.directory.lost_file()
     }
 
     /// Whether the lost files are back in their place, so that a restart loses nothing.
-    #[doc(hidden)]
     #[must_use]
     pub fn have_files_returned(&self) -> bool {
         self.inner.directory.have_files_returned()
@@ -285,7 +281,6 @@ impl Node {
     }
 
     /// Whether this very member answers at a peer address.
-    #[doc(hidden)]
     pub async fn answers_at(&self, member: &Member, peer: &Endpoint) -> bool {
         let record = self.identify(peer, Some(member.id)).await;
         record.is_ok_and(|record| record.id == Some(member.id) && record.incarnation == member.incarnation)
@@ -293,7 +288,6 @@ impl Node {
 
     /// Opens a new connection to a port of a controller, and closes it. Without TLS that does not prove who accepted it,
     /// but a mistyped address rarely accepts one.
-    #[doc(hidden)]
     pub async fn dial(&self, at: &Endpoint, expected: ControllerId) -> std::io::Result<()> {
         self.dialer().dial(at, Some(expected)).await.map(drop)
     }

@@ -22,7 +22,6 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::peer::{AppendRequest, Header, Party};
 
 /// Another process that runs as this controller.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Twin {
     /// It started from a copy that was made while this process ran.
@@ -82,14 +81,12 @@ impl Node {
 
     /// How long ago a member last answered at its address; `None` if it never has. Every controller asks each member
     /// every few seconds.
-    #[doc(hidden)]
     #[must_use]
     pub fn silence_of(&self, member: ControllerId) -> Option<Duration> {
         Some(self.inner.peers.last_response(member)?.elapsed())
     }
 
     /// Whether a record is that of another process on this controller's data directory, or on a copy of it.
-    #[doc(hidden)]
     #[must_use]
     pub fn twin_in(&self, record: &PeerRecord) -> Option<Twin> {
         let own = self.inner.peers.own();

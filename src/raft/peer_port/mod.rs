@@ -3,5 +3,5 @@
 mod call_back;
 pub(crate) mod server;
 pub mod service;
+mod snapshot_install;
 pub(crate) mod snapshot_pieces;
-pub(crate) mod snapshot_stream;

@@ -11,14 +11,12 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use openraft::raft::{AppendEntriesRequest, AppendError};
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::call_back::{CallBacks, Candidate};
 use super::snapshot_pieces;
 use super::snapshot_pieces::IncomingSnapshot;
-use super::snapshot_stream;
 use crate::elections::limits::VOTE_TIMEOUT;
 use crate::log::bounds::TermAndIndexBounds;
 use crate::network::convert;
@@ -32,15 +30,14 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::peer::raft_peer_server::RaftPeer;
 use pilothouse_proto::peer::{
     AppendRequest, AppendResponse, EnlistRequest, EnlistResponse, Header, IdentifyRequest, IdentifyResponse, Party,
-    SnapshotChunk, SnapshotPieceRequest, SnapshotPieceResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    SnapshotPieceRequest, SnapshotPieceResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
 
 /// An append stream is closed when it is idle for this long. The leader opens another one when it needs it.
 const APPEND_IDLE_MS_MAX: u64 = 60_000;
 
 /// The other end of a connection to the peer port. Each request gets this as an extension.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct Accepted {
     /// The identity that the peer has proved; `Plain` without TLS.
@@ -53,9 +50,6 @@ pub struct PeerService {
     call_backs: CallBacks,
     /// The snapshot that is arriving through `SnapshotPiece`.
     incoming: IncomingSnapshot,
-    /// The number of the newest `Snapshot` stream, with which older builds send snapshots. A newer stream aborts an
-    /// older one.
-    newest_stream: watch::Sender<u64>,
 }
 
 impl PeerService {
@@ -69,7 +63,6 @@ impl PeerService {
             node,
             call_backs: CallBacks::default(),
             incoming,
-            newest_stream: watch::Sender::new(0),
         }
     }
 
@@ -234,14 +227,6 @@ impl RaftPeer for PeerService {
             answer.vote_granted = candidacy.try_back(&seen, Instant::now(), candidate, last_log > answer.last_log_id);
         }
         Ok(Response::new(convert::vote_response(&answer, self.node.party())))
-    }
-
-    async fn snapshot(&self, request: Request<Streaming<SnapshotChunk>>) -> Result<Response<SnapshotResponse>, Status> {
-        let (caller, mut chunks) = split(request);
-        let first = snapshot_stream::next_chunk(&mut chunks).await?;
-        let (raft, vote, _) = self.admitted(&caller, first.header.as_ref(), first.vote.as_ref())?;
-        let answer = snapshot_stream::receive(&self.node, &raft, &self.newest_stream, vote, first, chunks).await?;
-        Ok(Response::new(convert::snapshot_response(&answer, self.node.party())))
     }
 
     async fn snapshot_piece(

@@ -11,11 +11,11 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::snapshot_stream::install;
+use super::snapshot_install::install;
 use crate::log::threads::off_worker;
 use crate::network::convert;
 use crate::network::convert::MalformedMessage;
-use crate::network::snapshot_stream::internal;
+use crate::network::internal;
 use crate::node::Node;
 use crate::node::inner::RaftHandle;
 use crate::types::Vote;

@@ -43,7 +43,6 @@ pub(crate) struct Move {
 }
 
 /// A controller that answers at the address of a member, without belonging to the member's cluster.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stranger {
     /// It belongs to no cluster, as after its data directory was wiped.
@@ -72,18 +71,15 @@ struct Link {
 
 impl Links {
     /// The pairs of followers that cannot connect to each other, as far as this leader knows.
-    #[doc(hidden)]
     pub fn broken(&self) -> Vec<[ControllerId; 2]> {
         self.broken.lock().clone()
     }
 
-    #[doc(hidden)]
     pub fn set_broken(&self, pairs: Vec<[ControllerId; 2]>) {
         *self.broken.lock() = pairs;
     }
 
     /// The stranger that answered when this member was last asked who it is.
-    #[doc(hidden)]
     pub fn stranger_at(&self, member: ControllerId) -> Option<Stranger> {
         self.strangers.lock().get(&member).copied()
     }

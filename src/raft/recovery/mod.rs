@@ -67,7 +67,6 @@ impl Error {
     }
 
     /// The message for an operator who already salvages the data, and needs no advice to do so.
-    #[doc(hidden)]
     #[must_use]
     pub fn while_salvaging(&self) -> String {
         let damage = match self {
@@ -124,7 +123,6 @@ pub fn state_in(path: &Path) -> Result<(SnapshotFile, ClusterState), Error> {
 }
 
 /// Like [`state_in`], but leaves the registered routers out. A running controller has no memory for a second fleet.
-#[doc(hidden)]
 pub fn state_without_routers(path: &Path) -> Result<ClusterState, Error> {
     let file = SnapshotFile::open(path).map_err(snapshot::Error::from)?;
     Ok(snapshot::read_with(&file, codec::SnapshotDecoder::without_routers())?)
@@ -204,7 +202,6 @@ pub async fn answering(dialer: &Arc<dyn Dial>, state: &ClusterState, members: &[
 }
 
 /// Asks whichever controller listens at a peer address for its id and its cluster.
-#[doc(hidden)]
 pub async fn identify(dialer: &Arc<dyn Dial>, peer: &Endpoint) -> Result<PeerRecord, PeerError> {
     discovery::identify(dialer, None, peer).await
 }

@@ -32,7 +32,6 @@ impl UnfinishedSnapshot {
     }
 
     /// Syncs and checks the whole file. Returns `None` for an undamaged file that only a newer build can read.
-    #[doc(hidden)]
     pub fn verify(&self) -> Result<Option<(SnapshotFile, ClusterState)>, Error> {
         self.0.file().sync_all().map_err(|why| self.failed(why))?;
         match state_in(self.0.temporary()) {
@@ -42,13 +41,11 @@ impl UnfinishedSnapshot {
     }
 
     /// The file that `commit` replaces. It differs from the path of `begin` if that is a link.
-    #[doc(hidden)]
     pub fn target(&self) -> &Path {
         self.0.target()
     }
 
     /// Replaces the target. The caller has synced and checked the file.
-    #[doc(hidden)]
     pub fn commit(self) -> Result<(), Error> {
         self.0.commit().map_err(|error| self.failed(error.why))
     }

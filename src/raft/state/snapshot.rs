@@ -147,7 +147,6 @@ pub(crate) fn back_up(
 }
 
 /// The services to which a backup gives a primary. Backups before version 0.13 name none.
-#[doc(hidden)]
 pub fn with_primary(file: &SnapshotFile) -> Result<BTreeSet<ServiceName>, Error> {
     let mut decoder = SnapshotDecoder::default();
     feed(file, &mut decoder, |decoder| decoder.partial().is_some())?;

@@ -117,7 +117,6 @@ impl Node {
 
     /// Writes a snapshot if the state is small and has changed. If the log is damaged later, the state can be salvaged
     /// from that snapshot. The caller sets the deadline.
-    #[doc(hidden)]
     pub async fn snapshot_if_small(&self) {
         let applied = self.read(|state| state.applied.map(|at| at.index));
         if let Ok(raft) = self.running()

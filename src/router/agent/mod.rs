@@ -39,17 +39,11 @@ use crate::reporting::telemetry::Telemetry;
 use crate::reporting::{outage_alarm, status_line};
 use crate::side_tasks::SideTasks;
 use pilothouse_domain::acceptance::HeldList;
-use pilothouse_domain::ids::{RouterId, Zone};
-use pilothouse_domain::principal::Role;
+use pilothouse_domain::ids::Zone;
 use pilothouse_ops::events::Events;
 use pilothouse_ops::service_manager::with_first_problem;
 use pilothouse_ops::{Liveness, ServiceStatus};
 use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
-
-// Version 0.2 had `run` in this module.
-#[cfg(feature = "http")]
-#[doc(hidden)]
-pub use crate::run;
 
 /// Longest time that [`Agent::stop`] waits for sessions, keeper and a save in progress.
 const STOP_MAX: Duration = Duration::from_secs(5);
@@ -66,18 +60,6 @@ pub enum AgentError {
     /// The task that restarts the agent's parts is gone.
     #[error("the router agent ended unexpectedly: this is a bug; start it again and report it")]
     Ended,
-    #[doc(hidden)]
-    #[deprecated(note = "never returned: the agent starts, raises a condition and retries")]
-    #[error("cannot listen on {at}")]
-    Listen { at: String, source: std::io::Error },
-    #[doc(hidden)]
-    #[deprecated(note = "never returned: the agent starts, raises a condition and retries")]
-    #[error(transparent)]
-    Tls(#[from] pilothouse_tls::CredentialsError),
-    #[doc(hidden)]
-    #[deprecated(note = "never returned: the agent starts, raises a condition and retries")]
-    #[error("the certificate is that of {certificate}, but this is router {id}")]
-    OtherCertificate { certificate: Role, id: RouterId },
 }
 
 /// Dependencies of an [`Agent`] that tests and simulations replace. Use [`AgentParts::default`] otherwise.
@@ -405,7 +387,3 @@ async fn open(config: &RouterConfig, parts: &AgentParts) -> Result<(ListStore, S
     }
     Ok((store, saved))
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `AgentParts`")]
-pub type Parts = AgentParts;

@@ -201,9 +201,5 @@ impl Circumstances {
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `KnownControllers`")]
-pub type Known = KnownControllers;
-
 #[cfg(test)]
 mod tests;

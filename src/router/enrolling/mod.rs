@@ -371,10 +371,6 @@ fn is_final(code: Code, reason: &str) -> bool {
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `IssuedCredentials`")]
-pub type Granted = IssuedCredentials;
-
 #[cfg(test)]
 mod tests {
     use super::*;

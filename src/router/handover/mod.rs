@@ -21,4 +21,4 @@ mod parties;
 mod running;
 
 pub use self::parties::Predecessor;
-pub use self::running::{RunError, run_with_changes};
+pub use self::running::{RunError, run};

@@ -30,7 +30,7 @@ const START_PAUSE: Duration = Duration::from_millis(100);
 /// Most bytes of a template that are read to see whether it was edited. That is more than a template may have.
 const COMPARED_BYTES_MAX: u64 = 4 << 20;
 
-/// Why [`run_with_changes`] has failed.
+/// Why [`run`] has failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
@@ -61,15 +61,16 @@ enum Transition {
     HandedOver(Box<Successor>, Vec<String>),
 }
 
-/// Like [`crate::run`], but it also carries out `changes`. After a successful upgrade it never returns, and the sender
-/// of the request has to end the process.
+/// Runs a router with its HTTP API until `stop` is cancelled, and carries out `changes`. It notifies `ready` after its
+/// first attempt to listen. After a successful upgrade it never returns, and the sender of the request has to end the
+/// process.
 ///
 /// `predecessor` is the old process, if this one was started for an upgrade. `conditions` are lasting problems that the
 /// caller has found at the start, and that each agent is to report.
 ///
 /// # Errors
 /// [`RunError`]
-pub async fn run_with_changes(
+pub async fn run(
     config: RouterConfig,
     ready: ReadySignal,
     stop: CancellationToken,

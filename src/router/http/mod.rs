@@ -1,4 +1,4 @@
-//! A router's HTTP API for its own host, and [`run`], which serves it beside an agent.
+//! A router's HTTP API for its own host.
 
 mod api;
 mod listen;
@@ -12,13 +12,13 @@ use tokio_util::task::AbortOnDropHandle;
 use self::listen::ApiListener;
 pub use self::listen::listen;
 pub use self::spare_socket::connect_to_socket;
-use crate::agent::{Agent, AgentError, AgentParts};
-use crate::config::{HttpListen, RouterConfig};
+use crate::agent::Agent;
+use crate::config::HttpListen;
 use crate::side_tasks::SideTasks;
-use pilothouse_ops::{HttpService, ReadySignal};
+use pilothouse_ops::HttpService;
 
 impl Agent {
-    /// Metrics, checks and routes for an HTTP server; [`run`] serves them at the configured address.
+    /// Metrics, checks and routes for an HTTP server.
     #[must_use]
     pub fn http_service(&self) -> HttpService {
         HttpService {
@@ -31,32 +31,6 @@ impl Agent {
                 .merge(api::conditions(self.events().clone())),
         }
     }
-}
-
-/// Runs a router agent until `stop` is cancelled.
-///
-/// Notifies `ready` once the saved list or the seeds are loaded and the first attempt to listen for HTTP is over. If
-/// the address is in use, it keeps trying to bind it.
-///
-/// # Errors
-/// [`AgentError`] if the agent cannot start, or if it ended by itself: then the process has to exit, or it would look
-/// alive without doing anything.
-pub async fn run(config: RouterConfig, ready: ReadySignal, stop: CancellationToken) -> Result<(), AgentError> {
-    let http = config.http.clone();
-    let Some(started) = stop
-        .run_until_cancelled(Agent::start(config, AgentParts::default()))
-        .await
-    else {
-        return Ok(());
-    };
-    let mut agent = started?;
-    let server = HttpServer::start(&agent, http).await;
-    ready.notify(agent.service_status());
-    if stop.run_until_cancelled(agent.ended()).await.is_some() {
-        return Err(AgentError::Ended);
-    }
-    server.stop_with(agent).await;
-    Ok(())
 }
 
 /// Serves the API of one agent, if an address is configured.

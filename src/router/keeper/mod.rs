@@ -324,18 +324,5 @@ fn report_start(telemetry: &Telemetry, state: &HeldState, has_lost_list: bool) {
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `HeldState`")]
-pub type Holdings = HeldState;
-#[doc(hidden)]
-#[deprecated(note = "use `PublishedState`")]
-pub type Published = PublishedState;
-#[doc(hidden)]
-#[deprecated(note = "use `LivenessProbe`")]
-pub type Pulse = LivenessProbe;
-#[doc(hidden)]
-#[deprecated(note = "use `SessionPeer`")]
-pub type Speaker = SessionPeer;
-
 #[cfg(test)]
 mod tests;

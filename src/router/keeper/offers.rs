@@ -18,9 +18,6 @@ use pilothouse_proto::router::ListUpdate;
 use pilothouse_rpc::convert::verdicts::service_names;
 use pilothouse_rpc::list_codec;
 
-/// Released log lines keep their target, which filters and programs may use.
-const LOG_TARGET: &str = "pilothouse_router::keeper";
-
 impl Keeper {
     /// Judges an offer, and carries out the verdict.
     pub(super) async fn judge(&mut self, update: ListUpdate, from: SessionPeer) -> Answer {
@@ -49,7 +46,7 @@ impl Keeper {
                 self.state.acknowledged()
             }
             Verdict::Merge(hints) => {
-                tracing::info!(target: LOG_TARGET, from = %from.endpoint, hints = hints.len(), "added addresses of a protocol 1 offer");
+                tracing::info!(from = %from.endpoint, hints = hints.len(), "added addresses of a protocol 1 offer");
                 self.state.held.hints = hints;
                 self.telemetry.merged();
                 self.publish();
@@ -169,7 +166,7 @@ impl Keeper {
         self.save().await;
         self.publish();
         let version = self.state.version_text();
-        tracing::info!(target: LOG_TARGET, from = %from.endpoint, %version, "adopted a controller list");
+        tracing::info!(from = %from.endpoint, %version, "adopted a controller list");
         if let Some(before) = earlier_epoch {
             self.telemetry.events.raise(Event::Recovered {
                 before: before.to_string(),

@@ -42,7 +42,6 @@ use std::sync::Arc;
 use nix::fcntl::OFlag;
 
 pub use addresses::SavedAddresses;
-#[doc(hidden)]
 pub use copy::{copy_state, is_copy_of, was_copied_to};
 pub use disk::{Disk, HostDisk};
 pub use frame::FileDefect;
@@ -50,9 +49,7 @@ pub use inspect::{FileState, FileView, Inspection, ListView, inspect};
 pub(crate) use primaries::SavedPrimaries;
 pub use record::{Generation, RESERVE_MAX, RegistrationId, ReserveController, Trust};
 pub use replace::SaveError;
-#[doc(hidden)]
 pub use starts::{DataAge, HOME_STARTS, count_start};
-#[doc(hidden)]
 pub use trust::trust_if_new;
 pub use trust::{FloorPolicy, TrustChange, TrustError, trust};
 
@@ -78,7 +75,6 @@ const FILES: [&str; 5] = [CURRENT, PREVIOUS, FLOOR, RESERVE, REGISTRATION];
 const TEMPORARY: &str = ".tmp";
 
 /// Whether a directory has the file of a list, even a damaged one.
-#[doc(hidden)]
 #[must_use]
 pub fn has_list(dir: &Path) -> bool {
     dir.join(CURRENT).exists() || dir.join(PREVIOUS).exists()

@@ -273,7 +273,3 @@ async fn write_json(path: PathBuf, before: Option<Written>, view: &ListView) -> 
     };
     pilothouse_ops::blocking(write).await
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `ops::command::CommandError`")]
-pub type CommandError = pilothouse_ops::command::CommandError;

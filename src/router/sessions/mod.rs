@@ -375,16 +375,3 @@ fn known_reason(reason: &str) -> &'static str {
 
 /// Most characters of a controller's text in a log line or an error.
 pub(super) const TEXT_CHARS_MAX: usize = 256;
-
-#[doc(hidden)]
-#[deprecated(note = "use `session_registry::SessionRegistry`")]
-pub type Board = crate::session_registry::SessionRegistry;
-#[doc(hidden)]
-#[deprecated(note = "use `session_registry::Reservation`")]
-pub type Claim = crate::session_registry::Reservation;
-#[doc(hidden)]
-#[deprecated(note = "use `session_registry::ControllerIdentity`")]
-pub type Identity = crate::session_registry::ControllerIdentity;
-#[doc(hidden)]
-#[deprecated(note = "use `EventReporter`")]
-pub type Reports = EventReporter;

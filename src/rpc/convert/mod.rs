@@ -10,7 +10,6 @@ pub mod session;
 pub mod status;
 pub mod token;
 pub mod upgrade;
-#[doc(hidden)]
 pub mod verdicts;
 
 pub use crate::errors::InvalidRequest;

@@ -33,7 +33,6 @@ pub enum MemberState {
 
 impl MemberState {
     /// The state in a member's status. One that only a newer build knows counts as unknown.
-    #[doc(hidden)]
     #[must_use]
     pub fn of(member: &admin::MemberStatus) -> Self {
         let mut known = [Self::Up, Self::Down, Self::Unreachable].into_iter();
@@ -41,7 +40,6 @@ impl MemberState {
     }
 
     /// Whether the member does not answer the controller that was asked.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_silent(self) -> bool {
         matches!(self, Self::Down | Self::Unreachable)
@@ -144,7 +142,6 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
 
 /// Whether an output of the session's router may use the addresses of an outdated list. `current` says whether a list
 /// is new enough. The result is false for a router that reports no outputs.
-#[doc(hidden)]
 #[must_use]
 pub fn uses_older(session: &relay::LiveSession, current: impl Fn(&HeldVersion) -> bool) -> bool {
     let Some(outputs) = &session.outputs else { return false };

@@ -51,7 +51,6 @@ pub fn has_lost_its_data(member: &MemberStatus) -> bool {
 }
 
 /// Whether a controller has stopped voting because its data was gone, even if the data is back.
-#[doc(hidden)]
 #[must_use]
 pub fn has_withdrawn(member: &MemberStatus) -> bool {
     let mut conditions = member.conditions.iter();

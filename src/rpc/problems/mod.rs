@@ -14,7 +14,6 @@ pub mod services;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use self::controllers::label;
 use self::routers::Fleet;
 use pilothouse_ops::events::{Kind, Severity};

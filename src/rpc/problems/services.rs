@@ -25,23 +25,14 @@ pub fn conditions(status: &StatusResponse) -> impl Iterator<Item = &ReportedEven
     super::conditions(status).filter(|condition| Kind::is_of_a_service(&condition.code))
 }
 
-/// A service's summary. Controllers before 0.9 send only its state.
-#[must_use]
-pub fn summary(service: &ServiceStatus) -> String {
-    if service.summary.is_empty() {
-        return format!("{} is {}", service.name, service.state);
-    }
-    service.summary.clone()
-}
-
 pub(super) fn add(status: &StatusResponse, findings: &mut Findings) {
-    // A controller of 0.8 without a leader has the state, but no condition.
+    // The leader raises the condition a moment after the state has changed.
     for service in status
         .services
         .iter()
         .filter(|service| is_down_without_condition(service, status))
     {
-        findings.fail(Kind::ServiceDown.as_str(), summary(service), HINT);
+        findings.fail(Kind::ServiceDown.as_str(), &service.summary, HINT);
     }
     let mut problems = Vec::from_iter(conditions(status));
     problems.sort_by_key(|problem| Reverse(severity_of(problem)));

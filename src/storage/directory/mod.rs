@@ -190,13 +190,11 @@ impl Directory {
     }
 
     /// Returns a file that was deleted or replaced since the start. After such a loss, the log acknowledges no write.
-    #[doc(hidden)]
     pub fn lost_file(&self) -> Option<&Path> {
         self.inner.log_files.lost()
     }
 
     /// Whether the lost files are back in their place, so that a restart loses nothing.
-    #[doc(hidden)]
     pub fn have_files_returned(&self) -> bool {
         self.inner.log_files.have_returned()
     }

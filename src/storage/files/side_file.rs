@@ -66,7 +66,6 @@ impl SideFile {
     }
 
     /// `PRIMARIES`: the primary of each service that has one, so that a restart of all controllers changes no primary.
-    #[doc(hidden)]
     #[must_use]
     pub fn primaries(directory: &Path) -> Self {
         Self {

@@ -119,7 +119,6 @@ pub trait Log: fmt::Debug + Send + Sync {
 
     /// Moves synced writes from the journal to sled, if they have waited long enough. The flusher calls this before
     /// each [`Log::mark`]. Returns whether writes still wait, in which case the flusher calls it again.
-    #[doc(hidden)]
     fn checkpoint(&self) -> bool {
         false
     }

@@ -31,8 +31,6 @@ use crate::snapshots::snapshot_files::SnapshotFiles;
 use pilothouse_domain::ids::Incarnation;
 
 mod install;
-#[deprecated(note = "use `recovery::Stopped`, which deletes nothing")]
-pub mod replacement;
 
 /// A data directory that no controller uses. This value holds the directory's lock, so that no controller can open it.
 /// A directory without a lock file is not locked until `stage` is called.
@@ -44,7 +42,6 @@ pub struct Stopped {
 }
 
 /// What can still be read of a damaged directory.
-#[non_exhaustive]
 pub struct Remains<'a> {
     pub marker: Marker,
     pub snapshots: &'a SnapshotFiles,
@@ -53,7 +50,6 @@ pub struct Remains<'a> {
 }
 
 /// Whether a directory has data of a controller, which may be running.
-#[doc(hidden)]
 #[must_use]
 pub fn has_data(path: &Path) -> bool {
     let names = [MARKER_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY];
@@ -61,7 +57,6 @@ pub fn has_data(path: &Path) -> bool {
 }
 
 /// Whether a controller would start from this directory without a cluster. A damaged directory does not start at all.
-#[doc(hidden)]
 #[must_use]
 pub fn starts_blank(path: &Path) -> bool {
     let marker = current_path(path, MARKER_FILE);
@@ -73,7 +68,6 @@ pub fn starts_blank(path: &Path) -> bool {
 }
 
 /// The cluster and the id to which a directory belongs, if its marker can be read. Its controller may be running.
-#[doc(hidden)]
 #[must_use]
 pub fn assignment_of(path: &Path) -> Option<Assignment> {
     let marker = current_path(path, MARKER_FILE);
@@ -82,7 +76,6 @@ pub fn assignment_of(path: &Path) -> Option<Assignment> {
 }
 
 /// The random id of a member's directory, and the number of its last start. Its controller may be running.
-#[doc(hidden)]
 #[must_use]
 pub fn last_start(path: &Path) -> Option<(Incarnation, u64)> {
     let marker = current_path(path, MARKER_FILE);

@@ -71,7 +71,6 @@ impl SnapshotFile {
     }
 
     /// Whether a file was once written as a snapshot, even if it is damaged or has a newer format.
-    #[doc(hidden)]
     pub fn is_meant_as_one(path: &Path) -> io::Result<bool> {
         // The last byte is a line break, which a terminal or a transfer as text may have changed.
         let signature = &MAGIC[..MAGIC.len() - 1];
@@ -208,7 +207,6 @@ impl SnapshotWriter {
     }
 
     /// Starts a snapshot that needs no disk, and cannot be installed.
-    #[doc(hidden)]
     pub fn in_memory(position: LogPosition) -> Result<Self, SnapshotError> {
         let path = PathBuf::from("in memory");
         let partial = PartialFile {

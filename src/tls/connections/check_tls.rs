@@ -21,7 +21,6 @@ use crate::files::credentials::{certificates, private_key};
 use crate::provider::ring;
 
 /// The TLS settings of one health check.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckTls {
     /// A PEM file with the issuers of the servers. Without this file and `stored_ca`, any certificate is accepted.
@@ -33,7 +32,6 @@ pub struct CheckTls {
 }
 
 /// Connects over TLS; the default uses plain text.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct CheckConnector(Option<Arc<ClientConfig>>);
 

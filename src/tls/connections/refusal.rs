@@ -18,7 +18,6 @@ use pilothouse_net::{ADDRESS_TIMEOUT, Handshake, Resolver, Stage};
 impl Security {
     /// Why one side refuses the other. `None` if TLS works at one of the endpoint's addresses, if the connection fails
     /// for another reason, or if this process has no certificate.
-    #[doc(hidden)]
     pub async fn refusal_at(&self, to: &Endpoint) -> Option<String> {
         let Self::Tls(store) = self else { return None };
         let connector = TlsConnector::from(store.client());

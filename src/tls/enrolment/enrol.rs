@@ -37,7 +37,6 @@ pub trait ClusterTrust: Send + Sync {
     fn ca_controllers(&self) -> String;
 
     /// The CA's signed and numbered list of trust anchors, if the file of these anchors contains one.
-    #[doc(hidden)]
     fn statement(&self) -> Option<Statement> {
         None
     }

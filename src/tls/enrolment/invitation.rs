@@ -56,17 +56,14 @@ pub struct InvitationFile {
     #[prost(bytes = "vec", tag = "10")]
     keys: Vec<u8>,
     /// The controller's name; empty if it follows from `peer`.
-    #[doc(hidden)]
     #[prost(string, tag = "11")]
     pub name: String,
     /// Present if the controller restores a snapshot. The file then has neither founders nor a token.
-    #[doc(hidden)]
     #[prost(message, optional, tag = "12")]
     pub restore: Option<Restore>,
 }
 
 /// What the invitation of `cluster restore` says about its snapshot.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Restore {
     #[prost(bytes = "vec", tag = "1")]
@@ -82,7 +79,6 @@ pub struct Restore {
 }
 
 /// The stored form of a [`pilothouse_domain::recovery::CarriedBan`].
-#[doc(hidden)]
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Ban {
     /// `router/ID` or `admin/NAME`.

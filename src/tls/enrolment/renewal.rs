@@ -77,7 +77,6 @@ impl CredentialStore {
 
     /// Whether the cluster's own issuer of routers has signed the certificate, and no other program seems to manage its
     /// files, as a link or a read-only file would show. It blocks.
-    #[doc(hidden)]
     pub fn is_renewable_by_default(&self) -> bool {
         let credentials = self.current();
         let own_scope = (credentials.domain().clone(), RoleKind::Router);
@@ -89,13 +88,11 @@ impl CredentialStore {
     }
 
     /// Whether the certificate in use is only in memory.
-    #[doc(hidden)]
     pub fn has_unsaved(&self) -> bool {
         self.current().unsaved.is_some()
     }
 
     /// Writes the certificate in use to the disk, if it is only in memory. It stays in use after an error.
-    #[doc(hidden)]
     pub fn save(&self) -> Result<(), RenewalError> {
         let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
         match &self.current().unsaved {
@@ -169,7 +166,6 @@ impl StagedCertificate {
     }
 
     /// Puts the new certificate to use without writing it. [`CredentialStore::save`] does that.
-    #[doc(hidden)]
     pub fn use_from_memory(self) -> Result<(), RenewalError> {
         let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
         // An operator may have replaced the key while the certificate was tried.

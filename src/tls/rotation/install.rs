@@ -65,7 +65,6 @@ impl Credentials {
 
     /// The issuers of controllers (DER) that installing `statement` would leave. `None` if the statement is not newer
     /// than the present one, has no trusted signature, or would go back to older issuers.
-    #[doc(hidden)]
     #[must_use]
     pub fn anchors_after(&self, statement: &Statement) -> Option<Vec<Vec<u8>>> {
         let trusted: Vec<_> = self.controller_anchors().map(|anchor| anchor.to_vec().into()).collect();

@@ -5,6 +5,5 @@ mod install;
 mod tests;
 
 pub use self::install::{InstallError, Update};
-#[doc(hidden)]
 pub use crate::trust::statement::anchor_names;
 pub use crate::trust::statement::{Anchors, Statement, newest_s};

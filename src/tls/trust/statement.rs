@@ -171,7 +171,6 @@ pub(crate) fn is_pilothouse_issuer(anchor: &CertificateDer<'_>) -> bool {
 }
 
 /// Names by which hosts compare their anchors for a role: `ROLES:SHA-256` for each certificate of a PEM text.
-#[doc(hidden)]
 #[must_use]
 pub fn anchor_names(kind: RoleKind, pem: &str) -> Vec<String> {
     let name = |anchor: &CertificateDer<'_>| format!("{}:{:x}", plural(kind), Sha256::digest(anchor));

@@ -19,10 +19,8 @@ pub(super) fn decode(kind: u8, bytes: &[u8]) -> Outcome {
         3 => round_trip(bytes, reencode::vote_response),
         4 => round_trip(bytes, reencode::transfer),
         5 => round_trip(bytes, reencode::transfer_response),
-        6 => round_trip(bytes, reencode::snapshot_response),
         7 => round_trip(bytes, reencode::identify_response),
         // Only a running node checks the fields of these.
-        8 => round_trip::<peer::SnapshotChunk>(bytes, Ok),
         9 => round_trip::<peer::SnapshotPieceRequest>(bytes, Ok),
         10 => round_trip::<relay::RelayRegisterMany>(bytes, Ok),
         11 => round_trip::<relay::SessionsResponse>(bytes, Ok),

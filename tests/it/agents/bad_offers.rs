@@ -1,11 +1,11 @@
 //! Bad offers and bad controllers: the router rejects each over the wire with its reason, and keeps its list.
 
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::proto::router::FlatList;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::proto::router::{ControllerHeartbeat, ListUpdate};
-use pilothouse::router::{Agent, AgentParts, Timing};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_proto::router::FlatList;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_proto::router::{ControllerHeartbeat, ListUpdate};
+use pilothouse_router::{Agent, AgentParts, Timing};
 use prost::Message;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer, sealed};

@@ -1,8 +1,8 @@
 //! A router reports each event once, and only to controllers that take events.
 
-use pilothouse::ops::events::{Event, Kind, Subject};
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::proto::router::{ReportedEvent, RouterHeartbeat};
+use pilothouse_ops::events::{Event, Kind, Subject};
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_proto::router::{ReportedEvent, RouterHeartbeat};
 
 use super::scripted::{CLUSTER, Controller, Manner, offer};
 use super::{agent, becomes, open};

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::ops::events::Kind;
-use pilothouse::proto::router::controller_message::Kind as FromController;
-use pilothouse::router::list_store::{Disk, HostDisk};
-use pilothouse::router::status::Source;
-use pilothouse::router::{Agent, AgentParts, ConnectError, Connected, Connector, TcpConnector};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_ops::events::Kind;
+use pilothouse_proto::router::controller_message::Kind as FromController;
+use pilothouse_router::list_store::{Disk, HostDisk};
+use pilothouse_router::status::Source;
+use pilothouse_router::{Agent, AgentParts, ConnectError, Connected, Connector, TcpConnector};
 
 use super::scripted::{CLUSTER, Controller, Manner, offer};
 use super::sessions::pair;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pilothouse::domain::retry::Backoff;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::router::{Agent, AgentParts, Timing};
+use pilothouse_domain::retry::Backoff;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_router::{Agent, AgentParts, Timing};
 
 use super::sessions::pair;
 use super::{TIMING, agent, becomes, config, holds, open, parts};

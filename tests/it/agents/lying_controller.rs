@@ -1,15 +1,15 @@
 //! One controller of three lies, signing with its real key: a router that holds a list signed by two controllers
 //! accepts no other, regardless of the sender, also after a restart.
 
-use pilothouse::domain::endorsement::Rank;
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::proto::router::ListUpdate;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::router::keeper::Verifier;
-use pilothouse::router::status::AgentStatus;
-use pilothouse::router::{Agent, AgentParts};
-use pilothouse::rpc::list_codec;
+use pilothouse_domain::endorsement::Rank;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_proto::router::ListUpdate;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_router::keeper::Verifier;
+use pilothouse_router::status::AgentStatus;
+use pilothouse_router::{Agent, AgentParts};
+use pilothouse_rpc::list_codec;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer, offer_that_retires};
 use super::{becomes, config, holds, open, parts};

@@ -15,12 +15,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::domain::retry::Backoff;
-use pilothouse::router::config::{RouterConfig, RouterFile};
-use pilothouse::router::status::{AgentStatus, SessionState};
-use pilothouse::router::{Agent, AgentParts, Timing};
-use pilothouse::tls::TlsFile;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::retry::Backoff;
+use pilothouse_router::config::{RouterConfig, RouterFile};
+use pilothouse_router::status::{AgentStatus, SessionState};
+use pilothouse_router::{Agent, AgentParts, Timing};
+use pilothouse_tls::TlsFile;
 
 use support::{SOON, eventually, expect};
 

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::domain::ids::ClusterId;
-use pilothouse::domain::retry::Backoff;
-use pilothouse::ops::events::Event;
-use pilothouse::proto::router::ControllerHeartbeat;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::router::config::RouterConfig;
-use pilothouse::router::list_store;
-use pilothouse::router::status::SessionState;
-use pilothouse::router::{Agent, AgentParts, ConnectError, Connected, Connector, TcpConnector, Timing};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::retry::Backoff;
+use pilothouse_ops::events::Event;
+use pilothouse_proto::router::ControllerHeartbeat;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_router::config::RouterConfig;
+use pilothouse_router::list_store;
+use pilothouse_router::status::SessionState;
+use pilothouse_router::{Agent, AgentParts, ConnectError, Connected, Connector, TcpConnector, Timing};
 use tokio::net::TcpListener;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer, offer_that_retires};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use pilothouse::proto::router::Goodbye;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::rpc::status::{refusal, temporary_refusal};
+use pilothouse_proto::router::Goodbye;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_rpc::status::{refusal, temporary_refusal};
 use tonic::Code;
 
 use super::scripted::{CLUSTER, Controller, Manner, offer};

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use pilothouse::conformance::server::{Connection, Event, FakeController, Service};
-use pilothouse::domain::controller_list::DigestScheme;
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::listed_controller::Role;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::proto::router::{
+use pilothouse_conformance::server::{Connection, Event, FakeController, Service};
+use pilothouse_domain::controller_list::DigestScheme;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::listed_controller::Role;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_proto::router::{
     ControllerHeartbeat, ControllerList, EventsTaken, ListUpdate, ListVersion, ListedController, Nack, Refused,
     RegisterResponse, VoterSet, Welcome,
 };
-use pilothouse::rpc::list_codec;
-use pilothouse::tls::Security;
+use pilothouse_rpc::list_codec;
+use pilothouse_tls::Security;
 use prost::Message;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use pilothouse::domain::retry::Backoff;
-use pilothouse::ops::events::Event;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::proto::router::{ControllerHeartbeat, Goodbye};
-use pilothouse::router::config::{OutputFile, RouterConfig, RouterFile};
-use pilothouse::router::{Agent, AgentParts, Timing};
+use pilothouse_domain::retry::Backoff;
+use pilothouse_ops::events::Event;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_proto::router::{ControllerHeartbeat, Goodbye};
+use pilothouse_router::config::{OutputFile, RouterConfig, RouterFile};
+use pilothouse_router::{Agent, AgentParts, Timing};
 
 use super::scripted::{CLUSTER, Controller, Manner, offer};
 use super::{TIMING, agent, becomes, config, holds, open, parts};
@@ -273,7 +273,7 @@ async fn outputs_follow_the_list_and_are_retried_after_a_failure() {
         data_dir: Some(dir.path().join("data")),
         seeds: vec![controller.endpoint.to_string()],
         sessions: Some(1),
-        tls: pilothouse::tls::TlsFile::plain(),
+        tls: pilothouse_tls::TlsFile::plain(),
         output: OutputFile {
             json_file: Some(json_file.clone()),
             on_change: Some(format!("echo $CONTROLLER_LIST_VERSION >> {}", seen.display())),

@@ -1,9 +1,9 @@
 //! Webhooks never delay the router: it adopts and rejects lists while its webhook hangs or is down.
 
-use pilothouse::ops::config::AlertsConfig;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::router::Agent;
-use pilothouse::router::config::RouterConfig;
+use pilothouse_ops::config::AlertsConfig;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_router::Agent;
+use pilothouse_router::config::RouterConfig;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use pilothouse::tls::authority::{describe, leaf_issued_by, make_request, merge_bundles};
+use pilothouse_tls::authority::{describe, leaf_issued_by, make_request, merge_bundles};
 use serde_json::Value;
 use tempfile::TempDir;
 

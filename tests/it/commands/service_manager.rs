@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use nix::sys::signal::Signal;
-use pilothouse::net::connect_to;
+use pilothouse_net::connect_to;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, UnixDatagram};
 

@@ -1,10 +1,10 @@
 //! Operator requests through any controller.
 
-use pilothouse::controller::config::{ControllerFile, RaftFile};
-use pilothouse::domain::ids::{ControllerId, RouterId};
-use pilothouse::proto::admin::{AddMember, ListRoutersRequest, change_request::Change};
-use pilothouse::rpc::client::{AdminClient, ClientError};
-use pilothouse::tls::Security;
+use pilothouse_controller::config::{ControllerFile, RaftFile};
+use pilothouse_domain::ids::{ControllerId, RouterId};
+use pilothouse_proto::admin::{AddMember, ListRoutersRequest, change_request::Change};
+use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_tls::Security;
 
 use support::controllers::cluster::{Cluster, endpoint, eventually};
 use support::controllers::router::{Session, hello, register, registration};
@@ -258,7 +258,7 @@ async fn controller_without_a_cluster_rejects_every_request() {
     let status = register(controller.router, registration("edge-1", 1, 1))
         .await
         .unwrap_err();
-    assert_eq!(pilothouse::rpc::status::reason_of(&status), Some("not_member"));
+    assert_eq!(pilothouse_rpc::status::reason_of(&status), Some("not_member"));
     let refused = cluster.change(blank, Change::Promote(1)).await.unwrap_err();
     assert_eq!(reason(&refused), "not_member");
     let status = controller.admin_client().await.status().await.unwrap();

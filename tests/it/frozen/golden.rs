@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::{
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::{
     ControllerMessage, FlatList, ListUpdate, Refused, RegisterRequest, RegisterResponse, RouterMessage, WatchRequest,
     Welcome,
 };

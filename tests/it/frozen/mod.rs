@@ -102,7 +102,7 @@ async fn routers_of_protocol_1_follow_the_membership_and_fail_over() {
         .await;
     }
     let moved = format!("http://localhost:{}", fleet.controllers[3].0.router);
-    done(&fleet, &["cluster", "readdress", "4", "--router", &moved]).await;
+    done(&fleet, &["cluster", "set-address", "4", "--router", &moved]).await;
     let last = hold(&routers, &[address(&fleet, leader), address(&fleet, seed), moved]).await;
     assert!(last > third, "{last} after {third}");
     for router in &routers {

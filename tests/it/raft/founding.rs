@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
-use pilothouse::domain::controller_list::ListState;
-use pilothouse::domain::ids::{ClusterId, ControllerId};
-use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
-use pilothouse::proto::peer::{EnlistRequest, Header, Party};
-use pilothouse::raft::{Bootstrap, Node, NodeSettings, RaftRole, Seams};
-use pilothouse::storage::Directory;
+use pilothouse_domain::controller_list::ListState;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_proto::peer::raft_peer_client::RaftPeerClient;
+use pilothouse_proto::peer::{EnlistRequest, Header, Party};
+use pilothouse_raft::{Bootstrap, Node, NodeSettings, RaftRole, Seams};
+use pilothouse_storage::Directory;
 use tokio::net::TcpListener;
 use tonic::Code;
 
@@ -186,7 +186,7 @@ async fn new_member_is_a_learner_with_all_data_before_it_votes() {
     nodes.add(newcomer, 4).await;
     let controller = &nodes.controllers[newcomer];
     assert_eq!(controller.id(), ControllerId::new(4).unwrap());
-    controller.becomes(pilothouse::raft::RaftRole::Learner).await;
+    controller.becomes(pilothouse_raft::RaftRole::Learner).await;
     // It also applies the earlier entries.
     let voters = eventually(
         "the list contains the learner, because it serves routers",
@@ -216,7 +216,7 @@ async fn controller_that_waits_to_join_forms_no_cluster() {
     assert!(record.is_blank() && record.joins);
     assert_eq!(
         nodes.controllers[newcomer].status().role,
-        pilothouse::raft::RaftRole::Blank
+        pilothouse_raft::RaftRole::Blank
     );
 }
 

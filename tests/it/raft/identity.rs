@@ -1,12 +1,11 @@
 //! No request reaches Raft before its sender is identified: every RPC of the peer protocol against every mismatch.
 
-use pilothouse::domain::membership_change::Step;
-use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
-use pilothouse::proto::peer::{
-    AppendRequest, EnlistRequest, Header, Party, SnapshotChunk, SnapshotPieceRequest, TransferLeaderRequest,
-    VoteRequest,
+use pilothouse_domain::membership_change::Step;
+use pilothouse_proto::peer::raft_peer_client::RaftPeerClient;
+use pilothouse_proto::peer::{
+    AppendRequest, EnlistRequest, Header, Party, SnapshotPieceRequest, TransferLeaderRequest, VoteRequest,
 };
-use pilothouse::proto::store::{LogId, Vote};
+use pilothouse_proto::store::{LogId, Vote};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -60,15 +59,6 @@ async fn ask(client: &mut RaftPeerClient<Channel>, rpc: &str, header: Option<Hea
             })
             .await
             .map(drop),
-        "Snapshot" => {
-            let chunk = SnapshotChunk {
-                header,
-                vote,
-                last: true,
-                ..SnapshotChunk::default()
-            };
-            client.snapshot(tokio_stream::once(chunk)).await.map(drop)
-        }
         "SnapshotPiece" => {
             let last = Some(LogId::default());
             let piece = SnapshotPieceRequest {

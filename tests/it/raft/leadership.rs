@@ -1,6 +1,6 @@
 //! A leader that has lost its majority steps down, so that the voters which it still reaches can elect another.
 
-use pilothouse::raft::RaftRole;
+use pilothouse_raft::RaftRole;
 
 use support::raft::nodes::{Nodes, registrations};
 

@@ -1,8 +1,8 @@
 //! Membership changes that meet another change or a transfer, and members that moved.
 
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::domain::membership_change::Step;
-use pilothouse::raft::ChangeError;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::Step;
+use pilothouse_raft::ChangeError;
 
 use support::raft::nodes::{Nodes, registrations};
 

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pilothouse::domain::controller_list::Epoch;
-use pilothouse::domain::ids::{ClusterId, ControllerId};
-use pilothouse::storage::{
+use pilothouse_domain::controller_list::Epoch;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_storage::{
     Assignment, Directory, DirectoryOptions, IoMode, Log as _, LogError, MetaKey, OpenError, SledLog,
 };
 
@@ -266,7 +266,7 @@ fn detects_a_damaged_vote_instead_of_using_an_older_one() {
     save_vote(folder.path(), 6);
     let database = folder.path().join("log/db");
     let mut bytes = fs::read(&database).unwrap();
-    let needle = pilothouse::storage::record::encode_meta(MetaKey::Vote, &vote(6));
+    let needle = pilothouse_storage::record::encode_meta(MetaKey::Vote, &vote(6));
     let places: Vec<_> = (0..bytes.len())
         .filter(|place| bytes[*place..].starts_with(&needle))
         .collect();

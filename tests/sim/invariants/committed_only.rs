@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pilothouse::domain::endorsement::Rank;
+use pilothouse_domain::endorsement::Rank;
 
 use crate::record::{Record, version};
 

@@ -1,6 +1,6 @@
 //! P5: once the faults have ended, every router gets a session with a member and the committed list.
 
-use pilothouse::proto::admin::StatusResponse;
+use pilothouse_proto::admin::StatusResponse;
 use serde_json::Value;
 
 use crate::record::{Record, version};

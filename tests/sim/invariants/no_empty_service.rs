@@ -1,6 +1,6 @@
 //! P13: a list has the service of the one before, unless the operator has forced its last controller out.
 
-use pilothouse::proto::router::ControllerList;
+use pilothouse_proto::router::ControllerList;
 
 use crate::record::{Record, version};
 

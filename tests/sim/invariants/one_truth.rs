@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pilothouse::proto::admin::StatusResponse;
+use pilothouse_proto::admin::StatusResponse;
 
 use crate::record::{Record, version};
 

@@ -80,7 +80,7 @@ async fn grow(fleet: &mut Fleet, leader: usize) {
     assert_eq!(fleet.settled(4).await["voters"], json!([1, 2, 3, 4]));
     fleet.routers_are_current().await;
     let moved = format!("http://localhost:{}", fleet.controllers[3].0.router);
-    done(&fleet.cli(&["cluster", "readdress", "4", "--router", &moved]).await);
+    done(&fleet.cli(&["cluster", "set-address", "4", "--router", &moved]).await);
     assert_eq!(member(&fleet.status().await, 4)["router"], json!([moved]));
     fleet.routers_are_current().await;
 }

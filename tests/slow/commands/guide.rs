@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Output;
 
-use pilothouse::guide::PAGES;
+use pilothouse_guide::PAGES;
 
 use support::fleet::{Answer, Fleet, steady_variables};
 use support::process::binary;

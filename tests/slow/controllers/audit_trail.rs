@@ -1,7 +1,7 @@
 //! Reads the audit trail of an in-process cluster.
 
-use pilothouse::proto::admin::EventsResponse;
-use pilothouse::rpc::client::AdminClient;
+use pilothouse_proto::admin::EventsResponse;
+use pilothouse_rpc::client::AdminClient;
 
 /// The audit entries of a controller: source, subject, action, operator, asked controller and outcome of each.
 pub(crate) async fn entries(mut client: AdminClient) -> Vec<[String; 6]> {

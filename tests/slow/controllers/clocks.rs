@@ -1,9 +1,9 @@
 //! Wrong clocks: they are reported, a leader does not write their time, and a wrong time in the log is set back.
 
-use pilothouse::domain::ids::RouterId;
-use pilothouse::domain::state::ClusterState;
-use pilothouse::ops::events::Kind;
-use pilothouse::proto::admin::FinalizeUpgradeRequest;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::state::ClusterState;
+use pilothouse_ops::events::Kind;
+use pilothouse_proto::admin::FinalizeUpgradeRequest;
 use serde_json::Value;
 
 use support::controllers::cluster::{Cluster, eventually};

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use pilothouse::controller::routers::SessionTimeouts;
-use pilothouse::controller::{ControllerError, ControllerParts};
-use pilothouse::domain::membership_change::Step;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_message::Kind as Says;
-use pilothouse::raft::Seams;
-use pilothouse::rpc::client::AdminClient;
-use pilothouse::rpc::list_codec::Codec;
-use pilothouse::tls::Security;
+use pilothouse_controller::routers::SessionTimeouts;
+use pilothouse_controller::{ControllerError, ControllerParts};
+use pilothouse_domain::membership_change::Step;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as Says;
+use pilothouse_raft::Seams;
+use pilothouse_rpc::client::AdminClient;
+use pilothouse_rpc::list_codec::Codec;
+use pilothouse_tls::Security;
 use tokio_util::sync::CancellationToken;
 
 use support::controllers::cluster::{Cluster, PATIENCE, endpoint, eventually};
@@ -72,7 +72,7 @@ async fn uncommitted_change_of_an_isolated_leader_reaches_no_router() {
         (&before.controllers, before.version)
     );
     session
-        .say(pilothouse::proto::router::router_message::Kind::Heartbeat(
+        .say(pilothouse_proto::router::router_message::Kind::Heartbeat(
             Default::default(),
         ))
         .await;
@@ -163,7 +163,7 @@ async fn panic_in_a_session_ends_the_controller() {
     // Each session picks a random moment to leave.
     running
         .publisher()
-        .drain(pilothouse::controller::list_publisher::FAREWELL_SPREAD);
+        .drain(pilothouse_controller::list_publisher::FAREWELL_SPREAD);
     let ended = tokio::time::timeout(PATIENCE, running.until(CancellationToken::new())).await;
     let ended = ended.expect("it ends by itself").unwrap_err();
     assert!(

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use pilothouse::controller::ControllerParts;
-use pilothouse::domain::feature::FeatureLevel;
+use pilothouse_controller::ControllerParts;
+use pilothouse_domain::feature::FeatureLevel;
 use tokio::time::{Instant, sleep};
 
 use support::controllers::cluster::{Cluster, eventually, fast_reports};

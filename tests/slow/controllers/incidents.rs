@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use pilothouse::ops::events::Event;
-use pilothouse::proto::admin::{AddMember, change_request::Change};
+use pilothouse_ops::events::Event;
+use pilothouse_proto::admin::{AddMember, change_request::Change};
 use serde_json::Value;
 use tokio::net::TcpListener;
 

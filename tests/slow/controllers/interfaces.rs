@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 
-use pilothouse::controller::listeners::AdminSocket;
-use pilothouse::controller::{ControllerError, ControllerParts};
-use pilothouse::net::connect_to;
-use pilothouse::proto::admin::{ChangeRequest, Readdress, change_request::Change};
-use pilothouse::rpc::client::{AdminClient, ClientError};
-use pilothouse::tls::Security;
+use pilothouse_controller::listeners::AdminSocket;
+use pilothouse_controller::{ControllerError, ControllerParts};
+use pilothouse_net::connect_to;
+use pilothouse_proto::admin::{ChangeRequest, Readdress, change_request::Change};
+use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_tls::Security;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;

@@ -3,8 +3,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use pilothouse::domain::ids::RouterId;
-use pilothouse::proto::admin::change_request::Change;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_proto::admin::change_request::Change;
 use tokio::time::timeout;
 
 use support::controllers::cluster::{Cluster, eventually};

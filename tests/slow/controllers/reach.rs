@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use pilothouse::domain::command::Change;
-use pilothouse::domain::ids::{ControllerId, TokenId};
-use pilothouse::domain::invitation::{Invitation, Opener};
-use pilothouse::domain::membership_change::Step;
-use pilothouse::domain::token::Redemption;
-use pilothouse::proto::admin::{ChangeRequest, Readdress, change_request};
+use pilothouse_domain::command::Change;
+use pilothouse_domain::ids::{ControllerId, TokenId};
+use pilothouse_domain::invitation::{Invitation, Opener};
+use pilothouse_domain::membership_change::Step;
+use pilothouse_domain::token::Redemption;
+use pilothouse_proto::admin::{ChangeRequest, Readdress, change_request};
 
 use support::controllers::cluster::{Cluster, endpoint, eventually};
 

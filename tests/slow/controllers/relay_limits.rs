@@ -3,13 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use pilothouse::proto::peer::{Header, Party};
-use pilothouse::proto::relay::relay_client::RelayClient;
-use pilothouse::proto::relay::{RelayRegister, RelayRegisterMany, RemovedRequest, SessionsRequest};
-use pilothouse::proto::router::register_response::Effect;
-use pilothouse::rpc::client::{AdminClient, ClientError};
-use pilothouse::rpc::status::reason_of;
-use pilothouse::tls::Security;
+use pilothouse_proto::peer::{Header, Party};
+use pilothouse_proto::relay::relay_client::RelayClient;
+use pilothouse_proto::relay::{RelayRegister, RelayRegisterMany, RemovedRequest, SessionsRequest};
+use pilothouse_proto::router::register_response::Effect;
+use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_rpc::status::reason_of;
+use pilothouse_tls::Security;
 use tonic::Code;
 use tonic::transport::Channel;
 

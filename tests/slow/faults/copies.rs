@@ -30,7 +30,7 @@ async fn reported(fleet: &Fleet, code: &str, controller: usize) {
 async fn write(fleet: &Fleet, name: &str, count: usize) {
     for nth in 0..count {
         let router = format!("{name}-{nth}");
-        fleet.cli(&["routers", "forget", "--ban", &router]).await.is(0, "");
+        fleet.cli(&["routers", "ban", &router]).await.is(0, "");
     }
 }
 

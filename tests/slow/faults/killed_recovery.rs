@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pilothouse::controller::recovering::survey;
+use pilothouse_controller::recovering::survey;
 
 use support::fleet::Fleet;
 use support::process::binary;
@@ -66,7 +66,7 @@ fn members_in(host: &Path) -> Vec<(String, usize)> {
     let inside = |folder: PathBuf| std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let directories = inside(host.to_owned()).chain(inside(host.join("data")).filter(|path| path.is_dir()));
     let whole = directories.filter_map(|path| {
-        let (_, state) = survey(&path).ok()?;
+        let (_, state) = survey(&path, Default::default()).ok()?;
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
         Some((name, state.membership?.membership.members().count()))
     });

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sys::signal::Signal;
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::tls::{ListenerKind, Security};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_tls::{ListenerKind, Security};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, UdpSocket};
 

@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use pilothouse::proto::peer::VoteRequest;
-use pilothouse::proto::store::Vote;
-use pilothouse::raft::RejectedMember;
+use pilothouse_proto::peer::VoteRequest;
+use pilothouse_proto::store::Vote;
+use pilothouse_raft::RejectedMember;
 use tonic::{Code, Status};
 
 use support::raft::nodes::{Nodes, endpoint};

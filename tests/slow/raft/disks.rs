@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pilothouse::raft::{ProposeError, RAFT_STOP_MS_MAX};
+use pilothouse_raft::{ProposeError, RAFT_STOP_MS_MAX};
 
 use support::raft::nodes::{Nodes, registrations, without_elections};
 use support::{SOON, eventually, expect};

@@ -4,11 +4,11 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
-use pilothouse::domain::command::Change;
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::proto::peer::VoteRequest;
-use pilothouse::proto::store::{LogId, Vote};
-use pilothouse::raft::{ChangeError, ProposeError, RaftRole};
+use pilothouse_domain::command::Change;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_proto::peer::VoteRequest;
+use pilothouse_proto::store::{LogId, Vote};
+use pilothouse_raft::{ChangeError, ProposeError, RaftRole};
 use tokio::time::{sleep, timeout};
 
 use support::raft::nodes::{Nodes, brisk, registrations, without_elections};
@@ -162,7 +162,7 @@ async fn follower_protects_its_leader_after_a_missed_contact() {
 async fn status_changes_while_a_reader_looks_at_it() {
     let nodes = Nodes::found(1).await;
     let node = nodes.controllers[nodes.leader().await].node();
-    let changes_meanwhile = |seen: &pilothouse::raft::Status| {
+    let changes_meanwhile = |seen: &pilothouse_raft::Status| {
         let (node, applied, (changed, change)) = (node.clone(), seen.applied, std::sync::mpsc::sync_channel(1));
         tokio::spawn(async move {
             node.propose(registrations("edge", 1, 0)).await.unwrap();
@@ -183,7 +183,7 @@ async fn new_leader_can_write_at_once() {
         let successor = nodes.controllers[to].node();
         nodes.caught_up(to, from).await;
         let writing = async {
-            successor.await_status(pilothouse::raft::Status::leads).await;
+            successor.await_status(pilothouse_raft::Status::leads).await;
             successor.propose(registrations(&format!("edge-{round}"), 1, 0)).await
         };
         let hand_over = nodes.controllers[from]

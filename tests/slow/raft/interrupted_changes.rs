@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use pilothouse::domain::controller_list::ListState;
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::domain::membership_change::Step;
-use pilothouse::raft::{ChangeError, Node};
+use pilothouse_domain::controller_list::ListState;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::Step;
+use pilothouse_raft::{ChangeError, Node};
 
 use support::raft::nodes::Nodes;
 use support::{SOON, eventually, expect};

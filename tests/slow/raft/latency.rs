@@ -1,9 +1,9 @@
 //! Controllers with long links between them: each profile works over the round trips that it promises, and longer
 //! links are detected.
 
-use pilothouse::domain::membership_change::Step;
-use pilothouse::domain::timing::{Profile, Timing};
-use pilothouse::raft::NodeSettings;
+use pilothouse_domain::membership_change::Step;
+use pilothouse_domain::timing::{Profile, Timing};
+use pilothouse_raft::NodeSettings;
 
 use support::network::Distance;
 use support::raft::nodes::{Nodes, registrations};

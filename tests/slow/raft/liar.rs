@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{Stream, StreamExt};
-use pilothouse::proto::peer::append_response::Kind;
-use pilothouse::proto::peer::raft_peer_server::{RaftPeer, RaftPeerServer};
-use pilothouse::proto::peer::{
+use pilothouse_proto::peer::append_response::Kind;
+use pilothouse_proto::peer::raft_peer_server::{RaftPeer, RaftPeerServer};
+use pilothouse_proto::peer::{
     AppendRequest, AppendResponse, EnlistRequest, EnlistResponse, IdentifyRequest, IdentifyResponse, Party,
-    SnapshotChunk, SnapshotPieceRequest, SnapshotPieceResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    SnapshotPieceRequest, SnapshotPieceResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest,
+    VoteResponse,
 };
-use pilothouse::proto::store::Vote;
+use pilothouse_proto::store::Vote;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
@@ -137,18 +137,14 @@ impl RaftPeer for Liar {
         Ok(self.judge())
     }
 
-    async fn snapshot(&self, _: Request<Streaming<SnapshotChunk>>) -> Result<Response<SnapshotResponse>, Status> {
-        Ok(Response::new(SnapshotResponse {
-            vote: self.vote(),
-            ..SnapshotResponse::default()
-        }))
-    }
-
     async fn snapshot_piece(
         &self,
         _: Request<SnapshotPieceRequest>,
     ) -> Result<Response<SnapshotPieceResponse>, Status> {
-        Err(Status::unimplemented("it takes whole snapshots"))
+        Ok(Response::new(SnapshotPieceResponse {
+            vote: self.vote(),
+            received: 0,
+        }))
     }
 
     async fn transfer_leader(

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::domain::membership_change::Step;
-use pilothouse::raft::ProposeError;
-use pilothouse::storage::FreeSpace;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::membership_change::Step;
+use pilothouse_raft::ProposeError;
+use pilothouse_storage::FreeSpace;
 
 use support::network::Distance;
 use support::raft::nodes::{Nodes, endpoint, registrations};

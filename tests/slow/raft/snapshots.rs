@@ -4,15 +4,15 @@
 use std::io::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use pilothouse::domain::controller_list::ListState;
-use pilothouse::domain::state::LogPosition;
-use pilothouse::proto::peer::SnapshotChunk;
-use pilothouse::proto::store::{SnapshotHeader, Vote};
-use pilothouse::raft::RaftRole;
-use pilothouse::raft::log_store::LogStore;
-use pilothouse::raft::state_machine::StateMachine;
-use pilothouse::storage::snapshot_file::CHUNK_BYTES_MAX;
-use pilothouse::storage::{self, Directory, OnFatal, SnapshotFiles};
+use pilothouse_domain::controller_list::ListState;
+use pilothouse_domain::state::LogPosition;
+use pilothouse_proto::peer::SnapshotPieceRequest;
+use pilothouse_proto::store::{LogId, SnapshotHeader, Vote};
+use pilothouse_raft::RaftRole;
+use pilothouse_raft::log_store::LogStore;
+use pilothouse_raft::state_machine::StateMachine;
+use pilothouse_storage::snapshot_file::CHUNK_BYTES_MAX;
+use pilothouse_storage::{self, Directory, OnFatal, SnapshotFiles};
 use prost::Message as _;
 use tonic::Code;
 
@@ -141,78 +141,73 @@ async fn damaged_snapshot_is_replaced_by_the_previous_one() {
     );
 }
 
-/// Transfers that must fail, each with its fault and the code that rejects it. `chunk` makes a valid first chunk.
-fn damaged_transfers(chunk: impl Fn(&[u8]) -> SnapshotChunk) -> [(&'static str, Code, Vec<SnapshotChunk>); 6] {
-    let good = chunk(b"a chunk");
-    let sha256 = |bytes: &[u8]| <sha2::Sha256 as sha2::Digest>::digest(bytes).to_vec();
-    // The complete snapshot in one chunk: without the check of the chunk, only the content would be wrong.
-    let whole = SnapshotChunk {
-        last: true,
-        sha256: sha256(b"a chunk"),
-        ..good.clone()
+/// The two requests that send `data` as a whole snapshot, and install it.
+fn transfer(nodes: &Nodes, [leader, follower]: [usize; 2], vote: Vote, data: &[u8]) -> [SnapshotPieceRequest; 2] {
+    let piece = SnapshotPieceRequest {
+        header: Some(nodes.header(leader, follower)),
+        vote: Some(vote),
+        sha256: <sha2::Sha256 as sha2::Digest>::digest(data).to_vec(),
+        last: Some(LogId {
+            index: 1_000,
+            ..LogId::default()
+        }),
+        total: data.len() as u64,
+        ..SnapshotPieceRequest::default()
     };
-    let second = SnapshotChunk {
-        last: true,
-        sha256: sha256(b"a chunka chunk"),
-        offset: 8,
-        ..good.clone()
+    let install = SnapshotPieceRequest {
+        install: true,
+        ..piece.clone()
     };
-    [
-        (
-            "a flipped bit",
-            Code::DataLoss,
-            vec![SnapshotChunk {
-                crc32c: good.crc32c ^ 1,
-                ..whole.clone()
-            }],
-        ),
-        (
-            "a chunk with a wrong offset",
-            Code::DataLoss,
-            vec![good.clone(), second],
-        ),
-        (
-            "a chunk over its limit",
-            Code::ResourceExhausted,
-            vec![chunk(&vec![0; CHUNK_BYTES_MAX + 1])],
-        ),
-        ("no last chunk", Code::DataLoss, vec![good.clone()]),
-        (
-            "a wrong checksum",
-            Code::DataLoss,
-            vec![SnapshotChunk {
-                last: true,
-                sha256: vec![0; 32],
-                ..good.clone()
-            }],
-        ),
-        ("no snapshot", Code::Internal, vec![whole]),
-    ]
+    let with_data = SnapshotPieceRequest {
+        crc32c: crc32c::crc32c(data),
+        data: data.to_vec(),
+        ..piece
+    };
+    [with_data, install]
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn damaged_chunk_ends_the_transfer_and_leaves_no_files() {
+async fn damaged_pieces_are_refused_and_leave_no_bytes() {
     let nodes = Nodes::found(3).await;
     let (leader, follower) = (nodes.leader().await, nodes.followers().await[0]);
     let (leads, follows) = (&nodes.controllers[leader], &nodes.controllers[follower]);
-    let vote = Some(Vote {
+    let vote = Vote {
         term: leads.status().term,
         voted_for: leads.id().get(),
         committed: true,
-    });
-    let chunk = |data: &[u8]| SnapshotChunk {
-        header: Some(nodes.header(leader, follower)),
-        vote,
-        crc32c: crc32c::crc32c(data),
-        data: data.to_vec(),
-        ..SnapshotChunk::default()
+    };
+    let transfer = |data: &[u8]| transfer(&nodes, [leader, follower], vote, data);
+    let [good, install] = transfer(b"no snapshot");
+    let [oversized, _] = transfer(&vec![0; CHUNK_BYTES_MAX + 1]);
+    let flipped = SnapshotPieceRequest {
+        crc32c: good.crc32c ^ 1,
+        ..good.clone()
+    };
+    let beyond_the_end = SnapshotPieceRequest {
+        total: 1,
+        ..good.clone()
+    };
+    let after_a_gap = SnapshotPieceRequest {
+        offset: 1,
+        ..good.clone()
     };
     let mut client = follows.peer_client().await;
-    for (what, code, chunks) in damaged_transfers(chunk) {
-        let refused = client.snapshot(tokio_stream::iter(chunks)).await.unwrap_err();
-        assert_eq!(refused.code(), code, "{what}: {refused}");
+    for (what, piece, outcome) in [
+        ("a flipped bit", flipped, Err(Code::DataLoss)),
+        ("a piece over its limit", oversized, Err(Code::ResourceExhausted)),
+        ("a piece beyond the end", beyond_the_end, Err(Code::InvalidArgument)),
+        ("a piece after a gap", after_a_gap, Ok(0)),
+        ("an end without pieces", install.clone(), Ok(0)),
+    ] {
+        let response = client.snapshot_piece(piece).await;
+        let received = response.map(|response| response.into_inner().received);
+        assert_eq!(received.map_err(|refused| refused.code()), outcome, "{what}");
         assert_eq!(folder_bytes(&follows.path.join("snapshots")), 0, "{what}");
     }
+    client.snapshot_piece(good).await.unwrap();
+    let refused = client.snapshot_piece(install).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Internal, "{refused}");
+    assert_eq!(folder_bytes(&follows.path.join("snapshots")), 0);
     leads.node().propose(registrations("edge", 1, 0)).await.unwrap();
     nodes.caught_up(follower, leader).await;
 }
@@ -234,15 +229,6 @@ async fn unreadable_snapshot_ends_the_controller_and_names_the_build() {
     let mut writer = files.create(LogPosition { term, index: 1_000 }).unwrap();
     writer.write_all(&header).unwrap();
     let data = writer.finish().unwrap().read_chunk(0).unwrap();
-    let chunk = |vote| SnapshotChunk {
-        header: Some(nodes.header(leader, follower)),
-        vote: Some(vote),
-        crc32c: crc32c::crc32c(&data),
-        sha256: <sha2::Sha256 as sha2::Digest>::digest(&data).to_vec(),
-        data: data.to_vec(),
-        last: true,
-        ..SnapshotChunk::default()
-    };
     let leading = Vote {
         term,
         voted_for: leads.id().get(),
@@ -260,7 +246,9 @@ async fn unreadable_snapshot_ends_the_controller_and_names_the_build() {
         ),
         (leading, true),
     ] {
-        let refused = client.snapshot(tokio_stream::iter([chunk(vote)])).await.unwrap_err();
+        let [piece, install] = transfer(&nodes, [leader, follower], vote, &data);
+        client.snapshot_piece(piece).await.unwrap();
+        let refused = client.snapshot_piece(install).await.unwrap_err();
         assert_eq!(refused.code(), Code::Internal, "{refused}");
         assert_eq!(folder_bytes(&follows.path.join("snapshots")), 0);
         assert_eq!(futures::poll!(&mut ended).is_ready(), ends, "{vote:?}");

@@ -3,12 +3,12 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use pilothouse::domain::command::{Change, Outcome};
-use pilothouse::domain::feature::FeatureLevel;
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::proto::peer::{AppendRequest, Party, VoteRequest, append_response};
-use pilothouse::proto::store::{LogId, Vote};
-use pilothouse::raft::RejectedMember;
+use pilothouse_domain::command::{Change, Outcome};
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_proto::peer::{AppendRequest, Party, VoteRequest, append_response};
+use pilothouse_proto::store::{LogId, Vote};
+use pilothouse_raft::RejectedMember;
 use tonic::Code;
 
 use super::liar::{Liar, Lie};

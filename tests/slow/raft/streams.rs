@@ -4,9 +4,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use pilothouse::proto::peer::AppendRequest;
-use pilothouse::proto::store::{Blank, Entry, LogId, Vote, entry};
-use pilothouse::storage::log::ENTRY_BYTES_MAX;
+use pilothouse_proto::peer::AppendRequest;
+use pilothouse_proto::store::{Blank, Entry, LogId, Vote, entry};
+use pilothouse_storage::log::ENTRY_BYTES_MAX;
 use prost::Message as _;
 use tonic::Code;
 

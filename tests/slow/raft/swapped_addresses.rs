@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use pilothouse::domain::membership::Member;
-use pilothouse::domain::membership_change::Step;
+use pilothouse_domain::membership::Member;
+use pilothouse_domain::membership_change::Step;
 
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;

@@ -1,7 +1,7 @@
 //! Terms and indexes that an identified member claims: impossible ones are rejected, forged ones do no lasting harm.
 
-use pilothouse::proto::peer::{AppendRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
-use pilothouse::proto::store::{LogId, Vote};
+use pilothouse_proto::peer::{AppendRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
+use pilothouse_proto::store::{LogId, Vote};
 use tonic::Code;
 
 use super::liar::{Liar, Lie};

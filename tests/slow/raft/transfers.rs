@@ -1,7 +1,7 @@
 //! Leadership goes only to a voter that has answered since the request, however long the lease is.
 
-use pilothouse::domain::timing::Profile;
-use pilothouse::raft::{ChangeError, NodeSettings};
+use pilothouse_domain::timing::Profile;
+use pilothouse_raft::{ChangeError, NodeSettings};
 
 use support::network::Distance;
 use support::raft::nodes::{Nodes, registrations};

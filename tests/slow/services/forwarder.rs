@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use pilothouse::net::connect_to;
+use pilothouse_net::connect_to;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{applied, cli, on_router, reconfigure, router_shows, serving};

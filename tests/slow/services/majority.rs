@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
-use pilothouse::router::config::RouterFile;
-use pilothouse::router::{Agent, AgentParts};
+use pilothouse_router::config::RouterFile;
+use pilothouse_router::{Agent, AgentParts};
 use tokio::net::TcpListener;
 
 use super::checks::{Faults, finds, router_has, shows};
@@ -72,7 +72,7 @@ async fn the_primary_outlasts_a_restart_and_reaches_an_embedded_router() {
         id: Some("embedded".to_owned()),
         data_dir: Some(fleet.data("embedded")),
         seeds: vec![format!("http://127.0.0.1:{}", fleet.router_ports()[0])],
-        tls: pilothouse::tls::TlsFile::plain(),
+        tls: pilothouse_tls::TlsFile::plain(),
         ..RouterFile::default()
     };
     let agent = Agent::start(file.validate().unwrap(), AgentParts::default())

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
 
 use super::Site;
-use pilothouse::tls::{BootstrapClient, Security};
+use pilothouse_tls::{BootstrapClient, Security};
 
 async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, head: &str, body: &str) -> String {
     let request = format!(
@@ -36,7 +36,7 @@ async fn only_the_printed_address_opens_the_dashboard() {
         .unwrap();
     let (host, secret) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
     let ask = async |line: String, headers: String, body| {
-        let stream = pilothouse::net::connect_to(host.parse().unwrap()).await.unwrap();
+        let stream = pilothouse_net::connect_to(host.parse().unwrap()).await.unwrap();
         exchange(stream, &format!("{line} HTTP/1.1\r\nHost: {headers}"), body).await
     };
     let page = ask(format!("GET /{secret}"), host.into(), "").await;

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use pilothouse::router::HeldList;
+use pilothouse_router::HeldList;
 
 use super::Site;
 use support::{SOON, eventually, expect};

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pilothouse::tls::invitation::InvitationFile;
+use pilothouse_tls::invitation::InvitationFile;
 
 use super::Site;
 use support::process::Process;

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use pilothouse::cli::config_layers::{Layers, load};
-use pilothouse::router::config::RouterFile;
-use pilothouse::router::{Agent, AgentParts};
+use pilothouse_cli::config_layers::{Layers, load};
+use pilothouse_router::config::RouterFile;
+use pilothouse_router::{Agent, AgentParts};
 
 use super::Site;
 use support::process::Process;

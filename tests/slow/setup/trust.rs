@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pilothouse::rpc::join_token::JoinToken;
+use pilothouse_rpc::join_token::JoinToken;
 
 use super::Site;
 use support::{SOON, eventually, expect};

@@ -5,7 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-use pilothouse::storage::{Directory, MetaKey};
+use pilothouse_storage::{Directory, MetaKey};
 
 use super::writer::{entry, say, start, term};
 

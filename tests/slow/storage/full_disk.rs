@@ -6,11 +6,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use pilothouse::domain::feature::FeatureLevel;
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::raft::{Bootstrap, InitialMember, Node, NodeSettings, Seams};
-use pilothouse::storage::log::Record;
-use pilothouse::storage::{Directory, FreeSpace, OpenError};
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_raft::{Bootstrap, InitialMember, Node, NodeSettings, Seams};
+use pilothouse_storage::log::Record;
+use pilothouse_storage::{Directory, FreeSpace, OpenError};
 use tokio::net::TcpListener;
 
 use super::writer::{command, entry, open_gently, say};

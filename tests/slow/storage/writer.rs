@@ -4,8 +4,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use pilothouse::proto::store::Vote;
-use pilothouse::storage::{Directory, DirectoryOptions, MetaKey, OnFatal};
+use pilothouse_proto::store::Vote;
+use pilothouse_storage::{Directory, DirectoryOptions, MetaKey, OnFatal};
 use prost::Message as _;
 
 pub(super) use support::storage::entry;
@@ -96,7 +96,7 @@ async fn write_for_ever(directory: &Path) {
         }
         if round % 50 == 49 {
             let index = next.saturating_sub(100);
-            log.purge_to(pilothouse::domain::state::LogPosition { term: 1, index })
+            log.purge_to(pilothouse_domain::state::LogPosition { term: 1, index })
                 .unwrap();
         }
     }
@@ -119,7 +119,7 @@ async fn write_a_few(directory: &Path) {
 }
 
 /// Opens a directory without ending this process if its disk fails.
-pub(super) fn open_gently(directory: &Path) -> Result<Directory, pilothouse::storage::OpenError> {
+pub(super) fn open_gently(directory: &Path) -> Result<Directory, pilothouse_storage::OpenError> {
     Directory::open_with(
         directory,
         DirectoryOptions {

@@ -1,8 +1,8 @@
 //! The surface that needs no cluster: commands, flags, variables, configuration keys and events.
 
 use clap::CommandFactory as _;
-use pilothouse::cli::arguments::Arguments;
-use pilothouse::ops::events::Kind;
+use pilothouse_cli::arguments::Arguments;
+use pilothouse_ops::events::Kind;
 use strum::VariantArray as _;
 
 use super::Surface;

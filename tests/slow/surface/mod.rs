@@ -1,7 +1,8 @@
 //! What programs can rely on in the last release is still there. `tests/data/surface` has the record: each line is a
 //! subject, a colon, and its words.
 //!
-//! At a release, `RECORD_SURFACE=1 cargo test --test slow surface` adds what is new. It never removes a word.
+//! A word may disappear if a row in the changelog's newest table of breaks names it as gone. At a release,
+//! `RECORD_SURFACE=1 cargo test --test slow surface` adds what is new, and drops those words.
 
 mod declared;
 mod reference;
@@ -45,12 +46,31 @@ impl Surface {
         lost.map(|(subject, word)| format!("{subject}: {word}")).collect()
     }
 
-    /// Fails if a word of this record has disappeared.
+    /// Drops the words that are among the names in `gone`, such as `routers forget --ban` or `raft.profile`.
+    fn drop_named(&mut self, gone: &[&str], now: &Self) {
+        for (subject, words) in &mut self.0 {
+            let command = subject.strip_prefix("pilothouse").map(str::trim_start);
+            if !now.0.contains_key(subject) && gone.contains(&command.unwrap_or(subject)) {
+                words.clear();
+            }
+            words.retain(|word| {
+                let name = word.trim_matches(['[', ']']).split('=').next().unwrap();
+                let whole = format!("{} {name}", command.unwrap_or_default());
+                !gone.contains(&whole.trim_start())
+            });
+        }
+    }
+
+    /// Fails if a word of this record has disappeared, and the changelog does not name it.
     fn keeps(mut self, name: &str) {
         let path = format!("{}/tests/data/surface/{name}.txt", env!("CARGO_MANIFEST_DIR"));
-        let recorded = Self::parse(&std::fs::read_to_string(&path).unwrap());
+        let mut recorded = Self::parse(&std::fs::read_to_string(&path).unwrap());
+        recorded.drop_named(&named_as_gone(include_str!("../../../src/guide/changelog.md")), &self);
         let lost = self.lacks(&recorded).join("\n");
-        assert!(lost.is_empty(), "programs may rely on these; keep an alias:\n{lost}");
+        assert!(
+            lost.is_empty(),
+            "programs may rely on these; keep them, or name them as gone in the changelog:\n{lost}"
+        );
         if std::env::var_os("RECORD_SURFACE").is_some() {
             recorded.0.iter().for_each(|(subject, words)| self.add(subject, words));
             let lines = self.0.into_iter().filter(|(_, words)| !words.is_empty());
@@ -58,6 +78,16 @@ impl Surface {
             std::fs::write(path, lines.collect::<String>()).unwrap();
         }
     }
+}
+
+/// The quoted names in those rows of the newest release whose first cell says that something is gone.
+fn named_as_gone(changelog: &str) -> Vec<&str> {
+    let newest = changelog.split("\n## ").nth(1).unwrap();
+    let changes = newest.lines().filter_map(|row| row.split('|').nth(1));
+    let removals = changes.filter(|change| change.contains(" gone"));
+    removals
+        .flat_map(|change| change.split('`').skip(1).step_by(2))
+        .collect()
 }
 
 /// Whether two words of [`shape`] agree because one of them is a null or an empty list, which depends on the moment.
@@ -110,4 +140,23 @@ fn finds_lost_words_keys_and_types_but_not_additions() {
         now.lacks(&recorded),
         ["json: .id=number", "json: .name=string", "json: .zone?"]
     );
+}
+
+#[test]
+fn accepts_only_the_removals_that_the_newest_release_names() {
+    let changelog = "# Changelog\n## 2\n| `a --old`, `b` and `key` are gone. | Use `other`. |\n\
+                     | `a --changed` differs. | |\n## 1\n| `earlier` is gone. | |";
+    let mut recorded = Surface::parse(
+        "pilothouse: a b\npilothouse a: --changed --old= [--old]\npilothouse b: --old\npilothouse c: --old\n\
+         keys: earlier key other",
+    );
+    let now = Surface::parse("pilothouse: a");
+    recorded.drop_named(&named_as_gone(changelog), &now);
+    let lost = [
+        "keys: earlier",
+        "keys: other",
+        "pilothouse a: --changed",
+        "pilothouse c: --old",
+    ];
+    assert_eq!(now.lacks(&recorded), lost);
 }

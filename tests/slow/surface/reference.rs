@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use pilothouse::ops::table::Declared;
-use pilothouse::{controller, ops, router, tls};
+use pilothouse_ops::table::Declared;
 
 use support::cli::pilothouse;
 
@@ -84,14 +83,14 @@ fn has_every_port_and_setting() {
 /// The metrics by the daemons that serve them.
 pub(super) fn metrics() -> [(&'static str, Vec<Declared>); 3] {
     let shared = [
-        ops::events::EventMetrics::DECLARED,
-        ops::alerts::AlertMetrics::DECLARED,
-        tls::certificate_monitor::CertificateMetrics::DECLARED,
-        &ops::process::declared_metrics(),
+        pilothouse_ops::events::EventMetrics::DECLARED,
+        pilothouse_ops::alerts::AlertMetrics::DECLARED,
+        pilothouse_tls::certificate_monitor::CertificateMetrics::DECLARED,
+        &pilothouse_ops::process::declared_metrics(),
     ];
     [
-        ("Controllers", controller::declared_metrics()),
-        ("Routers", router::declared_metrics()),
+        ("Controllers", pilothouse_controller::declared_metrics()),
+        ("Routers", pilothouse_router::declared_metrics()),
         ("Both", shared.concat()),
     ]
 }

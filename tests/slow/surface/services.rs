@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use pilothouse::controller::config::ControllerFile;
-use pilothouse::router::config::RouterFile;
+use pilothouse_controller::config::ControllerFile;
+use pilothouse_router::config::RouterFile;
 use serde_json::{Value, json};
 
 use super::running::{add_answer, add_routes};

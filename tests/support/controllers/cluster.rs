@@ -4,21 +4,21 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use pilothouse::controller::config::{
+use pilothouse_controller::config::{
     ControllerConfig, ControllerFile, InitialMemberFile, ListenFile, RaftFile, UpgradeFile,
 };
-use pilothouse::controller::findings::Patience;
-use pilothouse::controller::listeners::{AdminSocket, Listeners};
-use pilothouse::controller::{ControllerParts, RunningController};
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::ops::config::AlertsConfig;
-use pilothouse::proto::admin::{ChangeProgress, ChangeRequest, change_request};
-use pilothouse::raft::Seams;
-use pilothouse::router::config::RouterFile;
-use pilothouse::rpc::client::{AdminClient, ClientError};
-use pilothouse::storage::OnFatal;
-use pilothouse::tls::{ControllerTlsFile, Security, TlsFile};
+use pilothouse_controller::findings::Patience;
+use pilothouse_controller::listeners::{AdminSocket, Listeners};
+use pilothouse_controller::{ControllerParts, RunningController};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_ops::config::AlertsConfig;
+use pilothouse_proto::admin::{ChangeProgress, ChangeRequest, change_request};
+use pilothouse_raft::Seams;
+use pilothouse_router::config::RouterFile;
+use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_storage::OnFatal;
+use pilothouse_tls::{ControllerTlsFile, Security, TlsFile};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 

@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use pilothouse::conformance::client::{self, FakeRouter, acknowledgement};
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
-use pilothouse::proto::router::router_message::Kind as Says;
-use pilothouse::proto::router::{
+use pilothouse_conformance::client::{self, FakeRouter, acknowledgement};
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
+use pilothouse_proto::router::router_message::Kind as Says;
+use pilothouse_proto::router::{
     ControllerList, EventsTaken, Goodbye, Hello, ListUpdate, Refused, RegisterRequest, RegisterResponse, Welcome,
     register_response::Effect,
 };

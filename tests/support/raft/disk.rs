@@ -3,7 +3,7 @@
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use pilothouse::storage::SyncDelay;
+use pilothouse_storage::SyncDelay;
 
 #[derive(Clone, Default)]
 pub struct Disk(Arc<(Mutex<Duration>, Condvar)>);

@@ -3,19 +3,19 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use pilothouse::domain::command::{Change, Registration};
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::domain::feature::FeatureLevel;
-use pilothouse::domain::ids::{BootId, ControllerId, RouterId};
-use pilothouse::domain::membership::Member;
-use pilothouse::domain::membership_change::Step;
-use pilothouse::domain::negotiation::ProtocolRange;
-use pilothouse::domain::state::LogPosition;
-use pilothouse::domain::timing::Profile;
-use pilothouse::proto::peer::Header;
-use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
-use pilothouse::raft::{Bootstrap, InitialMember, Node, NodeSettings, RaftRole, Seams, Status};
-use pilothouse::storage::{self, Directory, OnFatal};
+use pilothouse_domain::command::{Change, Registration};
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::ids::{BootId, ControllerId, RouterId};
+use pilothouse_domain::membership::Member;
+use pilothouse_domain::membership_change::Step;
+use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_domain::state::LogPosition;
+use pilothouse_domain::timing::Profile;
+use pilothouse_proto::peer::Header;
+use pilothouse_proto::peer::raft_peer_client::RaftPeerClient;
+use pilothouse_raft::{Bootstrap, InitialMember, Node, NodeSettings, RaftRole, Seams, Status};
+use pilothouse_storage::{self, Directory, OnFatal};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
@@ -66,7 +66,7 @@ pub struct Nodes {
     pub controllers: Vec<Controller>,
     pub network: Network,
     /// What the disks of later nodes report.
-    pub free_space: storage::FreeSpace,
+    pub free_space: pilothouse_storage::FreeSpace,
     directory: TempDir,
     tune: fn(&mut NodeSettings),
     found_at: FeatureLevel,
@@ -121,7 +121,7 @@ impl Nodes {
         Self {
             controllers: Vec::new(),
             network,
-            free_space: storage::FreeSpace::of_disk(),
+            free_space: pilothouse_storage::FreeSpace::of_disk(),
             directory,
             tune: |_| {},
             found_at: FeatureLevel::SUPPORTED,
@@ -139,11 +139,11 @@ impl Nodes {
         let path = self.directory.path().join(peer.port().to_string());
         // A test that ends deletes the directories of nodes that still run.
         let (on_fatal, disk) = (OnFatal::call(|_| {}), Disk::default());
-        let opened = storage::DirectoryOptions {
+        let opened = pilothouse_storage::DirectoryOptions {
             on_fatal,
             sync_delay: disk.delay(),
             free_space: self.free_space.clone(),
-            ..storage::DirectoryOptions::default()
+            ..pilothouse_storage::DirectoryOptions::default()
         };
         let directory = Directory::open_with(&path, opened).unwrap();
         let dialer = self.network.dialer(peer.port());

@@ -39,17 +39,10 @@ impl RemainingTraffic {
         }
     }
 
-    /// Replaces the estimate with the exact numbers of `summary`, if the controllers are new enough to have them. If
-    /// some routers cannot count their connections, the higher of the two numbers of connections is kept.
+    /// Replaces the estimate with the exact numbers of `summary`. If some routers cannot count their connections,
+    /// the higher of the two numbers of connections is kept.
     pub(super) fn corrected(self, summary: RouterSummary) -> Self {
-        let Some(exact) = summary.drain else {
-            // Older controllers report only how many connected routers have not applied the current list.
-            let lagging = summary.using_older.unwrap_or(summary.unapplied);
-            return Self {
-                awaited: (lagging > 0).then(|| counted(lagging, "router")),
-                ..self
-            };
-        };
+        let exact = summary.drain.unwrap_or_default();
         let estimate = if exact.uncounted.is_some() { self.connections } else { 0 };
         let stale = summary
             .by_condition

@@ -22,11 +22,10 @@ use pilothouse_proto::admin::{self, MemberStatus, StatusResponse};
 use pilothouse_rpc::convert::status::MemberState;
 use pilothouse_rpc::problems::label;
 use pilothouse_rpc::problems::majority;
-use pilothouse_rpc::view::Respondent;
 
 /// The cluster, as `cluster status -o json` prints it.
 #[must_use]
-pub fn status_json(answer: &StatusResponse) -> impl Serialize {
+pub(crate) fn status_json(answer: &StatusResponse) -> impl Serialize {
     object! {
         leader: known(&answer.leader),
         cluster_id: ClusterId::from_slice(&answer.cluster_id),
@@ -50,7 +49,7 @@ pub fn status_json(answer: &StatusResponse) -> impl Serialize {
 
 /// The members, as `cluster members -o json` prints them.
 #[must_use]
-pub fn members_json(answer: &StatusResponse) -> impl Serialize {
+pub(crate) fn members_json(answer: &StatusResponse) -> impl Serialize {
     object! { next_id: known(&answer.next_id), view: View::of(answer), members: member_list(answer) }
 }
 
@@ -108,7 +107,7 @@ fn voters(answer: &StatusResponse) -> BTreeSet<u64> {
 
 /// Why the cluster accepts no writes, as in `only 1 of 3 voters is up`.
 #[must_use]
-pub fn write_blocker(answer: &StatusResponse) -> String {
+pub(crate) fn write_blocker(answer: &StatusResponse) -> String {
     majority::cause(answer)
 }
 
@@ -137,7 +136,7 @@ fn tone(member: &MemberStatus) -> Tone {
 }
 
 #[must_use]
-pub fn status(answer: &StatusResponse, style: Style) -> String {
+pub(crate) fn status(answer: &StatusResponse, style: Style) -> String {
     status_without(answer, style, &["APPLIED", "LAST CONTACT", "VERSION", "LAG"])
 }
 
@@ -273,10 +272,7 @@ fn tolerance(answer: &StatusResponse) -> String {
         0 if voters(answer).is_empty() => "0".to_owned(),
         0 if view.is_outside() => "unknown to this controller".to_owned(),
         0 if answer.leader == 0 => format!("0 (no leader, {}; routers keep their lists)", write_blocker(answer)),
-        // A follower of an older build does not state its role, so nothing shows that its leader has not responded.
-        0 if !view.current && view.respondent != Respondent::Unstated.as_str() => {
-            "unknown: the leader did not respond".to_owned()
-        }
+        0 if !view.current => "unknown: the leader did not respond".to_owned(),
         0 => "0 (the next failure of a voter can stop all changes)".to_owned(),
         1 => "1 (the cluster survives the failure of one voter)".to_owned(),
         many => format!("{many} (the cluster survives the failure of {many} voters)"),
@@ -309,7 +305,7 @@ fn transfers(members: &[&MemberStatus]) -> String {
 }
 
 #[must_use]
-pub fn members(answer: &StatusResponse, style: Style) -> String {
+pub(crate) fn members(answer: &StatusResponse, style: Style) -> String {
     members_without(answer, style, &["SERVICES", "ADMIN", "ROUTER"])
 }
 
@@ -353,7 +349,7 @@ fn services_cell(member: &MemberStatus) -> String {
 
 /// A completed membership change, as `cluster add -o json` and the other changes print it.
 #[derive(Debug, Clone, Serialize)]
-pub struct MembershipChange {
+pub(crate) struct MembershipChange {
     /// `add`, `promote`, `demote`, `remove` or `readdress`.
     pub change: &'static str,
     pub member: u64,
@@ -365,7 +361,7 @@ pub struct MembershipChange {
 }
 
 #[must_use]
-pub fn changed(changed: &MembershipChange) -> String {
+pub(crate) fn changed(changed: &MembershipChange) -> String {
     let member = changed.member;
     let what = match changed.change {
         "add" => format!(
@@ -390,7 +386,7 @@ pub fn changed(changed: &MembershipChange) -> String {
 
 /// The steps of a change, and its effect.
 #[must_use]
-pub fn plan(plan: &admin::ChangePlan) -> String {
+pub(crate) fn plan(plan: &admin::ChangePlan) -> String {
     let steps: String = plan.steps.iter().map(|step| format!("  {step}\n")).collect();
     let warning = known(&plan.warning)
         .map(|text| format!("warning: {text}\n"))

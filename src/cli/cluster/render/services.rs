@@ -13,7 +13,7 @@ use crate::shell::output::text::known;
 use pilothouse_domain::services::judgement::ServiceState;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::{ServiceStatus, StatusResponse};
-pub(crate) use pilothouse_rpc::problems::services::{conditions, state, summary};
+pub(crate) use pilothouse_rpc::problems::services::{conditions, state};
 
 /// A line for each service. Outages come first, with their hints.
 pub(crate) fn summaries<'a>(services: impl IntoIterator<Item = &'a ServiceStatus>, style: Style) -> String {
@@ -26,7 +26,7 @@ pub(crate) fn summaries<'a>(services: impl IntoIterator<Item = &'a ServiceStatus
             ServiceState::Working if service.hint.is_empty() && !service.unconfirmed => Tone::Plain,
             _ => Tone::Doubtful,
         };
-        let line = fold(style, "", &summary(service).replace(is_unprintable, " "));
+        let line = fold(style, "", &service.summary.replace(is_unprintable, " "));
         text += &(paint(style.colour, tone, &line) + "\n");
         if tone == Tone::Bad && !service.hint.is_empty() {
             text += &(fold(style, "  hint: ", &service.hint.replace(is_unprintable, " ")) + "\n");
@@ -40,7 +40,7 @@ pub(crate) fn summaries_json(cluster: &StatusResponse) -> BTreeMap<&str, Value> 
     let summaries = cluster.services.iter().map(|service| {
         let object = json!({
             "state": service.state,
-            "summary": summary(service),
+            "summary": service.summary,
             "hint": known(&service.hint),
             "unconfirmed": service.unconfirmed,
         });

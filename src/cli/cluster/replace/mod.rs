@@ -16,7 +16,7 @@ use std::time::Duration;
 use self::newcomer::Newcomer;
 use self::plan::{Plan, Step, votes};
 use self::servers::START_IT;
-use super::arguments::{Change, ClusterReplace, RemovalFlags};
+use super::arguments::ClusterReplace;
 use super::draining::Drained;
 use super::membership::{self, consent, lowers_tolerance, removal};
 use super::render::MembershipChange;
@@ -29,13 +29,12 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::announced;
 use crate::shell::reach::{WAIT_MAX, within};
-use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry::Backoff;
 use pilothouse_domain::services::drain_wait::OPERATOR_TIMEOUT;
 use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{ChangePlan, ChangeRequest, DrainRequest, MemberStatus, StatusResponse};
-use pilothouse_rpc::status::{LOSES_QUORUM, NO_WORKING_ADDRESS, REACH_UNKNOWN, STRANDS_ROUTERS};
+use pilothouse_rpc::status::{NO_WORKING_ADDRESS, REACH_UNKNOWN, STRANDS_ROUTERS};
 
 pub(super) const INTERRUPTED: &str = "error: interrupted: the controllers finish only the current step of the replacement, \
     and what is drained stays drained\n\
@@ -45,6 +44,7 @@ const CONFIGURATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Replacement {
     asked: ClusterReplace,
+    old: ControllerId,
     /// How single requests reach the cluster, without `--timeout`. That limit applies to whole steps, and stays in
     /// `asked`.
     reach: Reach,
@@ -54,14 +54,16 @@ struct Replacement {
 pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<ExitStatus, Failure> {
     // The changes of the membership wait until they are possible, as with `--wait`.
     asked.change.wait = true;
+    let old = asked.id.resolve(&asked.change.reach, console).await?;
     let cluster = status::of_leader(&asked.change.reach).await?;
     let replacement = Replacement {
         reach: patient(&asked.change.reach),
         asked,
+        old,
         console,
     };
     let added = replacement.added(&cluster);
-    let old = member(&cluster, replacement.asked.id.get());
+    let old = member(&cluster, replacement.old.get());
     if old.is_err()
         && let Some(new) = &added
     {
@@ -102,24 +104,6 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
     Ok(ExitStatus::Done)
 }
 
-impl ClusterReplace {
-    pub(super) const fn with_usual_grace(
-        id: ControllerId,
-        peer: Endpoint,
-        leaving: RemovalFlags,
-        change: Change,
-    ) -> Self {
-        Self {
-            id,
-            peer,
-            grace: None,
-            peer_is_voter: false,
-            leaving,
-            change,
-        }
-    }
-}
-
 fn change_of(wire: Wire) -> ChangeRequest {
     ChangeRequest {
         change: Some(wire),
@@ -143,7 +127,7 @@ impl Replacement {
     }
 
     fn report_finished(&self, cluster: &StatusResponse, new: &MemberStatus) -> Result<ExitStatus, Failure> {
-        let id = self.asked.id.get();
+        let id = self.old.get();
         self.console.note(&format!(
             "nothing is left to do: {} is a member, and controller {id} is not",
             named(new)
@@ -168,7 +152,7 @@ impl Replacement {
         // This dry run is for the tolerance alone, so the leader must not refuse it because of routers.
         let unguarded = ChangeRequest {
             accept_stranded_routers: true,
-            ..removal(self.asked.id, &self.asked.leaving)
+            ..removal(self.old, &self.asked.leaving)
         };
         let planned = in_turn(&self.reach, async |mut client| {
             client.plan_change(unguarded.clone()).await
@@ -228,7 +212,7 @@ impl Replacement {
         let mut wait = Wait::new(CONFIGURATION_TIMEOUT, self.console);
         loop {
             let cluster = self.cluster().await?;
-            let plan = Plan::new(&cluster, member(&cluster, self.asked.id.get())?, member(&cluster, new)?)?;
+            let plan = Plan::new(&cluster, member(&cluster, self.old.get())?, member(&cluster, new)?)?;
             let line = format!("waiting for the configuration of {}", named(&plan.new));
             if let Some(obstacle) = plan.obstacle(&cluster).filter(|_| !self.accepts_risk()) {
                 wait.saying(line, obstacle).await?;
@@ -259,8 +243,6 @@ impl Replacement {
                 let before = self.cluster().await?;
                 // This is the real drain. The two waits above have sent it as a dry run.
                 match self.drain(plan, false).await? {
-                    // Controllers of 0.6 do not drain one of two voters.
-                    Reply::Refused(reason, _) if reason == LOSES_QUORUM => Ok(()),
                     Reply::Refused(_, failure) => Err(failure),
                     Reply::Done(_) => {
                         let host = Drained::Host(self.drain_request(plan));
@@ -272,10 +254,8 @@ impl Replacement {
                 self.until_reached(plan).await?;
                 let servers = stored_on(&self.cluster().await?, plan.new.id);
                 self.until_new_host_works(plan, servers.iter(), START_IT, wait).await?;
-                let ClusterReplace {
-                    id, leaving, change, ..
-                } = &self.asked;
-                membership::remove(*id, plan.voters_min, leaving, change, self.console)
+                let ClusterReplace { leaving, change, .. } = &self.asked;
+                membership::remove(self.old, plan.voters_min, leaving, change, self.console)
                     .await
                     .map(drop)
             }

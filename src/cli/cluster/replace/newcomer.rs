@@ -10,9 +10,7 @@ use crate::shell::output::failure::Failure;
 use crate::shell::reach::request;
 use pilothouse_domain::services::drain_wait::OPERATOR_TIMEOUT;
 use pilothouse_proto::admin::change_request::Change;
-use pilothouse_proto::admin::{
-    AddMember, ChangePlan, ChangeRequest, ListTokensRequest, MemberStatus, StatusResponse, TokenStatus,
-};
+use pilothouse_proto::admin::{AddMember, ChangePlan, ChangeRequest, ListTokensRequest, MemberStatus, StatusResponse};
 use pilothouse_rpc::status::ALREADY_MEMBER;
 
 const STILL_INVITED: &str = "nothing has moved, and the invitation is still valid: run `pilothouse controller run --invitation \
@@ -34,7 +32,7 @@ impl Replacement {
     /// only if it is newer than the old controller, which its higher id shows.
     pub(super) fn added(&self, cluster: &StatusResponse) -> Option<MemberStatus> {
         let peer = self.asked.peer.to_string();
-        let mut newer = cluster.members.iter().filter(|member| member.id > self.asked.id.get());
+        let mut newer = cluster.members.iter().filter(|member| member.id > self.old.get());
         newer.find(|member| member.peer.contains(&peer)).cloned()
     }
 
@@ -105,14 +103,6 @@ impl Replacement {
         })
         .await;
         let peer = self.asked.peer.authority();
-        tokens.is_ok_and(|all| all.tokens.iter().any(|token| invites(token, &peer)))
+        tokens.is_ok_and(|all| all.tokens.iter().any(|token| token.peer == peer))
     }
-}
-
-fn invites(token: &TokenStatus, peer: &str) -> bool {
-    if token.peer.is_empty() {
-        // Controllers before 0.9 name the invited address only in this description.
-        return token.routers.ends_with(&format!(" at {peer}"));
-    }
-    token.peer == peer
 }

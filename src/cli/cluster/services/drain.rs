@@ -15,14 +15,13 @@ use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::process::signals::explain_interruption;
 use pilothouse_domain::services::Address;
-use pilothouse_domain::services::definitions::is_tcp;
 use pilothouse_domain::services::drain_wait::{OPERATOR_TIMEOUT, Purpose};
 use pilothouse_domain::services::judgement::MajorityResult;
 use pilothouse_domain::services::readiness::ReadinessPolicy;
 use pilothouse_domain::text::is_unprintable;
+use pilothouse_proto::admin::DefineServiceRequest;
 use pilothouse_proto::admin::define_service_request::Change;
-use pilothouse_proto::admin::{AddressTrial, DefineServiceRequest, ServerReadiness, StatusResponse};
-use pilothouse_rpc::readiness::{ReadinessFacts, result_of};
+use pilothouse_rpc::readiness::result_of;
 
 const DRAIN_INTERRUPTED: &str = "error: interrupted: a drain that has begun stays in effect, but clients may still use the server\n\
     hint: repeat the command before you stop the server, or run `pilothouse cluster services undrain ADDRESS`";
@@ -117,38 +116,8 @@ pub(crate) async fn why_not_ready(
         ..DefineServiceRequest::default()
     };
     let response = call(&question, &reach).await?.or_fail()?;
-    let answer = match response.readiness {
-        Some(answer) => answer,
-        None => answer_for_older_leader(address, policy, &response.trials, &status::ask(&reach).await?)?,
-    };
+    let answer = response
+        .readiness
+        .ok_or_else(|| Failure::new(format!("the leader has not judged {address}")))?;
     Ok(answer.obstacle)
-}
-
-/// Judges the readiness here, because the leader is too old to do so. The status does not say what kind of check a
-/// controller has in its file, so only a stored TCP check is recognized.
-fn answer_for_older_leader(
-    address: &Address,
-    policy: ReadinessPolicy,
-    trials: &[AddressTrial],
-    cluster: &StatusResponse,
-) -> Result<ServerReadiness, Failure> {
-    let address = address.to_string();
-    let mut in_use = cluster
-        .definitions
-        .iter()
-        .filter(|stored| !cluster.retired_services.contains(&stored.name));
-    if trials.is_empty() && in_use.any(|stored| stored.addresses.contains(&address)) {
-        return Err(
-            Failure::new(format!("the controllers are too old to say whether {address} is ready"))
-                .hint("upgrade them first, or use the command of their own version"),
-        );
-    }
-    let stored = cluster.definitions.iter();
-    let with_tcp_check = stored.filter(|stored| stored.check.as_ref().is_some_and(|check| is_tcp(&check.url)));
-    let facts = ReadinessFacts {
-        services: &cluster.services,
-        trials,
-        with_tcp_check: with_tcp_check.map(|stored| stored.name.clone()).collect(),
-    };
-    Ok(facts.answer(&address, policy))
 }

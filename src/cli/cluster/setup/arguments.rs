@@ -21,7 +21,6 @@ const PEER_PORT: u16 = 7001;
 
 /// `cluster init`
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ClusterInit {
     /// Address or name of each controller. Its four ports begin at PORT, by default 7001
     #[arg(value_name = "HOST[:PORT]", required = true, value_parser = host)]
@@ -48,7 +47,6 @@ pub struct ClusterInit {
 
 /// `cluster invite`
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ClusterInvite {
     /// Address or name of the new controller. Its four ports begin at PORT, by default 7001
     #[arg(value_name = "HOST[:PORT]", value_parser = host)]
@@ -74,7 +72,6 @@ pub struct ClusterInvite {
 }
 
 /// `cluster restore`
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct ClusterRestore {
     /// Snapshot file, as written by `pilothouse snapshot save`; `-` is the standard input
@@ -111,7 +108,6 @@ pub struct ClusterRestore {
 
 /// What a router is for.
 #[derive(Debug, Clone, Default, Args)]
-#[non_exhaustive]
 pub struct RouterPurpose {
     /// Forward a local port to a service (repeatable; `router run` does not save it)
     #[arg(long, value_name = "SERVICE=ADDRESS:PORT", value_parser = pair)]

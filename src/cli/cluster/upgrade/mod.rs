@@ -4,7 +4,7 @@
 //! level, which cannot be undone. In a request, the level 0 stands for the highest level that a member supports.
 
 pub(crate) mod arguments;
-pub mod render;
+pub(crate) mod render;
 
 use std::time::Duration;
 

@@ -26,7 +26,6 @@ pub(super) const UPGRADE: &str = "upgrade";
 
 /// Which daemon of this host a command is for. It needs no flag if only one runs.
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct RunningDaemon {
     /// The configuration file that it was started with
     #[arg(long, value_name = "FILE")]

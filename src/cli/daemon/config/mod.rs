@@ -1,7 +1,7 @@
 //! `config …`: shows the effective configuration.
 
 pub(crate) mod arguments;
-pub mod render;
+pub(crate) mod render;
 
 use std::path::Path;
 

@@ -10,7 +10,7 @@ use crate::shell::output::table::Table;
 
 /// The effective values, as `config show -o json` prints them.
 #[derive(Debug, Serialize)]
-pub struct EffectiveConfig {
+pub(crate) struct EffectiveConfig {
     /// `controller` or `router`.
     pub role: &'static str,
     /// All keys in alphabetical order.
@@ -19,7 +19,7 @@ pub struct EffectiveConfig {
 
 /// Formats the values as TOML, with comments for unset keys.
 #[must_use]
-pub fn plain(settings: &EffectiveConfig) -> String {
+pub(crate) fn plain(settings: &EffectiveConfig) -> String {
     let mut text = String::new();
     for Setting { key, value, .. } in &settings.settings {
         text += &match value {
@@ -31,7 +31,7 @@ pub fn plain(settings: &EffectiveConfig) -> String {
 }
 
 #[must_use]
-pub fn with_origins(settings: &EffectiveConfig, style: Style) -> String {
+pub(crate) fn with_origins(settings: &EffectiveConfig, style: Style) -> String {
     let mut table = Table::new(&["KEY", "VALUE", "ORIGIN"]);
     for Setting { key, value, origin } in &settings.settings {
         table.row(Tone::Plain, vec![key.clone(), toml_text(value), origin.to_string()]);

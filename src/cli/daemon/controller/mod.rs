@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::history::Home;
 use self::join::join;
-use super::arguments::{ControllerCommand, ControllerFlags};
+use super::arguments::{ControllerCommand, ControllerRun};
 use super::change::listening::{Reloadable, Sources};
 use super::{change, process, reset};
 use crate::daemon::defaults;
@@ -60,7 +60,7 @@ pub(crate) const EXAMPLE: &str = include_str!("example-controller.toml");
 
 pub(crate) fn dispatch(command: ControllerCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
-        ControllerCommand::Run(flags) => run(&flags, console),
+        ControllerCommand::Run(asked) => run(&asked, console),
         ControllerCommand::Check(flags) => {
             wait_for(async { report(&check(flags.file(), flags.values()).await?, None, console) })
         }
@@ -82,12 +82,13 @@ fn restrict_file_modes() {
     umask(Mode::from_bits_truncate(0o077));
 }
 
-fn run(flags: &ControllerFlags, console: Console) -> Result<ExitStatus, Failure> {
+fn run(asked: &ControllerRun, console: Console) -> Result<ExitStatus, Failure> {
+    let flags = &asked.flags;
     restrict_file_modes();
     // This must be decided before `unpack`, which writes the configuration file.
     let is_first_start = !flags.file().is_some_and(|file| file.exists());
     if let Some(path) = &flags.invitation {
-        wait_for(async { unpack::unpack(path, flags, console).await.map(|()| ExitStatus::Done) })?;
+        wait_for(async { unpack::unpack(path, asked, console).await.map(|()| ExitStatus::Done) })?;
     }
     let sources = Sources {
         file: flags.file(),

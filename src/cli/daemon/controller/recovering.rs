@@ -16,7 +16,7 @@ use crate::shell::output::failure::Failure;
 use crate::snapshot::render;
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_controller::recovering::{
-    Accepted, Plan, RecoveryError, RecoveryOutcome, plan_recovery_with, plan_restore, survey_with,
+    Accepted, Plan, RecoveryError, RecoveryOutcome, plan_recovery, plan_restore, survey,
 };
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::membership::next_id;
@@ -24,14 +24,15 @@ use pilothouse_domain::text::counted;
 use pilothouse_tls::TlsConfig;
 
 pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Result<ExitStatus, Failure> {
-    let mut accepted = Accepted::default();
-    accepted.loss = asked.accept_loss;
-    accepted.answers = asked.despite_answers;
+    let accepted = Accepted {
+        loss: asked.accept_loss,
+        answers: asked.despite_answers,
+    };
     // A survey only prints how complete the data in each directory is, so that the operator can choose one.
     if !asked.survey.is_empty() {
         let mut found = Vec::new();
         for named in &asked.survey {
-            let (id, state) = survey_with(&data_in(named), accepted).map_err(Failure::of)?;
+            let (id, state) = survey(&data_in(named), accepted).map_err(Failure::of)?;
             found.push((named.as_path(), id, state));
         }
         console.data(&render::survey(found, console.style()))?;
@@ -40,7 +41,7 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
         return Ok(ExitStatus::Done);
     }
     let config = read_config(&asked.flags, console)?;
-    let plan = plan_recovery_with(&config, accepted).await.map_err(refused)?;
+    let plan = plan_recovery(&config, accepted).await.map_err(refused)?;
     if let Some(damage) = plan.damage() {
         console.note(&format!(
             "{damage}\nall writes after the log index below are lost, even acknowledged ones"

@@ -22,7 +22,7 @@ use super::installing::{TrialInstallation, bind_all, install};
 use super::restoring::{Restoring, supplied_settings};
 use crate::cluster::setup::host;
 use crate::cluster::setup::host::Port;
-use crate::daemon::arguments::ControllerFlags;
+use crate::daemon::arguments::ControllerRun;
 use crate::daemon::first_start;
 use crate::shell::config_layers::FlagValue;
 use crate::shell::configured::configured;
@@ -44,15 +44,15 @@ use pilothouse_tls::store::unix_now;
 
 /// Sets up the home from the invitation at `path`. If the home already has a configuration, this only checks that the
 /// invitation is not for another controller.
-pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Console) -> Result<(), Failure> {
-    let home = absolute(&flags.home())?;
+pub(crate) async fn unpack(path: &Path, asked: &ControllerRun, console: Console) -> Result<(), Failure> {
+    let home = absolute(&asked.flags.home())?;
     let config = homes::config_in(&home, homes::CONTROLLER);
     let is_first_start = !config.exists();
     let unpacked = match (read_invitation(path), is_first_start) {
         (Ok(file), false) => check_same_controller(&file, &home),
         // Later starts do not need the invitation, which the operator should have deleted.
         (Err(_), false) => Ok(()),
-        (Ok(file), true) => unpack_into(&file, &home, flags, console).await.inspect(|()| {
+        (Ok(file), true) => unpack_into(&file, &home, asked, console).await.inspect(|()| {
             console.note(&format!(
                 "wrote {}; later starts do not need the invitation",
                 config.display()
@@ -61,7 +61,7 @@ pub(crate) async fn unpack(path: &Path, flags: &ControllerFlags, console: Consol
         (Err(failure), true) => Err(failure),
     };
     unpacked.map_err(|why| why.doing(format!("cannot use the invitation {}", path.display())))?;
-    if !is_first_start && flags.restore.snapshot.is_some() {
+    if !is_first_start && asked.snapshot.is_some() {
         console.note("this controller is already set up, so it ignores --snapshot, and saves no --check or --service");
     }
     Ok(())
@@ -103,15 +103,16 @@ fn check_same_controller(file: &InvitationFile, home: &Path) -> Result<(), Failu
 async fn unpack_into(
     file: &InvitationFile,
     home: &Path,
-    flags: &ControllerFlags,
+    asked: &ControllerRun,
     console: Console,
 ) -> Result<(), Failure> {
-    if file.restore.is_none() && flags.restore.snapshot.is_some() {
+    if file.restore.is_none() && asked.snapshot.is_some() {
         return Err(
             Failure::usage("it is not from `cluster restore`, so it restores no snapshot")
                 .hint("leave out --snapshot, or create the invitation with `pilothouse cluster restore SNAPSHOT HOST`"),
         );
     }
+    let flags = &asked.flags;
     if flags.home.is_none() {
         super::storage_place::require_volume(home)?;
     }
@@ -135,7 +136,7 @@ async fn unpack_into(
             restore,
             id,
             config: &config,
-            flags,
+            asked,
             home,
             console,
         };

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use clap::Args;
 
 /// Flags of `controller reset` and `router reset`.
-#[doc(hidden)]
 #[derive(Debug, Args)]
 pub struct ResetFlags {
     /// Directory of the daemon [default: below /var/lib/pilothouse; for users in ~/.local/state]

@@ -7,7 +7,7 @@
 mod checking;
 pub(crate) mod enroll;
 pub(crate) mod prepare;
-pub mod render;
+pub(crate) mod render;
 mod starts;
 mod templates;
 
@@ -42,7 +42,7 @@ use pilothouse_ops::config::InvalidConfig;
 use pilothouse_router::NO_CONTROLLER_AFTER;
 use pilothouse_router::agent::AgentError;
 use pilothouse_router::config::{ForwardFile, RouterConfig, RouterFile, SESSIONS_DEFAULT};
-use pilothouse_router::handover::{Predecessor, RunError, run_with_changes};
+use pilothouse_router::handover::{self, Predecessor, RunError};
 use pilothouse_router::list_store::{FloorPolicy, OpenError, inspect, trust};
 use pilothouse_tls::TlsFile;
 
@@ -158,7 +158,7 @@ fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) 
             conditions.push(moved.at_start()?);
         }
         let id = config.id.clone();
-        run_with_changes(config, ready, stop, changes, predecessor, conditions)
+        handover::run(config, ready, stop, changes, predecessor, conditions)
             .await
             .map_err(|error| match error {
                 RunError::Agent(AgentError::Open(OpenError::Locked { path, holder })) if flags.is_enrolled() => {

@@ -17,7 +17,7 @@ use pilothouse_router::list_store::{FileState, FileView, Inspection};
 
 /// Formats the list in use and the state of each file.
 #[must_use]
-pub fn list(inspection: &Inspection, style: Style) -> String {
+pub(crate) fn list(inspection: &Inspection, style: Style) -> String {
     let in_use = inspection.in_use();
     let version = in_use.map(|held| held.list.version().to_string());
     let cluster = inspection.cluster.map(|cluster| cluster.to_string());

@@ -15,7 +15,7 @@ mod clients;
 mod histogram;
 mod learner;
 mod load;
-pub mod render;
+pub(crate) mod render;
 mod routers;
 mod session;
 

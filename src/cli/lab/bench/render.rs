@@ -19,7 +19,7 @@ const REPLACED_WITHIN_MS: u64 = 2 * TIMING.election_max_ms;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Operation {
+pub(crate) enum Operation {
     Register,
     Read,
     Failover,
@@ -28,7 +28,7 @@ pub enum Operation {
 }
 
 #[derive(Debug, Clone, Serialize)]
-pub struct BenchReport {
+pub(crate) struct BenchReport {
     pub operation: Operation,
     pub clients: u32,
     pub seconds: f64,
@@ -48,7 +48,7 @@ pub struct BenchReport {
 }
 
 #[must_use]
-pub fn table(report: &BenchReport, style: Style) -> String {
+pub(crate) fn table(report: &BenchReport, style: Style) -> String {
     let BenchReport {
         clients,
         seconds,
@@ -84,7 +84,7 @@ pub fn table(report: &BenchReport, style: Style) -> String {
 
 /// What the numbers mean for an operator.
 #[must_use]
-pub fn verdict(report: &BenchReport) -> String {
+pub(crate) fn verdict(report: &BenchReport) -> String {
     let BenchReport {
         clients,
         operations,

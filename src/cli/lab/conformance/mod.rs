@@ -5,7 +5,7 @@
 //! cluster, and offers forged lists to that cluster's routers. The tests themselves are in `pilothouse_conformance`.
 
 pub(crate) mod arguments;
-pub mod render;
+pub(crate) mod render;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@ use crate::shell::output::table::{Table, facts};
 use pilothouse_conformance::{Outcome, Report};
 
 #[must_use]
-pub fn table(report: &Report, style: Style) -> String {
+pub(crate) fn table(report: &Report, style: Style) -> String {
     let mut findings = Table::new(&["CASE", "OUTCOME", "EXPECTED", "SEEN"]);
     for finding in &report.findings {
         let tone = match finding.outcome {

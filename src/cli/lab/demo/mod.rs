@@ -53,7 +53,7 @@ use home::{Home, HomeRequest};
 use layout::{BASE_PORT_END, BASE_PORT_MIN, CONTROLLERS_MAX, Layout, ROUTERS_MAX, Unit};
 use running::RunningDemo;
 use scenario::PreparedScenario;
-pub use scenario::Scenario;
+pub(crate) use scenario::Scenario;
 use stop::StopSignals;
 use view::ClusterView;
 
@@ -110,7 +110,7 @@ enum Mode {
 ///
 /// # Errors
 /// [`Failure`] if the demo cannot start, or if a check failed.
-pub async fn run(arguments: &DemoArguments) -> Result<ExitStatus, Failure> {
+pub(crate) async fn run(arguments: &DemoArguments) -> Result<ExitStatus, Failure> {
     let own = std::env::current_exe().context("find the path of this program")?;
     let mode = arguments.mode(&own)?;
     mode.check_arguments(arguments)?;

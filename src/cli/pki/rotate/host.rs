@@ -93,10 +93,6 @@ impl Host {
 /// Adds a hint for the operator to the errors that are common in a rotation.
 pub(super) fn explained(error: ClientError) -> Failure {
     match error {
-        ClientError::Refused {
-            code: tonic::Code::Unimplemented,
-            ..
-        } => Failure::new("its version is older than 0.6").hint("upgrade it, or use `pilothouse pki renew`"),
         ClientError::Refused { reason, message, .. } if reason == NOT_INSTALLED => Failure::new(message)
             .hint("fix that and repeat the command, or use `pilothouse pki renew` and copy the files"),
         error @ ClientError::Unreachable { .. } => Failure::from(error).hint(

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tonic::Code;
 
 use super::Rotation;
 use super::host::explained;
@@ -12,7 +11,7 @@ use crate::shell::output::failure::Failure;
 use crate::shell::reach::within;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::admin::{InspectRequest, Inspection};
-use pilothouse_rpc::client::{AdminClient, ClientError};
+use pilothouse_rpc::client::AdminClient;
 use pilothouse_tls::authority::read_key;
 use pilothouse_tls::{CredentialStore, Security};
 
@@ -52,14 +51,8 @@ impl Rotation<'_> {
     async fn ask_each(&self, security: &Security) -> Vec<Result<Inspection, Failure>> {
         let ask = async |at: &Endpoint| {
             let client = AdminClient::connect(std::slice::from_ref(at), None, security.clone()).await;
-            match client.map_err(explained)?.inspect(InspectRequest::default()).await {
-                // A build that lacks the call has still accepted the certificate.
-                Err(ClientError::Refused {
-                    code: Code::Unimplemented,
-                    ..
-                }) => Ok(Inspection::default()),
-                answer => answer.map_err(explained),
-            }
+            let answer = client.map_err(explained)?.inspect(InspectRequest::default()).await;
+            answer.map_err(explained)
         };
         join_all(self.endpoints.iter().map(|at| within(RESPONDS_WITHIN, ask(at)))).await
     }

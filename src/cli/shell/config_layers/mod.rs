@@ -47,14 +47,12 @@ pub trait RawConfig: Serialize + DeserializeOwned {
     fn defaults() -> Self;
 
     /// The defaults below this configuration file.
-    #[doc(hidden)]
     fn defaults_below(_file: &Path) -> Self {
         Self::defaults()
     }
 
     /// Some flags add to a list of the lower layers. For such a flag, this returns a function that tells whether the
     /// flag's element `upper` takes the place of the element `lower`. All other flags replace the whole value.
-    #[doc(hidden)]
     fn replaces(_flag: &str) -> Option<fn(upper: &Value, lower: &Value) -> bool> {
         None
     }

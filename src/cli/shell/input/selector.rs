@@ -7,10 +7,11 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::str::FromStr;
 
 /// One `--selector`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Selector {
+pub struct Selector {
     /// The key and the value, if the text can be read as a single label.
     whole: Option<(String, String)>,
     /// The terms, if the text can be read as a list of them.
@@ -112,8 +113,16 @@ fn split_terms(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
+impl FromStr for Selector {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Self::parse(text).ok_or("write it as in site=north,rack!=a7 or 'tier in (1,2),!spare'")
+    }
+}
+
 impl Selector {
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    fn parse(text: &str) -> Option<Self> {
         let terms: Option<Vec<_>> = split_terms(text).map(parse_term).collect();
         let mut whole = None;
         if let Some((key, value)) = text.split_once('=') {
@@ -124,20 +133,6 @@ impl Selector {
             }
         }
         (whole.is_some() || terms.is_some()).then_some(Self { whole, terms })
-    }
-
-    /// The selector for a parsed flag. The flag holds either a label's key and value, or an empty key and the whole
-    /// text of a selector.
-    pub(crate) fn of((key, text): &(String, String)) -> Self {
-        if key.is_empty()
-            && let Some(selector) = Self::parse(text)
-        {
-            return selector;
-        }
-        Self {
-            whole: Some((key.clone(), text.clone())),
-            terms: None,
-        }
     }
 
     /// The key and the value, if this selector asks for a single label. Controllers can apply only such selectors.

@@ -11,7 +11,7 @@ use pilothouse_rpc::problems::Finding;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Grade {
+pub(crate) enum Grade {
     #[default]
     Ok,
     Warn,
@@ -19,7 +19,7 @@ pub enum Grade {
 }
 
 #[derive(Debug, Clone, Serialize)]
-pub struct Line {
+pub(crate) struct Line {
     pub check: String,
     pub result: Grade,
     pub finding: String,
@@ -28,7 +28,7 @@ pub struct Line {
 }
 
 #[derive(Debug, Default, Serialize)]
-pub struct Findings {
+pub(crate) struct Findings {
     /// The worst of all results.
     pub result: Grade,
     pub checks: Vec<Line>,
@@ -48,7 +48,7 @@ impl Findings {
         findings
     }
 
-    pub fn push(&mut self, result: Grade, check: &str, finding: &str, hint: &str) {
+    pub(crate) fn push(&mut self, result: Grade, check: &str, finding: &str, hint: &str) {
         // Texts of other processes may contain line breaks and escape sequences.
         let [check, finding, hint] = [check, finding, hint].map(|text| text.replace(is_unprintable, " "));
         self.result = self.result.max(result);
@@ -61,7 +61,7 @@ impl Findings {
     }
 
     /// Adds a finding whose text, if it is a failure, ends with the remedy.
-    pub fn add(&mut self, check: &str, finding: Result<impl AsRef<str>, impl AsRef<str>>) {
+    pub(crate) fn add(&mut self, check: &str, finding: Result<impl AsRef<str>, impl AsRef<str>>) {
         match finding {
             Ok(text) => self.push(Grade::Ok, check, text.as_ref(), ""),
             Err(text) => self.push(Grade::Fail, check, text.as_ref(), ""),
@@ -69,7 +69,7 @@ impl Findings {
     }
 
     /// Adds a line for each problem, or one that says `good` if there is none.
-    pub fn expect_none(&mut self, check: &str, good: &str, problems: Vec<String>, grade: Grade, hint: &str) {
+    pub(crate) fn expect_none(&mut self, check: &str, good: &str, problems: Vec<String>, grade: Grade, hint: &str) {
         if problems.is_empty() {
             self.push(Grade::Ok, check, good, "");
         }
@@ -78,12 +78,12 @@ impl Findings {
         }
     }
 
-    pub fn failures(&self) -> impl Iterator<Item = &Line> {
+    pub(crate) fn failures(&self) -> impl Iterator<Item = &Line> {
         self.checks.iter().filter(|line| line.result == Grade::Fail)
     }
 
     #[must_use]
-    pub fn text(&self, style: Style) -> String {
+    pub(crate) fn text(&self, style: Style) -> String {
         let width = self.checks.iter().map(|line| line.check.len()).max().unwrap_or(0);
         let mut text = String::new();
         for Line {
@@ -111,7 +111,7 @@ impl Findings {
 
     /// JUnit has no warnings, so they are passed cases with an error output.
     #[must_use]
-    pub fn junit(&self) -> String {
+    pub(crate) fn junit(&self) -> String {
         let tests = self.checks.len();
         let failures = self.failures().count();
         let cases: String = self.checks.iter().map(junit_case).collect();

@@ -20,7 +20,7 @@ static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
 /// Emphasis of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tone {
+pub(crate) enum Tone {
     Plain,
     /// Bold, for headings.
     Strong,
@@ -32,7 +32,7 @@ pub enum Tone {
 
 /// How results are laid out.
 #[derive(Debug, Clone, Copy)]
-pub struct Style {
+pub(crate) struct Style {
     pub colour: bool,
     /// Most characters in a line of a table.
     pub columns: usize,
@@ -40,14 +40,14 @@ pub struct Style {
 
 impl Style {
     /// For pipes and files, whose readers expect one line for each row.
-    pub const PLAIN: Self = Self {
+    pub(crate) const PLAIN: Self = Self {
         colour: false,
         columns: usize::MAX,
     };
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Console {
+pub(crate) struct Console {
     out_colour: bool,
     err_colour: bool,
     err_terminal: bool,
@@ -55,7 +55,7 @@ pub struct Console {
 
 impl Console {
     #[must_use]
-    pub fn detect() -> Self {
+    pub(crate) fn detect() -> Self {
         let is_colour_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
             || std::env::var_os("TERM").is_some_and(|term| term == "dumb");
         let is_out_terminal = io::stdout().is_terminal();
@@ -68,28 +68,28 @@ impl Console {
     }
 
     /// The style of stdout. It reads the width each time, because a window may be resized during `--watch`.
-    pub fn style(&self) -> Style {
+    pub(crate) fn style(&self) -> Style {
         Style {
             colour: self.out_colour,
             columns: terminal_columns(io::stdout()).unwrap_or(Style::PLAIN.columns),
         }
     }
 
-    pub fn err_colour(&self) -> bool {
+    pub(crate) fn err_colour(&self) -> bool {
         self.err_colour
     }
 
-    pub fn err_terminal(&self) -> bool {
+    pub(crate) fn err_terminal(&self) -> bool {
         self.err_terminal
     }
 
     /// Writes data to stdout. A closed pipe, as in `| head`, is not an error.
-    pub fn data(&self, text: &str) -> io::Result<()> {
+    pub(crate) fn data(&self, text: &str) -> io::Result<()> {
         self.more_data(text).map(drop)
     }
 
     /// Like [`Self::data`], for endless output. Returns false once the pipe is closed.
-    pub fn more_data(&self, text: &str) -> io::Result<bool> {
+    pub(crate) fn more_data(&self, text: &str) -> io::Result<bool> {
         let mut out = io::stdout().lock();
         match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
             // Writing an empty text succeeds even on a closed pipe, so the pipe is checked too.
@@ -142,7 +142,7 @@ impl Console {
 
     /// Writes a line to stderr, and wraps it on a terminal. Failures are ignored, because there is no other place to
     /// report them.
-    pub fn note(&self, line: &str) {
+    pub(crate) fn note(&self, line: &str) {
         let level = if line.starts_with(WARNING_LABEL) {
             Level::WARN
         } else {
@@ -168,7 +168,7 @@ impl Console {
     }
 
     #[must_use]
-    pub fn err_paint(&self, tone: Tone, text: &str) -> String {
+    pub(crate) fn err_paint(&self, tone: Tone, text: &str) -> String {
         paint(self.err_colour, tone, text)
     }
 }
@@ -195,7 +195,7 @@ fn is_closed(output: BorrowedFd<'_>) -> bool {
 }
 
 #[must_use]
-pub fn paint(colour: bool, tone: Tone, text: &str) -> String {
+pub(crate) fn paint(colour: bool, tone: Tone, text: &str) -> String {
     let code = match tone {
         Tone::Strong => "1",
         Tone::Bad => "31",

@@ -13,7 +13,7 @@ use pilothouse_rpc::client::ClientError;
 use pilothouse_rpc::status::message_and_hint;
 
 #[derive(Debug)]
-pub struct Failure {
+pub(crate) struct Failure {
     status: ExitStatus,
     error: anyhow::Error,
     hint: Option<String>,
@@ -23,7 +23,7 @@ pub struct Failure {
 
 impl Failure {
     /// The command was refused or failed.
-    pub fn new(message: impl fmt::Display) -> Self {
+    pub(crate) fn new(message: impl fmt::Display) -> Self {
         Self {
             status: ExitStatus::Failed,
             error: anyhow::anyhow!("{message}"),
@@ -32,7 +32,7 @@ impl Failure {
         }
     }
 
-    pub fn usage(message: impl fmt::Display) -> Self {
+    pub(crate) fn usage(message: impl fmt::Display) -> Self {
         Self {
             status: ExitStatus::Usage,
             ..Self::new(message)
@@ -40,7 +40,7 @@ impl Failure {
     }
 
     #[must_use]
-    pub fn hint(self, hint: impl Into<String>) -> Self {
+    pub(crate) fn hint(self, hint: impl Into<String>) -> Self {
         Self {
             hint: Some(hint.into()),
             ..self
@@ -72,7 +72,7 @@ impl Failure {
 
     /// Adds the operation that failed, in front of the cause.
     #[must_use]
-    pub fn doing(self, what: impl fmt::Display + Send + Sync + 'static) -> Self {
+    pub(crate) fn doing(self, what: impl fmt::Display + Send + Sync + 'static) -> Self {
         Self {
             error: self.error.context(what),
             ..self
@@ -81,7 +81,7 @@ impl Failure {
 
     /// Converts it into an error whose message includes the hint.
     #[must_use]
-    pub fn into_error(self) -> anyhow::Error {
+    pub(crate) fn into_error(self) -> anyhow::Error {
         match self.hint {
             Some(hint) => anyhow::anyhow!("{:#}; {hint}", self.error),
             None => self.error,
@@ -90,7 +90,7 @@ impl Failure {
 
     /// The message with its causes, and the hint, which may be empty.
     #[must_use]
-    pub fn into_texts(self) -> (String, String) {
+    pub(crate) fn into_texts(self) -> (String, String) {
         (format!("{:#}", self.error), self.hint.unwrap_or_default())
     }
 
@@ -108,13 +108,13 @@ impl Failure {
         }
     }
 
-    pub fn status(&self) -> ExitStatus {
+    pub(crate) fn status(&self) -> ExitStatus {
         self.status
     }
 
     /// Formats the chain of causes, then the hint on a separate line; `paint` colours the two labels.
     #[must_use]
-    pub fn rendered(&self, paint: impl Fn(&str) -> String) -> String {
+    pub(crate) fn rendered(&self, paint: impl Fn(&str) -> String) -> String {
         let mut previous = self.error.to_string();
         let mut text = format!("{} {previous}\n", paint("error:"));
         for cause in self.error.chain().skip(1).map(ToString::to_string) {

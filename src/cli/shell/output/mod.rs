@@ -1,15 +1,15 @@
 //! What commands print, and how they end.
 
-pub mod checks;
+pub(crate) mod checks;
 pub(crate) mod confirm;
-pub mod console;
-pub mod exit;
-pub mod failure;
+pub(crate) mod console;
+pub(crate) mod exit;
+pub(crate) mod failure;
 pub(crate) mod journal;
-pub mod progress;
+pub(crate) mod progress;
 pub(crate) mod report;
 pub(crate) mod staleness;
-pub mod table;
+pub(crate) mod table;
 pub(crate) mod text;
-pub mod view;
+pub(crate) mod view;
 mod wrap;

@@ -19,7 +19,7 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(15);
 static LIVE: AtomicBool = AtomicBool::new(false);
 
 #[derive(Debug)]
-pub struct Progress {
+pub(crate) struct Progress {
     console: Console,
     /// The live line. It is `None` if stderr is no terminal, or if another `Progress` had the line when this one began.
     live: Option<ProgressBar>,
@@ -31,7 +31,7 @@ pub struct Progress {
 impl Progress {
     /// Starts the display. The live line shows `what` and the elapsed time.
     #[must_use]
-    pub fn begin(console: Console, what: &str) -> Self {
+    pub(crate) fn begin(console: Console, what: &str) -> Self {
         let mut live = None;
         if console.err_terminal() && !LIVE.swap(true, Ordering::Relaxed) {
             live = Some(live_line(what));
@@ -45,7 +45,7 @@ impl Progress {
     }
 
     /// Prints a step. Earlier steps stay visible.
-    pub fn step(&self, message: &str) {
+    pub(crate) fn step(&self, message: &str) {
         let line = format!("  {message}");
         match &self.live {
             Some(live) => live.println(line),
@@ -64,7 +64,7 @@ impl Progress {
     }
 
     /// Replaces the text of the live line.
-    pub fn so_far(&self, message: String) {
+    pub(crate) fn so_far(&self, message: String) {
         if let Some(live) = &self.live {
             live.set_message(message);
         }

@@ -11,26 +11,26 @@ const FOLDED_CHARS_MIN: usize = 10;
 
 /// A table with a header. Each row has one tone.
 #[derive(Debug, Clone, Default)]
-pub struct Table {
+pub(crate) struct Table {
     header: Vec<&'static str>,
     rows: Vec<(Tone, Vec<String>)>,
 }
 
 impl Table {
     #[must_use]
-    pub fn new(header: &[&'static str]) -> Self {
+    pub(crate) fn new(header: &[&'static str]) -> Self {
         Self {
             header: header.to_vec(),
             rows: Vec::new(),
         }
     }
 
-    pub fn row(&mut self, tone: Tone, cells: Vec<String>) {
+    pub(crate) fn row(&mut self, tone: Tone, cells: Vec<String>) {
         self.rows.push((tone, cells));
     }
 
     /// Adds a column. `cells` has one text for each row that the table has so far.
-    pub fn column(&mut self, name: &'static str, cells: impl Iterator<Item = String>) {
+    pub(crate) fn column(&mut self, name: &'static str, cells: impl Iterator<Item = String>) {
         self.header.push(name);
         for ((_, row), cell) in self.rows.iter_mut().zip(cells) {
             row.push(cell);
@@ -77,7 +77,7 @@ impl Table {
     /// One line for each row. If the lines would be too long for the terminal, each row becomes a block with one line
     /// for each cell that is not empty, as `facts` formats it.
     #[must_use]
-    pub fn render(&self, style: Style) -> String {
+    pub(crate) fn render(&self, style: Style) -> String {
         if !self.rows.is_empty() && !self.fits(style) {
             return self.blocks(style);
         }
@@ -115,7 +115,7 @@ impl Table {
 
 /// Formats names with their values in two aligned columns. As in a table, a value is one line of printable text.
 #[must_use]
-pub fn facts(style: Style, facts: &[(&str, String)]) -> String {
+pub(crate) fn facts(style: Style, facts: &[(&str, String)]) -> String {
     let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + 2;
     facts
         .iter()
@@ -127,7 +127,7 @@ pub fn facts(style: Style, facts: &[(&str, String)]) -> String {
 /// broken only if it is longer than a line. A command in backticks that does not fit gets a line with less indentation,
 /// unless it is wider than the terminal.
 #[must_use]
-pub fn fold(style: Style, label: &str, mut text: &str) -> String {
+pub(crate) fn fold(style: Style, label: &str, mut text: &str) -> String {
     let indent = label.chars().count();
     let room = style.columns.saturating_sub(indent).max(FOLDED_CHARS_MIN);
     let mut folded = label.to_owned();

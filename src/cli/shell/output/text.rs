@@ -22,7 +22,7 @@ pub(crate) use object;
 
 /// Formats a result as indented JSON with a final newline.
 #[must_use]
-pub fn json(view: &impl Serialize) -> String {
+pub(crate) fn json(view: &impl Serialize) -> String {
     let mut text = serde_json::to_string_pretty(view).expect("views are plain data with text keys");
     text.push('\n');
     text
@@ -30,7 +30,7 @@ pub fn json(view: &impl Serialize) -> String {
 
 /// Formats a result as JSON on one line, with a final newline.
 #[must_use]
-pub fn json_line(view: &impl Serialize) -> String {
+pub(crate) fn json_line(view: &impl Serialize) -> String {
     let mut text = serde_json::to_string(view).expect("views are plain data with text keys");
     text.push('\n');
     text
@@ -38,7 +38,7 @@ pub fn json_line(view: &impl Serialize) -> String {
 
 /// Formats an age, as in `35 ms ago`; a hyphen if it is unknown.
 #[must_use]
-pub fn ago(milliseconds: Option<u64>) -> String {
+pub(crate) fn ago(milliseconds: Option<u64>) -> String {
     match milliseconds {
         None => "-".into(),
         Some(ms) => format!("{} ago", pilothouse_domain::text::time_span(ms)),
@@ -47,7 +47,7 @@ pub fn ago(milliseconds: Option<u64>) -> String {
 
 /// Formats a time in RFC 3339 with whole seconds.
 #[must_use]
-pub fn instant(at: OffsetDateTime) -> String {
+pub(crate) fn instant(at: OffsetDateTime) -> String {
     // Formatting fails only for years above 9999, which certificates cannot contain.
     at.replace_nanosecond(0)
         .unwrap_or(at)
@@ -77,7 +77,7 @@ pub(crate) fn or_hyphen(value: Option<impl ToString>) -> String {
 
 /// Joins items with commas; a hyphen if there are none.
 #[must_use]
-pub fn listed<T: ToString>(items: &[T]) -> String {
+pub(crate) fn listed<T: ToString>(items: &[T]) -> String {
     if items.is_empty() {
         return "-".into();
     }

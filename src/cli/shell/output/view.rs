@@ -6,7 +6,7 @@ use pilothouse_rpc::view::{HasView, Respondent};
 
 /// The field `view` in every JSON output that shows the cluster.
 #[derive(Debug, Clone, Serialize)]
-pub struct View {
+pub(crate) struct View {
     /// Id of the controller that responded; `null` if it has none or runs an older build.
     pub controller: Option<u64>,
     /// State of that controller: `leader`, `follower` (its leader did not respond), `without_leader`, `removed` or
@@ -21,7 +21,7 @@ pub struct View {
 
 impl View {
     #[must_use]
-    pub fn of(answer: &impl HasView) -> Self {
+    pub(crate) fn of(answer: &impl HasView) -> Self {
         let respondent = answer.respondent();
         let stated = answer.view();
         Self {
@@ -34,13 +34,13 @@ impl View {
 
     /// A warning that the data may be outdated; `None` if it is current.
     #[must_use]
-    pub fn warning(&self) -> Option<String> {
+    pub(crate) fn warning(&self) -> Option<String> {
         Respondent::from_name(self.respondent).warning(self.controller, self.leader_heard_ms)
     }
 
     /// Whether the controller that responded is not a member of a cluster.
     #[must_use]
-    pub fn is_outside(&self) -> bool {
+    pub(crate) fn is_outside(&self) -> bool {
         matches!(
             Respondent::from_name(self.respondent),
             Respondent::Blank | Respondent::Removed

@@ -16,7 +16,7 @@ use pilothouse_ops::library_log_throttle::LibraryLogThrottle;
 use pilothouse_ops::log_filter;
 use pilothouse_ops::log_queue::LogQueue;
 
-pub const FILTER_BYTES_MAX: usize = 1024;
+pub(crate) const FILTER_BYTES_MAX: usize = 1024;
 
 /// Verbose libraries, with the level that applies unless the filter names them. For example, openraft logs every
 /// heartbeat that a member misses, ten times a second; our peer channel logs it once.
@@ -53,7 +53,7 @@ const OTHER_TARGETS: [&str; 6] = ["pilothouse", "axum", "hickory", "mio", "rustl
 ///
 /// # Errors
 /// If the filter is invalid.
-pub fn start(format: LogFormat, filter: &str, colour: bool) -> Result<(), Failure> {
+pub(crate) fn start(format: LogFormat, filter: &str, colour: bool) -> Result<(), Failure> {
     let queue = LogQueue::stderr()?;
     let (filtered, handle) = reload::Layer::new(parse(filter)?);
     // This lets a reload of the configuration replace the filter while the daemon runs.
@@ -104,7 +104,7 @@ impl MakeWriter<'_> for Stderr {
 ///
 /// # Errors
 /// If the filter is invalid, or if a mistyped level would be read as a module name.
-pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
+pub(crate) fn parse(filter: &str) -> Result<EnvFilter, Failure> {
     let invalid = |why: String| {
         Failure::new(format!(
             "log.level = {:?}: {why}",
@@ -125,8 +125,8 @@ pub fn parse(filter: &str) -> Result<EnvFilter, Failure> {
             return Err(invalid(format!("{part:?} is not a level")));
         }
     }
-    // Operators name modules as the library does, but the targets of log lines are crates.
-    let filter = with_moved_modules(&filter.replace("pilothouse::", "pilothouse_"));
+    // Operators name modules as in `pilothouse::raft`, but the targets of log lines are crates.
+    let filter = filter.replace("pilothouse::", "pilothouse_");
     EnvFilter::try_new(with_libraries_quiet(&with_subjects(&filter))).map_err(|why| invalid(why.to_string()))
 }
 
@@ -153,35 +153,6 @@ fn with_subjects(filter: &str) -> String {
         }
     }
     whole
-}
-
-/// The path in an earlier release, and today's, of each module that logs and has moved.
-fn moved_modules() -> impl Iterator<Item = (&'static str, &'static str)> {
-    include_str!("moved_modules.txt")
-        .lines()
-        .filter_map(|line| line.split_once(' '))
-}
-
-/// Repeats each directive for the modules that it selected in an earlier release.
-fn with_moved_modules(filter: &str) -> String {
-    // The directives that named a parent of a moved module, and those that named the module or something in it.
-    let mut for_parents = String::new();
-    let mut for_modules = String::new();
-    for directive in filter
-        .split(',')
-        .filter_map(|part| part.trim().strip_prefix("pilothouse_"))
-    {
-        let (target, level) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
-        for (old, new) in moved_modules().filter(|(_, new)| !new.starts_with(target)) {
-            if let Some(inner) = target.strip_prefix(old) {
-                for_modules += &format!("pilothouse_{new}{inner}{level},");
-            } else if old.starts_with(target) {
-                for_parents += &format!("pilothouse_{new}{level},");
-            }
-        }
-    }
-    // Of two directives for one target, the later one applies.
-    for_parents + &for_modules + filter
 }
 
 /// Adds directives for verbose libraries, unless the filter names them or is no more verbose than their level.
@@ -268,21 +239,8 @@ mod tests {
     }
 
     #[test]
-    fn filters_of_release_0_5_select_the_modules_that_moved() {
-        let filter = parse("warn,pilothouse::controller::router_session=debug,pilothouse::raft::network=info").unwrap();
-        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
-            use tracing::{Level, enabled};
-            assert!(enabled!(target: "pilothouse_controller::routers::session::offers", Level::DEBUG));
-            assert!(enabled!(target: "pilothouse_raft::peer_port::server", Level::INFO));
-            assert!(!enabled!(target: "pilothouse_controller::routers::registrar", Level::INFO));
-        });
-        for (_, new) in moved_modules() {
-            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(new.replace("::", "/"));
-            assert!(
-                path.is_dir() || path.with_extension("rs").is_file(),
-                "{new} has moved again"
-            );
-        }
+    fn accepts_the_name_of_a_module_that_no_longer_exists() {
+        assert!(parse("warn,pilothouse::controller::router_session=debug").is_ok());
     }
 
     #[test]

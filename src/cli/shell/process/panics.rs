@@ -5,7 +5,7 @@ use std::panic::PanicHookInfo;
 use tokio_util::sync::CancellationToken;
 
 /// Installs a hook that logs every panic of this process. The first panic cancels the token.
-pub fn watch() -> CancellationToken {
+pub(crate) fn watch() -> CancellationToken {
     let panicked = CancellationToken::new();
     let token = panicked.clone();
     let before = std::panic::take_hook();

@@ -9,13 +9,13 @@ use std::io::Read;
 use nix::sys::signal::{Signal, raise};
 
 /// The hidden flag that turns this on in a daemon.
-pub const FLAG: &str = "--exit-with-parent";
+pub(crate) const FLAG: &str = "--exit-with-parent";
 
 /// Starts a thread that shuts this process down once standard input ends.
 ///
 /// # Errors
 /// If the thread cannot be started.
-pub fn exit_with_it() -> std::io::Result<()> {
+pub(crate) fn exit_with_it() -> std::io::Result<()> {
     std::thread::Builder::new().name("parent".to_owned()).spawn(|| {
         await_end(std::io::stdin().lock());
         tracing::info!("the parent process has ended: stopping");

@@ -10,7 +10,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
-use pilothouse_ops::log_filter;
 use pilothouse_ops::log_queue;
 
 /// A process that a signal ended has this exit code plus the signal's number.
@@ -32,7 +31,7 @@ const IGNORED: [NamedSignal; 3] = [
 ///
 /// # Errors
 /// If the handlers cannot be installed.
-pub fn stop_requested() -> io::Result<CancellationToken> {
+pub(crate) fn stop_requested() -> io::Result<CancellationToken> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let stop = CancellationToken::new();
@@ -76,29 +75,11 @@ fn is_repetition((first, then): (i32, Instant), (second, now): (i32, Instant)) -
     first == second && now - then < SAME_WITHIN
 }
 
-/// At each SIGHUP, puts the log filter into effect that `configured` returns. An invalid configuration changes nothing.
-///
-/// # Errors
-/// If the handler cannot be installed.
-#[deprecated(note = "the daemons reload their whole configuration on SIGHUP")]
-pub fn reload_log_filter(configured: impl Fn() -> Result<String, String> + Send + 'static) -> io::Result<()> {
-    let mut hangup = signal(SignalKind::hangup())?;
-    tokio::spawn(async move {
-        while hangup.recv().await.is_some() {
-            match tokio::task::block_in_place(&configured).and_then(|filter| log_filter::replace(&filter)) {
-                Ok(before) => tracing::info!(before, "reloaded log.level; other settings need a restart"),
-                Err(reason) => tracing::warn!(reason, "cannot reload log.level; the current filter stays"),
-            }
-        }
-    });
-    Ok(())
-}
-
 /// Makes Ctrl-C end a command with this message. It has its own thread, because the command may wait for input.
 ///
 /// # Errors
 /// If the handler cannot be installed.
-pub fn explain_interruption(message: &'static str, console: Console) -> io::Result<()> {
+pub(crate) fn explain_interruption(message: &'static str, console: Console) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let mut interrupt = {
         let _entered = runtime.enter();

@@ -91,9 +91,6 @@ impl Upgrade {
                 trial.bytes = answer.bytes;
                 trial.failure = answer.failure;
             }
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                trial.failure = "its version does not support upgrades yet".to_owned()
-            }
             Err(status) => trial.failure = status.message().to_owned(),
         }
         trial

@@ -10,7 +10,6 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
-use tonic::Code;
 
 use super::{Decision, FORWARDED_MAX, REGISTRATION_WITHIN, decision};
 use crate::cluster::leader::{Leader, Location};
@@ -81,11 +80,8 @@ async fn forward(node: &Node, leader: ControllerId, batch: Vec<RegistrationToFor
             peers::register_many(node, leader, registrations, REGISTRATION_WITHIN).await
         }
     };
-    let answers = match answers {
-        Ok(answers) if answers.len() == batch.len() => answers,
-        Err(status) if status.code() != Code::Unimplemented => return,
-        // An older leader has no such call.
-        _ => vec![None; batch.len()],
+    let Some(answers) = answers.ok().filter(|answers| answers.len() == batch.len()) else {
+        return;
     };
     let registrations = batch.into_iter().zip(answers);
     join_all(registrations.map(|(waiting, effect)| settle(node, leader, waiting, effect))).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{Checker, wire};
 use crate::transport::peers;
@@ -61,8 +61,6 @@ impl Checker {
             let own = reports.borrow_and_update().clone();
             match peers::ask(&node, to, own, Duration::from_millis(REPORT_LASTS_MS)).await {
                 Ok(theirs) => self.receive(to, &theirs),
-                // An older release does not know the call. It counts as a controller without checks, which has no vote.
-                Err(status) if status.code() == Code::Unimplemented => self.receive(to, &CheckReport::default()),
                 Err(status) => tracing::debug!(%to, error = status.message(), "cannot send the results of checks"),
             }
             sleep(REPORT_PAUSE).await;

@@ -9,7 +9,6 @@ mod refusal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-#[doc(hidden)]
 pub use self::addresses::swapped;
 pub use self::founding::{Unfoundable, found};
 pub use self::refusal::Refusal;

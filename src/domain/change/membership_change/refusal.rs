@@ -11,7 +11,6 @@ use crate::list::services::{RETIRED_SERVICES_MAX, ServiceName};
 /// Why a membership change is rejected. Nothing was proposed then.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-#[allow(missing_docs, reason = "most fields are explained by their names")]
 pub enum Refusal {
     /// The controller is not a member.
     #[error("controller {id} is not a member")]

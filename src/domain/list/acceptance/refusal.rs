@@ -25,7 +25,6 @@ pub const LATE_WITHIN: Duration = Duration::from_secs(10);
     derive(strum::EnumString, strum::IntoStaticStr, strum::VariantNames),
     strum(serialize_all = "snake_case")
 )]
-#[allow(missing_docs, reason = "most fields are explained by their names")]
 pub enum Refusal {
     /// The bytes cannot be decoded.
     #[error("the offer cannot be decoded: {detail}")]

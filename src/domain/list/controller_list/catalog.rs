@@ -96,7 +96,6 @@ impl Catalog {
     }
 
     /// What differs from an earlier catalog, in words; empty if nothing does.
-    #[doc(hidden)]
     #[must_use]
     pub fn changes_since(&self, before: &Self) -> String {
         let now = self.drained_by_address();

@@ -3,6 +3,7 @@
 //! A [`ControllerList`] is either derived from an applied membership entry ([`ControllerList::derive`]), or converted
 //! from an [`OfferedList`], which validates all received values. Encodings are defined elsewhere, and
 //! `acceptance` decides whether a list may replace another one.
+#![warn(missing_docs)]
 
 mod catalog;
 mod defect;
@@ -17,13 +18,10 @@ pub use self::catalog::{Backend, Catalog, KEPT_ADDRESSES_MAX, KEPT_SERVICES_MAX}
 pub use self::defect::Defect;
 pub use self::offered::{OfferedController, OfferedList};
 pub use self::version::{Digest, DigestScheme, Epoch, ListVersion};
-use super::membership::{Member, Membership};
+use super::membership::{Member, Membership, PublicKey, Role};
 use super::services::Services;
 use crate::identity::endpoint::Endpoint;
 use crate::identity::ids::{ClusterId, ControllerId, ControllerName, Incarnation, RecoveryId, Zone};
-// These types were defined here in version 0.2, so their paths stay.
-#[doc(hidden)]
-pub use super::membership::{PublicKey, Role};
 
 /// Most controllers in a list. During a joint change, the list contains the members of both configurations.
 pub const CONTROLLERS_MAX: usize = 64;

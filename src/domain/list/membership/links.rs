@@ -16,7 +16,6 @@ type Voters = BTreeSet<ControllerId>;
 impl Membership {
     /// Works like [`Self::failure_tolerance`], but takes into account that the pairs in `broken` cannot talk to each
     /// other.
-    #[doc(hidden)]
     #[must_use]
     pub fn failure_tolerance_without(&self, live: &Voters, broken: &[[ControllerId; 2]]) -> usize {
         let mut live = live & &self.voters();
@@ -44,7 +43,6 @@ impl Membership {
     }
 
     /// A broken link among the `live` voters, if only broken links could keep them from electing a leader.
-    #[doc(hidden)]
     #[must_use]
     pub fn link_needed_by(&self, live: &Voters, broken: &[[ControllerId; 2]]) -> Option<[ControllerId; 2]> {
         let live = live & &self.voters();

@@ -70,7 +70,6 @@ pub struct Member {
 
 impl Member {
     /// All its addresses, of every kind.
-    #[doc(hidden)]
     pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.peer.iter().chain(&self.router).chain(&self.admin)
     }

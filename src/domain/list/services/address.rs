@@ -191,7 +191,6 @@ impl ServiceAddresses {
         self.0.is_empty()
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn without(&self, names: &BTreeSet<ServiceName>) -> Self {
         let mut rest = self.clone();

@@ -42,7 +42,6 @@ pub enum Health {
 
 impl Health {
     /// Whether the forwarder has found a fault.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_faulty(self) -> bool {
         matches!(self, Self::Mute | Self::Down)
@@ -57,12 +56,9 @@ pub enum Attempt {
     Connected,
     /// The attempt failed, but the host may be alive. An application that stops gracefully closes its listener first.
     Failed,
-    /// No host answered in time.
-    Unanswered,
 }
 
 /// The first thing that happens on a connection. An end is a close or a reset.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 pub enum Opening {
     ClientSent,
@@ -84,7 +80,6 @@ impl Opening {
 }
 
 /// What the connections to a server have done since the last check.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Traffic {
     /// Whether the server has sent bytes on any connection.
@@ -102,8 +97,6 @@ pub struct Observations {
     down_checks: Option<u32>,
     /// Whether the application is known to send bytes, here or at another address. Only then can it become mute.
     has_answered: bool,
-    /// The attempts that no host has answered, since the last success. Only the deprecated `is_dead` reads this.
-    unanswered_attempts: u32,
     /// Checks since a new connection sent its first bytes, while no connection has received any.
     awaited_checks: u32,
     /// For how many more checks the address is reported as mute, although it gets connections again.
@@ -123,29 +116,13 @@ impl Observations {
         } else {
             self.down_checks.or(Some(0))
         };
-        match attempt {
-            Attempt::Connected => self.unanswered_attempts = 0,
-            Attempt::Failed => {}
-            Attempt::Unanswered => self.unanswered_attempts = self.unanswered_attempts.saturating_add(1),
-        }
-    }
-
-    /// Records a check. `has_received` says whether bytes have arrived since the last check, and `is_awaited` says
-    /// whether a new connection awaits its first bytes.
-    pub fn checked(&mut self, has_received: bool, is_awaited: bool) {
-        self.observed(Traffic {
-            has_received,
-            awaiting: is_awaited.into(),
-        });
     }
 
     /// Records a check.
-    #[doc(hidden)]
     pub fn observed(&mut self, traffic: Traffic) {
         self.down_checks = self.down_checks.map(|checks| checks.wrapping_add(1));
         if traffic.has_received {
             self.has_answered = true;
-            self.unanswered_attempts = 0;
             self.stop_waiting();
         }
         self.retrial_checks = self.retrial_checks.saturating_sub(1);
@@ -180,7 +157,6 @@ impl Observations {
     }
 
     /// Ends [`Health::Mute`], because a client or a health check has got a response.
-    #[doc(hidden)]
     pub const fn stop_waiting(&mut self) {
         self.awaited_checks = 0;
         self.retrial_checks = 0;
@@ -190,7 +166,6 @@ impl Observations {
 
     /// The health by which a forwarder orders its servers. Round robin avoids a server after one unanswered connection,
     /// because that costs nothing. A sticky forwarder would split its clients, so it waits for several.
-    #[doc(hidden)]
     #[must_use]
     pub const fn steering_health(&self, is_sticky: bool) -> Health {
         if is_sticky {
@@ -210,7 +185,6 @@ impl Observations {
 
     /// The health that operators see, and by which the cluster judges whether a change is safe. A mute address stays
     /// mute here while it gets another chance, because that chance does not show that it works.
-    #[doc(hidden)]
     #[must_use]
     pub const fn reported_health(&self) -> Health {
         match self.health() {
@@ -237,13 +211,6 @@ impl Observations {
     #[must_use]
     pub const fn needs_probe(&self, _has_connections: bool) -> bool {
         matches!(self.down_checks, Some(checks) if checks.is_power_of_two() || checks.is_multiple_of(PROBE_CHECKS_MAX))
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "a full queue looks the same: judge each connection by itself")]
-    #[must_use]
-    pub const fn is_dead(&self) -> bool {
-        self.unanswered_attempts >= 2
     }
 }
 
@@ -354,7 +321,10 @@ mod tests {
             assert_eq!(seen.reported_health() == Health::Mute, check >= ANSWER_CHECKS_MAX);
         }
         assert_eq!(seen.health(), Health::Up);
-        seen.checked(true, false);
+        seen.observed(Traffic {
+            has_received: true,
+            awaiting: 0,
+        });
         assert_eq!(seen.reported_health(), Health::Up);
     }
 }

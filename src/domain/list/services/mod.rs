@@ -85,41 +85,28 @@
 //! ```
 
 mod address;
-#[doc(hidden)]
 pub mod checks;
 #[cfg(test)]
 mod connection_tests;
-#[doc(hidden)]
 pub mod definitions;
-#[doc(hidden)]
 pub mod drain_wait;
-#[doc(hidden)]
 pub mod first_verdict;
-#[doc(hidden)]
 pub mod following;
 pub mod forwarding;
-#[doc(hidden)]
 pub mod guard;
-#[doc(hidden)]
 pub mod judgement;
-#[doc(hidden)]
 pub mod readiness;
-#[doc(hidden)]
 pub mod silence;
-#[doc(hidden)]
 pub mod steering;
 #[cfg(test)]
 mod tests;
-#[doc(hidden)]
 pub mod verdicts;
-#[doc(hidden)]
 pub mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-#[doc(hidden)]
 pub use self::address::Excess;
 pub use self::address::{
     ADDRESSES_PER_CONTROLLER_MAX, Address, InvalidService, SERVICE_BYTES_PER_CONTROLLER_MAX,

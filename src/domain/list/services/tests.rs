@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::forwarding::{Attempt, Health, Observations, Standing, order};
+use super::forwarding::{Attempt, Health, Observations, Standing, Traffic, order};
 use super::*;
 use crate::change::membership_change::{Current, Refusal, Request, plan};
 use crate::fixtures::{self, id, identity, ids, membership};
@@ -227,7 +227,10 @@ fn connections_prefer_health_then_service_then_zone_and_take_turns() {
 fn only_a_failed_address_is_probed_with_growing_pauses() {
     let probed = |seen: &mut Observations| {
         let due = |_: &u32| {
-            seen.checked(false, false);
+            seen.observed(Traffic {
+                has_received: false,
+                awaiting: 0,
+            });
             seen.needs_probe(true)
         };
         (1..=30).filter(due).collect::<Vec<_>>()
@@ -236,7 +239,7 @@ fn only_a_failed_address_is_probed_with_growing_pauses() {
     assert_eq!((probed(&mut seen), seen.health()), (vec![], Health::Unknown));
     seen.attempted(Attempt::Failed);
     assert_eq!(probed(&mut seen), [1, 2, 4, 8, 16, 24]);
-    seen.attempted(Attempt::Unanswered);
+    seen.attempted(Attempt::Failed);
     assert_eq!(
         probed(&mut seen),
         [2, 10, 18, 26],
@@ -250,20 +253,44 @@ fn only_a_failed_address_is_probed_with_growing_pauses() {
 fn an_application_that_stops_answering_is_avoided_for_a_while() {
     let mut seen = Observations::default();
     seen.attempted(Attempt::Connected);
-    (0..9).for_each(|_| seen.checked(false, true));
+    (0..9).for_each(|_| {
+        seen.observed(Traffic {
+            has_received: false,
+            awaiting: 1,
+        })
+    });
     assert_eq!(seen.health(), Health::Up, "it has never answered");
     let mut beside_others = seen;
     beside_others.expect_answers();
-    (0..3).for_each(|_| beside_others.checked(false, true));
+    (0..3).for_each(|_| {
+        beside_others.observed(Traffic {
+            has_received: false,
+            awaiting: 1,
+        })
+    });
     assert_eq!(beside_others.health(), Health::Mute);
     assert!(beside_others.has_answered() && !seen.has_answered());
     let mut idle = seen;
-    idle.checked(true, false);
-    (0..3).for_each(|_| idle.checked(false, false));
+    idle.observed(Traffic {
+        has_received: true,
+        awaiting: 0,
+    });
+    (0..3).for_each(|_| {
+        idle.observed(Traffic {
+            has_received: false,
+            awaiting: 0,
+        })
+    });
     assert_eq!(idle.health(), Health::Up, "no client waits for an answer");
-    seen.checked(true, true);
+    seen.observed(Traffic {
+        has_received: true,
+        awaiting: 1,
+    });
     let healths = [(); 29].map(|()| {
-        seen.checked(false, false);
+        seen.observed(Traffic {
+            has_received: false,
+            awaiting: 0,
+        });
         seen.health()
     });
     assert_eq!(

@@ -23,7 +23,6 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    #[doc(hidden)]
     #[must_use]
     pub const fn of(passes: bool) -> Self {
         if passes { Self::Passing } else { Self::Failing }

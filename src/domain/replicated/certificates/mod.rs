@@ -65,7 +65,6 @@ pub struct RouterNotes {
     pub newest_controller: u64,
     /// Since when the router is gone, in milliseconds since 1970. It is 0 if the leader has not marked the router as
     /// gone.
-    #[doc(hidden)]
     pub gone_since_ms: u64,
 }
 

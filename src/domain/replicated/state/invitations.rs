@@ -39,7 +39,6 @@ impl ClusterState {
     }
 
     /// The invitation by which this learner is still to be promoted.
-    #[doc(hidden)]
     #[must_use]
     pub fn promotion_of(&self, learner: ControllerId) -> Option<TokenId> {
         self.invitations
@@ -50,7 +49,6 @@ impl ClusterState {
 
     /// The invitations that have expired or done their work, but still hold the secret that opens their file. The
     /// leader revokes them, which erases that secret.
-    #[doc(hidden)]
     #[must_use]
     pub fn spent_invitations(&self, now_ms: u64) -> Vec<TokenId> {
         let mut spent = Vec::new();

@@ -99,7 +99,6 @@ impl ClusterState {
     }
 
     /// Whether a token binds this id to a key, and [`Change::Forget`](crate::command::Change::Forget) would end that.
-    #[doc(hidden)]
     #[must_use]
     pub fn can_release_id(&self, router: &RouterId) -> bool {
         self.level >= Some(FeatureLevel::SEVEN) && self.tokens.values().any(|token| token.key_of(router).is_some())

@@ -82,7 +82,6 @@ impl fmt::Debug for ServiceStatus {
 }
 
 /// Adds the gravest active problem to a status line. Of equally grave problems, it names the oldest.
-#[doc(hidden)]
 #[must_use]
 pub fn with_first_problem(line: String, events: &Events) -> String {
     let mut problems = events.active_conditions();
@@ -151,7 +150,6 @@ impl ServiceManager {
 
     /// Leaves out the requests for more time during the start. It is for the successor of an upgrade, to which the
     /// service manager does not listen until it is ready.
-    #[doc(hidden)]
     #[must_use]
     pub const fn silent_at_start(mut self) -> Self {
         self.intervals.start_max = Duration::ZERO;
@@ -160,7 +158,6 @@ impl ServiceManager {
 
     /// Makes another process the main process of the service. It also sends a sign of life, so that the successor has a
     /// whole watchdog interval for its first.
-    #[doc(hidden)]
     pub async fn hand_over(&self, successor: u32) {
         self.send(&[NotifyState::Watchdog, NotifyState::MainPid(successor)])
             .await;
@@ -168,7 +165,6 @@ impl ServiceManager {
 
     /// Runs while a first start waits for its cluster. It soon reports the daemon as ready, because the host's boot waits
     /// for that, and the network may come later. Never returns.
-    #[doc(hidden)]
     pub async fn keep_waiting(&self) {
         tokio::time::sleep(FIRST_START_TIMEOUT).await;
         self.send(&[NotifyState::Ready, NotifyState::Status("waiting for the cluster")])

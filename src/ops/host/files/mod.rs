@@ -11,7 +11,6 @@ use nix::fcntl::OFlag;
 use tokio::net::{UnixListener, UnixStream};
 
 mod new_file;
-#[doc(hidden)]
 pub mod text;
 
 pub use new_file::{NewFile, replaceable};
@@ -65,7 +64,6 @@ pub fn create_durably(path: &Path) -> io::Result<()> {
 }
 
 /// Gives a file that root has created at `path` to the owner of its directory, whose daemon must still read it.
-#[doc(hidden)]
 pub fn inherit_owner(file: &File, path: &Path) {
     // The owner of the directory may have planted a link to another file, which must not be given away.
     if nix::unistd::geteuid().is_root()

@@ -21,7 +21,6 @@ use tokio_stream::wrappers::{TcpListenerStream, UnixListenerStream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-#[doc(hidden)]
 pub use self::aliases::AliasKey;
 pub use self::service::HttpService;
 use super::ByteStream;
@@ -48,7 +47,6 @@ const HEADER_BYTES_MAX: usize = 16 * 1024;
 pub type Incoming = Pin<Box<dyn Stream<Item = io::Result<Box<dyn ByteStream>>> + Send>>;
 
 /// The other side of a connection.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct Client {
     pub caller: Caller,

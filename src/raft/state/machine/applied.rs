@@ -20,9 +20,6 @@ use pilothouse_domain::state_change::{CHANGES_KEPT_MAX, StateChange};
 use pilothouse_ops::Latency;
 use pilothouse_storage::SnapshotFile;
 
-/// The log lines of this file have the target of the parent module, because filters and programs may rely on it.
-const LOG_TARGET: &str = "pilothouse_raft::state::machine";
-
 /// An applied membership from which no valid controller list could be derived. Nothing was published for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListDefect {
@@ -146,7 +143,6 @@ impl AppliedState {
             Ok(ListState::Unknown) => {}
             Err(defect) => {
                 tracing::error!(
-                    target: LOG_TARGET,
                     reason = defect.code(), error = %defect,
                     "the applied membership gives no valid controller list: the previous list stays published; \
                      correct it with `pilothouse cluster set-address` or `remove`"

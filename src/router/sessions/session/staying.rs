@@ -13,9 +13,6 @@ use crate::sessions::reach::is_listed;
 use crate::sessions::search::{CurrentSession, find_better};
 use pilothouse_domain::acceptance::LATE_WITHIN;
 
-/// Released log lines keep their target, which filters and programs may use.
-const LOG_TARGET: &str = "pilothouse_router::sessions::session";
-
 impl Session {
     /// Leaves a removed controller, and starts or stops the search that a flaw or an outsider calls for. The session
     /// calls it at its start, and when the known controllers or the flaw change.
@@ -27,7 +24,7 @@ impl Session {
             self.context.registry.mark_listed(endpoint);
         }
         if let Some(id) = self.live.peer.id.filter(|id| known.is_shunned(*id)) {
-            tracing::info!(target: LOG_TARGET, controller = %id, "leaving a controller that was removed from the cluster");
+            tracing::info!(controller = %id, "leaving a controller that was removed from the cluster");
             self.leaving = true;
         } else if let Some(wanted) = self.unmet_by_its_list() {
             self.start_search(wanted);

@@ -4,9 +4,6 @@ use std::fs::{self};
 use std::io;
 use std::path::Path;
 
-/// The `tracing` target is that of the parent module. It must not change, because log filters and programs may use it.
-const LOG_TARGET: &str = "pilothouse_storage::log::sled_log";
-
 /// sled writes its settings and then their checksum. A file that a crash left without the checksum is removed, so that
 /// sled writes both again.
 pub(super) fn remove_unfinished_settings(path: &Path) -> std::io::Result<()> {
@@ -30,7 +27,7 @@ pub(super) fn remove_unfinished_recovery(directory: &Path) -> io::Result<()> {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if name.starts_with("snap.") && name.ends_with(".generating") {
-            tracing::warn!(target: LOG_TARGET, file = %path.display(), "removing an incomplete recovery file of the log, left by a crash");
+            tracing::warn!(file = %path.display(), "removing an incomplete recovery file of the log, left by a crash");
             fs::remove_file(&path)?;
         }
     }

@@ -232,7 +232,6 @@ impl Credentials {
 
     /// The chain without a root at its end. A verifier must already have the root, and each router would get one copy of
     /// it with each signature of a list.
-    #[doc(hidden)]
     pub fn chain_below_root(&self) -> impl Iterator<Item = &[u8]> {
         self.chain().take(self.chain.len() - usize::from(self.ends_in_root))
     }
@@ -247,7 +246,6 @@ impl Credentials {
     }
 
     /// The names of the trust anchors of all roles, sorted. [`anchor_names`] gives their form.
-    #[doc(hidden)]
     pub fn trusted(&self) -> &[String] {
         &self.trusted
     }

@@ -175,7 +175,7 @@ async fn change_shows_progress_on_stderr_and_its_outcome_on_stdout() {
     let changes = [
         &["promote", "2"][..],
         &["demote", "2"],
-        &["readdress", "2", "--admin", "http://127.0.0.1:9"],
+        &["set-address", "2", "--admin", "http://127.0.0.1:9"],
     ];
     for change in changes {
         let answer = controller.run(&[&["cluster"], change].concat()).await;
@@ -238,7 +238,7 @@ async fn lists_routers_of_all_pages_and_names_gaps() {
         "edge-3"
     );
     assert_eq!(controller.run(&["routers", "forget", "edge-3"]).await.code, 0);
-    let banned = controller.run(&["routers", "forget", "edge-9", "--ban"]).await;
+    let banned = controller.run(&["routers", "ban", "edge-9"]).await;
     assert_eq!(banned.code, 0, "an unknown router can be banned");
     assert!(banned.out.contains("pilothouse routers unban edge-9"), "{}", banned.out);
     // Without `--again`, the router would keep its banned certificate and ignore the new token.
@@ -250,8 +250,8 @@ async fn lists_routers_of_all_pages_and_names_gaps() {
         "{}",
         banned.err
     );
-    assert_eq!(controller.run(&["routers", "allow", "edge-4"]).await.code, 0);
-    assert_eq!(controller.run(&["routers", "allow", "edge-9"]).await.code, 1);
+    assert_eq!(controller.run(&["routers", "unban", "edge-4"]).await.code, 0);
+    assert_eq!(controller.run(&["routers", "unban", "edge-9"]).await.code, 1);
     for command in ["show", "forget"] {
         let answer = controller.run(&["routers", command, "edge-9"]).await;
         assert_eq!((answer.code, answer.out.as_str()), (1, ""));

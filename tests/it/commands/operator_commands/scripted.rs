@@ -4,26 +4,28 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 
 use futures::Stream;
-use pilothouse::proto::admin::admin_server::{Admin, AdminServer};
-use pilothouse::proto::admin::change_request::Change;
-use pilothouse::proto::admin::{
+use pilothouse_proto::admin::admin_server::{Admin, AdminServer};
+use pilothouse_proto::admin::change_request::Change;
+use pilothouse_proto::admin::{
     AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, Blocker, ChangePlan, ChangeProgress,
-    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DiagnoseRouterRequest, DrainRequest, Event, EventsRequest,
-    EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse,
-    ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection, ListRoutersRequest, ListRoutersResponse,
-    ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, NotAsked, ResetTimeRequest,
-    ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter,
-    RouterStatus, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece,
-    StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
+    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DefineServiceRequest, DefineServiceResponse,
+    DiagnoseRouterRequest, DrainRequest, Event, EventsRequest, EventsResponse, FinalizeUpgradeRequest,
+    FindRoutersRequest, ForgetRouterRequest, ForgetRouterResponse, ForgetRoutersRequest, ForgetRoutersResponse,
+    InspectRequest, Inspection, InstallCertificatesRequest, InstalledCertificates, ListRoutersRequest,
+    ListRoutersResponse, ListTokensRequest, ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, NotAsked,
+    ResetTimeRequest, ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RetireServiceRequest,
+    RetireServiceResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter, RouterStatus, RouterSummary,
+    SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece, StatusRequest, StatusResponse,
+    TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
 };
-use pilothouse::proto::router::{Diagnosis, ReportedEvent};
-use pilothouse::rpc::status::refusal;
+use pilothouse_proto::router::{Diagnosis, ReportedEvent};
+use pilothouse_rpc::status::refusal;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Code, Request, Response, Status};
 
 use support::fleet::{Answer, cli};
 
-/// Answers from a script and records the requests. It has only the calls of 0.5, so that later ones must be optional.
+/// Answers from a script and records the requests.
 #[derive(Clone, Default)]
 pub(super) struct Scripted {
     pub(super) refuse: bool,
@@ -39,6 +41,27 @@ impl Scripted {
 #[tonic::async_trait]
 impl Admin for Scripted {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn define_service(
+        &self,
+        _: Request<DefineServiceRequest>,
+    ) -> Result<Response<DefineServiceResponse>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn retire_service(
+        &self,
+        _: Request<RetireServiceRequest>,
+    ) -> Result<Response<RetireServiceResponse>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    async fn install_certificates(
+        &self,
+        _: Request<InstallCertificatesRequest>,
+    ) -> Result<Response<InstalledCertificates>, Status> {
         Err(Status::unimplemented("not in the script"))
     }
 

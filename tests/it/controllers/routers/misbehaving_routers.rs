@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use pilothouse::controller::ControllerParts;
-use pilothouse::controller::routers::SessionTimeouts;
-use pilothouse::ops::events::Event;
-use pilothouse::proto::admin::{AddMember, change_request::Change};
-use pilothouse::proto::router::router_message::Kind as Says;
-use pilothouse::proto::router::{Ack, Hello, Nack, RouterHeartbeat};
-use pilothouse::rpc::status::reason_of;
+use pilothouse_controller::ControllerParts;
+use pilothouse_controller::routers::SessionTimeouts;
+use pilothouse_ops::events::Event;
+use pilothouse_proto::admin::{AddMember, change_request::Change};
+use pilothouse_proto::router::router_message::Kind as Says;
+use pilothouse_proto::router::{Ack, Hello, Nack, RouterHeartbeat};
+use pilothouse_rpc::status::reason_of;
 use tonic::Code;
 
 use super::sessions::short_timeouts;

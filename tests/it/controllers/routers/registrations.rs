@@ -1,9 +1,9 @@
 //! Registrations through any controller, with and without faults.
 
-use pilothouse::controller::rate_limits::REGISTRATIONS_PER_ROUTER;
-use pilothouse::proto::admin::ListRoutersRequest;
-use pilothouse::proto::router::register_response::Effect;
-use pilothouse::rpc::status::{reason_of, retry_after_of};
+use pilothouse_controller::rate_limits::REGISTRATIONS_PER_ROUTER;
+use pilothouse_proto::admin::ListRoutersRequest;
+use pilothouse_proto::router::register_response::Effect;
+use pilothouse_rpc::status::{reason_of, retry_after_of};
 use tonic::Code;
 
 use support::controllers::cluster::{Cluster, eventually};
@@ -48,7 +48,7 @@ async fn an_identical_registration_writes_no_log_entry() {
         Effect::New
     );
     // The controllers announce themselves in the log: wait until the last one has.
-    let announced = |state: &pilothouse::domain::state::ClusterState| state.announcements.len();
+    let announced = |state: &pilothouse_domain::state::ClusterState| state.announcements.len();
     let node = leader.running().node();
     eventually("all controllers are announced", async || {
         (node.read(announced) == 3).then_some(())

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use pilothouse::controller::ControllerParts;
-use pilothouse::controller::routers::SessionTimeouts;
-use pilothouse::domain::negotiation::ProtocolRange;
-use pilothouse::ops::events::{Event, Severity, Subject, since_1970};
-use pilothouse::proto::admin::{AddMember, ListRoutersRequest, RouterStatus, change_request::Change};
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_message::Kind as Says;
-use pilothouse::proto::router::{Ack, FlatList, HeldVersion, Hello, Nack, RouterHeartbeat, WatchRequest};
-use pilothouse::rpc::list_codec::{self, Codec};
+use pilothouse_controller::ControllerParts;
+use pilothouse_controller::routers::SessionTimeouts;
+use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_ops::events::{Event, Severity, Subject, since_1970};
+use pilothouse_proto::admin::{AddMember, ListRoutersRequest, RouterStatus, change_request::Change};
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as Says;
+use pilothouse_proto::router::{Ack, FlatList, HeldVersion, Hello, Nack, RouterHeartbeat, WatchRequest};
+use pilothouse_rpc::list_codec::{self, Codec};
 use prost::Message;
 
 use support::controllers::cluster::{Cluster, Controller, eventually};

@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use nix::sys::signal::Signal;
-use pilothouse::controller::listeners::AdminSocket;
-use pilothouse::domain::ids::RouterId;
-use pilothouse::proto::admin::CreateTokenRequest;
-use pilothouse::proto::admin::change_request::Change;
-use pilothouse::proto::store::KeptEvents;
-use pilothouse::rpc::client::AdminClient;
-use pilothouse::storage::SideFile;
-use pilothouse::tls::Security;
+use pilothouse_controller::listeners::AdminSocket;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_proto::admin::CreateTokenRequest;
+use pilothouse_proto::admin::change_request::Change;
+use pilothouse_proto::store::KeptEvents;
+use pilothouse_rpc::client::AdminClient;
+use pilothouse_storage::SideFile;
+use pilothouse_tls::Security;
 use prost::Message as _;
 
 use crate::controllers::audit_trail::entries;
@@ -91,8 +91,8 @@ async fn user_of_the_local_socket_is_audited_by_uid() {
 async fn audit_entry_survives_a_kill_right_after_the_answer() {
     let mut fleet = Fleet::found(1).await;
     // The first entry creates the files, and the second is appended.
-    assert_eq!(fleet.cli(&["routers", "forget", "edge-0", "--ban"]).await.code, 0);
-    assert_eq!(fleet.cli(&["routers", "forget", "edge-1", "--ban"]).await.code, 0);
+    assert_eq!(fleet.cli(&["routers", "ban", "edge-0"]).await.code, 0);
+    assert_eq!(fleet.cli(&["routers", "ban", "edge-1"]).await.code, 0);
     fleet.controllers[0].1.kill().await;
     fleet.controllers[0].1.run();
     fleet.settled(1).await;
@@ -120,10 +120,10 @@ async fn appended_entries_move_to_the_whole_file_soon_and_at_a_stop() {
             .len()
     };
     for router in ["edge-1", "edge-2"] {
-        assert_eq!(fleet.cli(&["routers", "forget", router, "--ban"]).await.code, 0);
+        assert_eq!(fleet.cli(&["routers", "ban", router]).await.code, 0);
     }
     eventually("the file has both", async || (saved() == 2).then_some(())).await;
-    assert_eq!(fleet.cli(&["routers", "forget", "edge-3", "--ban"]).await.code, 0);
+    assert_eq!(fleet.cli(&["routers", "ban", "edge-3"]).await.code, 0);
     fleet.controllers[0].1.process().signal(Signal::SIGTERM);
     fleet.controllers[0].1.ended().await;
     assert_eq!(saved(), 3);

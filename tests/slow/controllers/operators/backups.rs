@@ -2,11 +2,11 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use pilothouse::controller::config::{BackupFile, ControllerFile};
-use pilothouse::ops::events::Kind;
-use pilothouse::proto::admin::AddMember;
-use pilothouse::proto::admin::change_request::Change;
-use pilothouse::raft::recovery::state_in;
+use pilothouse_controller::config::{BackupFile, ControllerFile};
+use pilothouse_ops::events::Kind;
+use pilothouse_proto::admin::AddMember;
+use pilothouse_proto::admin::change_request::Change;
+use pilothouse_raft::recovery::state_in;
 use tempfile::TempDir;
 
 use support::controllers::cluster::{Cluster, eventually};
@@ -37,7 +37,7 @@ async fn backup_is_retried_until_it_is_saved_and_copied_off_the_host() {
     cluster.change(0, Change::Add(AddMember { peer })).await.unwrap();
     let events = cluster.controllers[controller].running().events().clone();
     let failure = async |of: &str| {
-        let lasts = |events: &pilothouse::ops::events::Events| {
+        let lasts = |events: &pilothouse_ops::events::Events| {
             let failed = events
                 .active_conditions()
                 .into_iter()

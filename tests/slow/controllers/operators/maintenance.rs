@@ -1,10 +1,10 @@
 //! Controllers leave, rest and return, and routers and leadership move as operators have configured.
 
-use pilothouse::controller::ControllerParts;
-use pilothouse::domain::feature::FeatureLevel;
-use pilothouse::raft::Seams;
-use pilothouse::router::config::RouterFile;
-use pilothouse::router::{self, Agent};
+use pilothouse_controller::ControllerParts;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_raft::Seams;
+use pilothouse_router::config::RouterFile;
+use pilothouse_router::{self, Agent};
 use tempfile::TempDir;
 
 use support::controllers::cluster::{Cluster, endpoint, eventually, fast_reports};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pilothouse::controller::config::{BackupConfig, TracesConfig};
+use pilothouse_controller::config::{BackupConfig, TracesConfig};
 use tokio::net::TcpListener;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;

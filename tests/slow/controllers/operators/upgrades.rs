@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use pilothouse::controller::ControllerParts;
-use pilothouse::controller::upgrade::watching::SoakIntervals;
-use pilothouse::domain::feature::FeatureLevel;
-use pilothouse::domain::state::ClusterState;
-use pilothouse::ops::events::Event;
-use pilothouse::proto::admin::{FinalizeUpgradeRequest, UpgradeRequest, UpgradeResponse};
-use pilothouse::raft::{Seams, snapshot};
-use pilothouse::rpc::client::ClientError;
-use pilothouse::storage::Directory;
+use pilothouse_controller::ControllerParts;
+use pilothouse_controller::upgrade::watching::SoakIntervals;
+use pilothouse_domain::feature::FeatureLevel;
+use pilothouse_domain::state::ClusterState;
+use pilothouse_ops::events::Event;
+use pilothouse_proto::admin::{FinalizeUpgradeRequest, UpgradeRequest, UpgradeResponse};
+use pilothouse_raft::{Seams, snapshot};
+use pilothouse_rpc::client::ClientError;
+use pilothouse_storage::Directory;
 
 use support::controllers::cluster::{Cluster, Controller, eventually};
 use support::controllers::router::{register, registration};

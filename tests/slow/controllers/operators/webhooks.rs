@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use pilothouse::domain::ids::RouterId;
-use pilothouse::ops::alerts::FIRING_MIN;
-use pilothouse::proto::router::register_response::Effect;
-use pilothouse::proto::router::router_message::Kind as Says;
-use pilothouse::proto::router::{Conditions, EventReport, Nack, ReportedEvent, RouterHeartbeat};
+use pilothouse_domain::ids::RouterId;
+use pilothouse_ops::alerts::FIRING_MIN;
+use pilothouse_proto::router::register_response::Effect;
+use pilothouse_proto::router::router_message::Kind as Says;
+use pilothouse_proto::router::{Conditions, EventReport, Nack, ReportedEvent, RouterHeartbeat};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use pilothouse::domain::ids::RouterId;
-use pilothouse::proto::admin::ListRoutersRequest;
-use pilothouse::proto::router::WatchRequest;
-use pilothouse::proto::router::register_response::Effect;
-use pilothouse::router::{Agent, AgentParts, Timing};
-use pilothouse::rpc::status::reason_of;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_proto::admin::ListRoutersRequest;
+use pilothouse_proto::router::WatchRequest;
+use pilothouse_proto::router::register_response::Effect;
+use pilothouse_router::{Agent, AgentParts, Timing};
+use pilothouse_rpc::status::reason_of;
 use tonic::Code;
 
 use support::controllers::cluster::{Cluster, Controller, eventually};

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use pilothouse::controller::ControllerParts;
-use pilothouse::controller::rate_limits::FAILED_ENROLMENTS_PER_TOKEN;
-use pilothouse::domain::ids::RouterId;
-use pilothouse::ops::events::Event;
-use pilothouse::proto::admin::CreateTokenRequest;
-use pilothouse::proto::enrolment::enrolment_client::EnrolmentClient;
-use pilothouse::proto::enrolment::{EnrollRequest, EnrollResponse, TrustRequest};
-use pilothouse::raft::Seams;
-use pilothouse::rpc::client::ClientError;
-use pilothouse::rpc::join_token::JoinToken;
-use pilothouse::rpc::status::{hint_of, reason_of, retry_after_of};
-use pilothouse::tls::enrol::{ClusterTrust, EnrolmentAuthority, RouterIssuer};
+use pilothouse_controller::ControllerParts;
+use pilothouse_controller::rate_limits::FAILED_ENROLMENTS_PER_TOKEN;
+use pilothouse_domain::ids::RouterId;
+use pilothouse_ops::events::Event;
+use pilothouse_proto::admin::CreateTokenRequest;
+use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
+use pilothouse_proto::enrolment::{EnrollRequest, EnrollResponse, TrustRequest};
+use pilothouse_raft::Seams;
+use pilothouse_rpc::client::ClientError;
+use pilothouse_rpc::join_token::JoinToken;
+use pilothouse_rpc::status::{hint_of, reason_of, retry_after_of};
+use pilothouse_tls::enrol::{ClusterTrust, EnrolmentAuthority, RouterIssuer};
 use sha2::{Digest, Sha256};
 use tonic::{Code, Status};
 

@@ -1,9 +1,9 @@
 //! Events of the whole cluster: reported by routers, and collected by the controller that an operator asks.
 
-use pilothouse::ops::events::{EVENTS_KEPT_MAX, Event, REPORTED_OF_ONE_MAX};
-use pilothouse::proto::admin::{self, EventsResponse};
-use pilothouse::proto::router::router_message::Kind as Says;
-use pilothouse::proto::router::{EventReport, Hello, ReportedEvent};
+use pilothouse_ops::events::{EVENTS_KEPT_MAX, Event, REPORTED_OF_ONE_MAX};
+use pilothouse_proto::admin::{self, EventsResponse};
+use pilothouse_proto::router::router_message::Kind as Says;
+use pilothouse_proto::router::{EventReport, Hello, ReportedEvent};
 
 use support::controllers::cluster::{Cluster, Controller, eventually};
 use support::controllers::router::{Session, hello};
@@ -161,7 +161,7 @@ async fn one_viewer_cannot_take_all_places_for_events() {
             cluster.at(cluster.controllers[0].admin),
             cluster.pki.as_ref().unwrap().security(role),
         );
-        let client = pilothouse::rpc::client::AdminClient::connect(&[at], None, security).await;
+        let client = pilothouse_rpc::client::AdminClient::connect(&[at], None, security).await;
         client.unwrap().events(true).await
     };
     let mut following = Vec::new();

@@ -1,7 +1,7 @@
 //! Commands for many routers: filters, counts, convergence and bulk changes.
 
-use pilothouse::proto::router::Nack;
-use pilothouse::proto::router::router_message::Kind as Says;
+use pilothouse_proto::router::Nack;
+use pilothouse_proto::router::router_message::Kind as Says;
 
 use support::controllers::cluster::{Cluster, fast_reports};
 use support::controllers::router::{Session, client, hello, register, registration};

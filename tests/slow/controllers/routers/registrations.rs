@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use pilothouse::controller::ControllerParts;
-use pilothouse::proto::router::register_response::Effect;
-use pilothouse::raft::Seams;
-use pilothouse::rpc::status::reason_of;
-use pilothouse::storage::FreeSpace;
+use pilothouse_controller::ControllerParts;
+use pilothouse_proto::router::register_response::Effect;
+use pilothouse_raft::Seams;
+use pilothouse_rpc::status::reason_of;
+use pilothouse_storage::FreeSpace;
 use tonic::Code;
 
 use support::controllers::cluster::{Cluster, eventually};
@@ -55,7 +55,7 @@ async fn registrations_stop_before_the_disks_of_a_majority_are_full() {
 
     full.lock().unwrap().push(cluster.data_dir(follower).to_owned());
     let events = cluster.controllers[leader].running().events().clone();
-    let lasts = |events: &pilothouse::ops::events::Events| {
+    let lasts = |events: &pilothouse_ops::events::Events| {
         let conditions = events.active_conditions();
         conditions
             .iter()

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use pilothouse::controller::ControllerParts;
-use pilothouse::controller::routers::SessionTimeouts;
-use pilothouse::proto::router::RouterHeartbeat;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_message::Kind as Says;
-use pilothouse::rpc::status::reason_of;
+use pilothouse_controller::ControllerParts;
+use pilothouse_controller::routers::SessionTimeouts;
+use pilothouse_proto::router::RouterHeartbeat;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as Says;
+use pilothouse_rpc::status::reason_of;
 
 use support::controllers::cluster::{Cluster, Controller, eventually};
 use support::controllers::router::{Session, hello, register, registration};

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use pilothouse::domain::endorsement::Rank;
-use pilothouse::domain::negotiation::ProtocolVersion;
-use pilothouse::domain::principal::RoleKind;
-use pilothouse::proto::admin::AddMember;
-use pilothouse::proto::admin::change_request::Change;
-use pilothouse::router::status::HeldStatus;
-use pilothouse::router::{Agent, AgentParts};
+use pilothouse_domain::endorsement::Rank;
+use pilothouse_domain::negotiation::ProtocolVersion;
+use pilothouse_domain::principal::RoleKind;
+use pilothouse_proto::admin::AddMember;
+use pilothouse_proto::admin::change_request::Change;
+use pilothouse_router::status::HeldStatus;
+use pilothouse_router::{Agent, AgentParts};
 use tempfile::TempDir;
 
 use support::controllers::cluster::{Cluster, eventually};

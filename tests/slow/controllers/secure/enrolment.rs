@@ -5,12 +5,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::domain::principal::RoleKind;
-use pilothouse::proto::admin::{CreateTokenRequest, ListRoutersRequest};
-use pilothouse::router::list_store::{HostDisk, ListStore, inspect};
-use pilothouse::rpc::join_token::JoinToken;
-use pilothouse::tls::authority::describe;
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_domain::principal::RoleKind;
+use pilothouse_proto::admin::{CreateTokenRequest, ListRoutersRequest};
+use pilothouse_router::list_store::{HostDisk, ListStore, inspect};
+use pilothouse_rpc::join_token::JoinToken;
+use pilothouse_tls::authority::describe;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 

@@ -3,13 +3,13 @@
 use std::fs;
 use std::time::Duration;
 
-use pilothouse::proto::enrolment::RenewRequest;
-use pilothouse::proto::enrolment::enrolment_client::EnrolmentClient;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
-use pilothouse::router::config::RouterFile;
-use pilothouse::router::{Agent, AgentParts};
-use pilothouse::rpc::status::reason_of;
-use pilothouse::tls::authority::{describe, make_request};
+use pilothouse_proto::enrolment::RenewRequest;
+use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
+use pilothouse_router::config::RouterFile;
+use pilothouse_router::{Agent, AgentParts};
+use pilothouse_rpc::status::reason_of;
+use pilothouse_tls::authority::{describe, make_request};
 use tempfile::TempDir;
 
 use super::channel;
@@ -31,7 +31,7 @@ pub(super) async fn connected(cluster: &Cluster, data: &TempDir, id: &str, renew
         .await
         .unwrap();
     eventually("the cluster knows the connected router", async || {
-        let router = pilothouse::domain::ids::RouterId::new(id).unwrap();
+        let router = pilothouse_domain::ids::RouterId::new(id).unwrap();
         let node = cluster.controllers[0].running().node();
         let notes = node.read(|state| Some(state.routers.get(&router)?.notes))?;
         let is_noted = notes.certificate.is_some() && notes.upkeep.anchors().is_some() == renews;

@@ -4,15 +4,15 @@ use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use pilothouse::domain::endpoint::Endpoint;
-use pilothouse::proto::enrolment::enrolment_server::{Enrolment, EnrolmentServer};
-use pilothouse::proto::enrolment::{
+use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_proto::enrolment::enrolment_server::{Enrolment, EnrolmentServer};
+use pilothouse_proto::enrolment::{
     AcceptRequest, AcceptResponse, EnrollRequest, EnrollResponse, RenewRequest, RenewResponse, TrustRequest,
     TrustResponse,
 };
-use pilothouse::rpc::join_token::JoinToken;
-use pilothouse::tls::ListenerKind;
-use pilothouse::tls::authority::describe;
+use pilothouse_rpc::join_token::JoinToken;
+use pilothouse_tls::ListenerKind;
+use pilothouse_tls::authority::describe;
 use tokio::net::TcpListener;
 use tonic::{Request, Response, Status};
 

@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use pilothouse::proto::admin::change_request::Change;
-use pilothouse::proto::admin::{AddMember, ChangeProgress, ChangeRequest};
-use pilothouse::rpc::client::ClientError;
+use pilothouse_proto::admin::change_request::Change;
+use pilothouse_proto::admin::{AddMember, ChangeProgress, ChangeRequest};
+use pilothouse_rpc::client::ClientError;
 use tempfile::TempDir;
 
 use support::cli::pilothouse;

@@ -1,17 +1,17 @@
 //! Members that lie, signing with their real keys: to routers, and to other controllers.
 
-use pilothouse::domain::endorsement::Rank;
-use pilothouse::domain::negotiation::ProtocolVersion;
-use pilothouse::proto::admin::AddMember;
-use pilothouse::proto::admin::change_request::Change;
-use pilothouse::proto::relay::EndorseRequest;
-use pilothouse::proto::relay::relay_client::RelayClient;
-use pilothouse::proto::router::listed_controller::Role;
-use pilothouse::proto::router::{ControllerList, Endorsement};
-use pilothouse::proto::store::EndorsedList;
-use pilothouse::router::config::RouterFile;
-use pilothouse::router::{Agent, AgentParts};
-use pilothouse::rpc::list_codec;
+use pilothouse_domain::endorsement::Rank;
+use pilothouse_domain::negotiation::ProtocolVersion;
+use pilothouse_proto::admin::AddMember;
+use pilothouse_proto::admin::change_request::Change;
+use pilothouse_proto::relay::EndorseRequest;
+use pilothouse_proto::relay::relay_client::RelayClient;
+use pilothouse_proto::router::listed_controller::Role;
+use pilothouse_proto::router::{ControllerList, Endorsement};
+use pilothouse_proto::store::EndorsedList;
+use pilothouse_router::config::RouterFile;
+use pilothouse_router::{Agent, AgentParts};
+use pilothouse_rpc::list_codec;
 use prost::Message as _;
 use tempfile::TempDir;
 

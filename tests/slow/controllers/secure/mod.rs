@@ -19,8 +19,8 @@ mod tokens;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use pilothouse::router::{Connector, TcpConnector};
-use pilothouse::tls::{BootstrapClient, Security};
+use pilothouse_router::{Connector, TcpConnector};
+use pilothouse_tls::{BootstrapClient, Security};
 use tonic::transport::Channel;
 
 use support::controllers::cluster::Cluster;
@@ -39,7 +39,7 @@ async fn channel(cluster: &Cluster, security: Security, to: SocketAddr) -> Resul
 /// A client that knows the trusted issuers but has no certificate.
 fn anonymous_client(pki: &Pki) -> Security {
     let pem = pki.controllers();
-    let der = pilothouse::tls::authority::describe(&pem).unwrap();
+    let der = pilothouse_tls::authority::describe(&pem).unwrap();
     let fingerprints: Vec<[u8; 32]> = der.iter().map(|one| fingerprint(&one.sha256)).collect();
     let (newcomer, _) =
         BootstrapClient::with_pinned_issuers(TRUST_DOMAIN.parse().unwrap(), &pem, &fingerprints).unwrap();

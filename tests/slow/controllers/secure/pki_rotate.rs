@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use pilothouse::tls::authority::describe;
+use pilothouse_tls::authority::describe;
 use tempfile::TempDir;
 
 use super::grace::connected;

@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
-use pilothouse::controller::recovering::{RecoveryError, plan_recovery, plan_restore, survey};
-use pilothouse::domain::endorsement::Rank;
-use pilothouse::ops::events::Kind;
-use pilothouse::proto::admin::change_request::Change;
-use pilothouse::proto::admin::{AddMember, SaveSnapshotRequest};
-use pilothouse::router::config::RouterFile;
-use pilothouse::router::{Agent, AgentParts};
+use pilothouse_controller::recovering::{RecoveryError, plan_recovery, plan_restore, survey};
+use pilothouse_domain::endorsement::Rank;
+use pilothouse_ops::events::Kind;
+use pilothouse_proto::admin::change_request::Change;
+use pilothouse_proto::admin::{AddMember, SaveSnapshotRequest};
+use pilothouse_router::config::RouterFile;
+use pilothouse_router::{Agent, AgentParts};
 use tempfile::TempDir;
 
 use support::controllers::cluster::{Cluster, eventually};
@@ -50,24 +50,26 @@ async fn routers_follow_the_survivor_of_a_lost_majority() {
     let before = holds(&router, &[1, 2, 3]).await;
 
     cluster.stop_and_unlock(2).await;
-    let refused = plan_recovery(cluster.config(2)).await.unwrap_err();
+    let refused = plan_recovery(cluster.config(2), Default::default()).await.unwrap_err();
     assert!(
         matches!(&refused, RecoveryError::Answering(live) if live.len() == 2),
         "{refused}"
     );
     cluster.stop_and_unlock(0).await;
     cluster.stop_and_unlock(1).await;
-    let (id, state) = survey(cluster.data_dir(2)).unwrap();
+    let (id, state) = survey(cluster.data_dir(2), Default::default()).unwrap();
     assert_eq!((id.map(|id| id.get()), state.routers.len()), (Some(3), 1));
 
-    let recovered = plan_recovery(cluster.config(2))
+    let recovered = plan_recovery(cluster.config(2), Default::default())
         .await
         .unwrap()
         .carry_out()
         .await
         .unwrap();
     assert!(
-        recovered.kept.is_some_and(|kept| survey(&kept).is_ok()),
+        recovered
+            .kept
+            .is_some_and(|kept| survey(&kept, Default::default()).is_ok()),
         "the old data is kept"
     );
     cluster.restart(2).await;
@@ -153,7 +155,7 @@ async fn separately_recovered_clusters_report_each_other() {
         cluster.stop_and_unlock(controller).await;
     }
     for controller in [0, 2] {
-        plan_recovery(cluster.config(controller))
+        plan_recovery(cluster.config(controller), Default::default())
             .await
             .unwrap()
             .carry_out()
@@ -187,7 +189,7 @@ async fn trust_reset_needs_permission_in_the_routers_configuration() {
     for controller in 0..3 {
         cluster.stop_and_unlock(controller).await;
     }
-    plan_recovery(cluster.config(2))
+    plan_recovery(cluster.config(2), Default::default())
         .await
         .unwrap()
         .carry_out()

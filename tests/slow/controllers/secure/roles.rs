@@ -3,25 +3,25 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use pilothouse::controller::call_limits::ANONYMOUS_CALLS;
-use pilothouse::domain::access::{self, Caller};
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::domain::principal::Role;
-use pilothouse::proto::enrolment::TrustRequest;
-use pilothouse::proto::enrolment::enrolment_client::EnrolmentClient;
-use pilothouse::proto::peer::raft_peer_client::RaftPeerClient;
-use pilothouse::proto::peer::{EnlistRequest, Header, IdentifyRequest, Party, VoteRequest};
-use pilothouse::proto::relay::relay_client::RelayClient;
-use pilothouse::proto::relay::{
+use pilothouse_controller::call_limits::ANONYMOUS_CALLS;
+use pilothouse_domain::access::{self, Caller};
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::principal::Role;
+use pilothouse_proto::enrolment::TrustRequest;
+use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
+use pilothouse_proto::peer::raft_peer_client::RaftPeerClient;
+use pilothouse_proto::peer::{EnlistRequest, Header, IdentifyRequest, Party, VoteRequest};
+use pilothouse_proto::relay::relay_client::RelayClient;
+use pilothouse_proto::relay::{
     CheckpointsRequest, RelayRedeemToken, RelayRegister, RemovedRequest, SessionsRequest, TryLevelRequest,
 };
-use pilothouse::proto::router::WatchRequest;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
-use pilothouse::proto::router::router_message::Kind as Says;
-use pilothouse::rpc::client::AdminClient;
-use pilothouse::rpc::status::reason_of;
-use pilothouse::tls::Security;
+use pilothouse_proto::router::WatchRequest;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
+use pilothouse_proto::router::router_message::Kind as Says;
+use pilothouse_rpc::client::AdminClient;
+use pilothouse_rpc::status::reason_of;
+use pilothouse_tls::Security;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 
@@ -245,7 +245,7 @@ async fn controller_cannot_use_the_id_of_another() {
     };
     let vote = VoteRequest {
         header: Some(header),
-        vote: Some(pilothouse::proto::store::Vote {
+        vote: Some(pilothouse_proto::store::Vote {
             term: 1,
             voted_for: record.id,
             committed: false,
@@ -368,7 +368,7 @@ async fn sends_no_request_to_a_controller_with_the_wrong_id() {
         cluster.controllers[0].running().node(),
         cluster.at(cluster.controllers[1].peer),
     );
-    let whom = |id| pilothouse::domain::ids::ControllerId::new(id);
+    let whom = |id| pilothouse_domain::ids::ControllerId::new(id);
     assert!(node.identify(&at, whom(2)).await.is_ok() && node.identify(&at, None).await.is_ok());
     let refused = node.identify(&at, whom(3)).await.unwrap_err().to_string();
     assert!(refused.contains("instead of controller 3"), "{refused}");

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use pilothouse::domain::principal::RoleKind;
-use pilothouse::ops::events::Events;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
-use pilothouse::router::status::{AgentStatus, SessionState};
-use pilothouse::router::{Agent, AgentParts, Timing};
+use pilothouse_domain::principal::RoleKind;
+use pilothouse_ops::events::Events;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
+use pilothouse_router::status::{AgentStatus, SessionState};
+use pilothouse_router::{Agent, AgentParts, Timing};
 use strum::VariantArray as _;
 use tempfile::TempDir;
 

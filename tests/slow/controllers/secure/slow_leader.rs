@@ -1,6 +1,6 @@
 //! A follower waits for a leader that works, but needs seconds for each decision.
 
-use pilothouse::proto::router::router_control_client::RouterControlClient;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
 
 use super::channel;
 use super::enrolment::{Host, token};

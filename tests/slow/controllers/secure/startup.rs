@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use pilothouse::router::{Agent, AgentParts};
+use pilothouse_router::{Agent, AgentParts};
 use tempfile::TempDir;
 
 use support::controllers::cluster::{Cluster, eventually};

@@ -1,11 +1,11 @@
 //! Tokens for several routers, from their creation to their revocation.
 
-use pilothouse::controller::rate_limits::FAILED_ENROLMENTS_PER_TOKEN;
-use pilothouse::proto::enrolment::EnrollRequest;
-use pilothouse::proto::enrolment::enrolment_client::EnrolmentClient;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
-use pilothouse::rpc::join_token::JoinToken;
-use pilothouse::tls::authority::make_request;
+use pilothouse_controller::rate_limits::FAILED_ENROLMENTS_PER_TOKEN;
+use pilothouse_proto::enrolment::EnrollRequest;
+use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
+use pilothouse_rpc::join_token::JoinToken;
+use pilothouse_tls::authority::make_request;
 
 use super::enrolment::{Host, token};
 use super::{anonymous_client, channel};

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
-use pilothouse::conformance::{Case, CaseReport, Identities, Outcome, Progress, Report, RunSettings, run};
-use pilothouse::domain::principal::RoleKind;
-use pilothouse::tls::Security;
+use pilothouse_conformance::{Case, CaseReport, Identities, Outcome, Progress, Report, RunSettings, run};
+use pilothouse_domain::principal::RoleKind;
+use pilothouse_tls::Security;
 
 use super::faulty_router::{Fault, FaultyRouter, Lie};
 use support::pki::Pki;

@@ -5,19 +5,19 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use pilothouse::conformance::client::{FakeRouter, hello};
-use pilothouse::domain::acceptance::{Held, HeldList, Offerer, Verdict, decide};
-use pilothouse::domain::endorsement::Rank;
-use pilothouse::domain::ids::ControllerId;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::proto::router::{
+use pilothouse_conformance::client::{FakeRouter, hello};
+use pilothouse_domain::acceptance::{Held, HeldList, Offerer, Verdict, decide};
+use pilothouse_domain::endorsement::Rank;
+use pilothouse_domain::ids::ControllerId;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_proto::router::{
     Ack, ControllerList, HeldVersion, Hello, ListUpdate, ListVersion, Nack, RouterHeartbeat, Welcome,
 };
-use pilothouse::router::{Connector, TcpConnector};
-use pilothouse::rpc::list_codec::{self, endorsement_from_wire};
-use pilothouse::tls::Security;
-use pilothouse::tls::store::unix_now;
+use pilothouse_router::{Connector, TcpConnector};
+use pilothouse_rpc::list_codec::{self, endorsement_from_wire};
+use pilothouse_tls::Security;
+use pilothouse_tls::store::unix_now;
 use prost::Message as _;
 use tokio::time::{Instant, interval};
 use tonic::transport::Channel;

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use pilothouse::conformance::client::FakeRouter;
-use pilothouse::proto::router::controller_message::Kind;
-use pilothouse::proto::router::router_control_client::RouterControlClient;
-use pilothouse::proto::router::router_message::Kind as FromRouter;
-use pilothouse::proto::router::{Ack, FlatList, Hello, ListUpdate, Nack, WatchRequest};
-use pilothouse::tls::Security;
+use pilothouse_conformance::client::FakeRouter;
+use pilothouse_proto::router::controller_message::Kind;
+use pilothouse_proto::router::router_control_client::RouterControlClient;
+use pilothouse_proto::router::router_message::Kind as FromRouter;
+use pilothouse_proto::router::{Ack, FlatList, Hello, ListUpdate, Nack, WatchRequest};
+use pilothouse_tls::Security;
 use prost::Message as _;
 use tempfile::TempDir;
 use tokio::time::{interval, timeout};

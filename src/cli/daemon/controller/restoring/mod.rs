@@ -9,7 +9,6 @@
 //! `history.toml` in the controller's home directory. The caller then writes the configuration. If a start is
 //! interrupted after it has restored the data, the next start does not restore it again.
 
-pub(crate) mod flags;
 mod survivors;
 
 use std::collections::BTreeSet;
@@ -24,7 +23,7 @@ use super::installing::{TrialInstallation, bind_all};
 use super::recovering;
 use crate::cluster::setup::host;
 use crate::cluster::setup::restore::{answers, cluster_of, losses};
-use crate::daemon::arguments::ControllerFlags;
+use crate::daemon::arguments::{ControllerFlags, ControllerRun};
 use crate::shell::config_layers::{FlagValue, quoted};
 use crate::shell::configured::layered;
 use crate::shell::output::console::Console;
@@ -58,7 +57,7 @@ pub(super) struct Restoring<'a> {
     /// The id in the invitation's certificate.
     pub(super) id: ControllerId,
     pub(super) config: &'a ControllerConfig,
-    pub(super) flags: &'a ControllerFlags,
+    pub(super) asked: &'a ControllerRun,
     pub(super) home: &'a Path,
     pub(super) console: Console,
 }
@@ -118,7 +117,7 @@ impl Restoring<'_> {
     }
 
     fn read_snapshot(&self) -> Result<(SnapshotFile, ClusterState), Failure> {
-        let Some(path) = &self.flags.restore.snapshot else {
+        let Some(path) = &self.asked.snapshot else {
             return Err(Failure::usage("it restores a snapshot, which is not given")
                 .hint("copy the snapshot that you gave to `cluster restore` to this host, and add --snapshot FILE"));
         };
@@ -199,7 +198,7 @@ impl Restoring<'_> {
             self.spend_invitation(home).await;
             return Err(self.already_used(&sign));
         }
-        let despite_answers = self.flags.restore.despite_answers;
+        let despite_answers = self.asked.despite_answers;
         let Err(refusal) = answers::judge(&survivors.answers, cluster_of(state)?, despite_answers, self.console) else {
             return Ok(());
         };

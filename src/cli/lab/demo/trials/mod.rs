@@ -25,7 +25,6 @@ use pilothouse_tls::config::file_names::{CA_CONTROLLERS, CERTIFICATE, KEY};
 const MANUAL_ROUTER: &str = "by-hand";
 
 /// Arguments of `demo-trial`, which only the demo's scripts call.
-#[doc(hidden)]
 #[derive(Debug, Clone, Args)]
 pub struct TrialArguments {
     /// The script that calls this command

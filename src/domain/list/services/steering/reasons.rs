@@ -8,7 +8,6 @@ use crate::ids::Zone;
 
 impl Mode {
     /// Says why [`Self::order`] has put the candidate at index `first` before the others.
-    #[doc(hidden)]
     #[must_use]
     pub fn explain(&self, candidates: &[Candidate<'_>], zone: Option<&Zone>, first: usize) -> String {
         if self.primary_index(candidates) == Some(first) {
