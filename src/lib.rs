@@ -117,16 +117,62 @@ pub use pilothouse_proto as proto;
 /// Plain values: the list of controllers, and the names and addresses in it.
 pub mod domain {
     pub use pilothouse_domain::{controller_list, endpoint, ids, principal};
+
+    /// What a router compares before it accepts a list.
+    pub mod acceptance {
+        pub use pilothouse_domain::acceptance::{Floor, HeldVersion};
+    }
+
+    /// How well a list is signed.
+    pub mod endorsement {
+        pub use pilothouse_domain::endorsement::Rank;
+    }
+
+    /// The level of a cluster's data formats.
+    pub mod feature {
+        pub use pilothouse_domain::feature::FeatureLevel;
+    }
+
+    /// The controllers of a cluster.
+    pub mod membership {
+        pub use pilothouse_domain::membership::{Membership, PublicKey, Role};
+    }
+
+    /// The services in a list, and their servers.
+    pub mod services {
+        pub use pilothouse_domain::services::{Address, ServiceName, Services};
+
+        /// What a forwarding router knows about a server.
+        pub mod forwarding {
+            pub use pilothouse_domain::services::forwarding::{Health, Standing};
+        }
+    }
 }
 
 /// The parts of a configuration that both daemons have, and their events.
 pub mod ops {
-    pub use pilothouse_ops::{config, events};
+    pub use pilothouse_ops::{HttpService, ServiceStatus, config, events};
 }
 
 /// A router inside your process.
 pub mod router {
     pub use pilothouse_router::{Agent, AgentError, AgentParts, HeldList, Verdict, config, enrolling, outputs, status};
+    pub use pilothouse_router::{ConnectError, Connected, Connector, TcpConnector, Timing, TlsFile};
+
+    /// Where a router has learned a controller's address.
+    pub mod candidates {
+        pub use pilothouse_router::candidates::Tier;
+    }
+
+    /// How a router checks the signatures of a list.
+    pub mod keeper {
+        pub use pilothouse_router::keeper::Verifier;
+    }
+
+    /// How a router saves its list.
+    pub mod list_store {
+        pub use pilothouse_router::list_store::{Disk, HostDisk, OpenError, ReserveController};
+    }
 }
 
 /// The client of the admin service, and the token with which a router enrolls.
@@ -136,5 +182,5 @@ pub mod rpc {
 
 /// Certificates, and connections that use them.
 pub mod tls {
-    pub use pilothouse_tls::{CredentialsError, Security, TlsConfig, TlsFile};
+    pub use pilothouse_tls::{CredentialFiles, CredentialsError, Security, TlsConfig, TlsFile};
 }
