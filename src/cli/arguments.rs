@@ -8,7 +8,8 @@ use time::OffsetDateTime;
 #[cfg(feature = "lab")]
 use crate::lab::demo::{DemoArguments, trials::TrialArguments};
 
-use crate::cluster::arguments::{AdminsCommand, ClusterCommand, Status};
+use crate::cluster::arguments::{AdminsCommand, ClusterCommand};
+use crate::cluster::status::Status;
 use crate::daemon::arguments::{ControllerCommand, RouterCommand};
 use crate::daemon::config::arguments::ConfigCommand;
 use crate::daemon::health::arguments::Health;

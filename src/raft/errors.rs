@@ -6,11 +6,10 @@
 use std::time::Duration;
 
 use super::settings::InvalidSettings;
-use crate::network::window::OldPeer;
 use crate::peers::identity::PeerRejected;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_domain::ids::{ClusterId, ControllerId, ControllerName};
 use pilothouse_domain::release::TooOld;
 use pilothouse_domain::state::LogPosition;
 
@@ -152,6 +151,14 @@ pub enum EnlistRefusal {
     TooOld(OldPeer),
     #[error("this controller cannot write its identity to disk: {reason}")]
     Disk { reason: String },
+}
+
+/// A running controller whose release is from before the window.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the controller {name} {too_old}")]
+pub struct OldPeer {
+    pub(crate) name: ControllerName,
+    pub(crate) too_old: TooOld,
 }
 
 impl From<EnlistRefusal> for tonic::Status {

@@ -72,7 +72,7 @@ pub use reporting::{metrics, status, telemetry};
 pub use sessions::{ConnectError, Connected, Connector, TcpConnector, Timing};
 
 /// Version of this build, as routers report it to controllers.
-pub const SOFTWARE_VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const SOFTWARE_VERSION: &str = pilothouse_domain::release::SOFTWARE_VERSION;
 
 /// The metrics that only routers have, for the manual.
 #[doc(hidden)]

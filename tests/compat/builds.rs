@@ -79,7 +79,11 @@ pub(crate) fn previous() -> Build {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
     let line = listed().pop().unwrap();
     let program = target.join("compat").join(line.commit).join("pilothouse");
-    assert!(program.exists(), "{} is not built: run .ci/compat.sh newest", program.display());
+    assert!(
+        program.exists(),
+        "{} is not built: run .ci/compat.sh newest",
+        program.display()
+    );
     Build {
         program,
         version: line.version.to_owned(),

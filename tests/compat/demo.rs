@@ -11,7 +11,6 @@ use support::process::{binary, write_script};
 /// Longest run of the demo, which has its own limit of two minutes.
 const END_WITHIN: Duration = Duration::from_secs(150);
 
-
 /// Runs the demo with this older binary. Returns its exit code and output.
 async fn upgraded_from(older: &Path) -> (Option<i32>, String) {
     let temporary = tempfile::tempdir().unwrap();
@@ -40,24 +39,24 @@ async fn upgraded_from(older: &Path) -> (Option<i32>, String) {
 async fn the_demo_upgrades_an_older_cluster_and_reports_the_result() {
     let _alone = super::ALONE.lock().await;
     let older = builds::previous();
-        let (code, said) = upgraded_from(&older.program).await;
-        assert_eq!(code, Some(0), "{said}");
-        let went = format!(
-            "5 processes were upgraded from {} to {}",
-            older.version,
-            builds::this().version
-        );
-        assert!(
-            said.contains(&went) && said.contains("all routers always had a list"),
-            "{said}"
-        );
-        println!(
-            "{}",
-            said.lines()
-                .rfind(|line| line.contains("longest gap"))
-                .unwrap_or_default()
-                .trim()
-        );
+    let (code, said) = upgraded_from(&older.program).await;
+    assert_eq!(code, Some(0), "{said}");
+    let went = format!(
+        "5 processes were upgraded from {} to {}",
+        older.version,
+        builds::this().version
+    );
+    assert!(
+        said.contains(&went) && said.contains("all routers always had a list"),
+        "{said}"
+    );
+    println!(
+        "{}",
+        said.lines()
+            .rfind(|line| line.contains("longest gap"))
+            .unwrap_or_default()
+            .trim()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -181,7 +181,6 @@ impl Mixed {
         self.all_hold_the_list().await;
     }
 
-
     /// Checks that the upgrade cannot be finalized yet, for this reason. `place` is a controller of the newer build.
     pub(crate) async fn finalizing_is_refused(&self, place: usize, why: &str) {
         let refused = self.fleet.cli_at(place, &["cluster", "upgrade", "finalize"]).await;

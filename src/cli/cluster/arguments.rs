@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 
 use super::naming::IdOrName;
 use super::setup::arguments::{ClusterInit, ClusterInvite, ClusterRestore};
+use super::status::Status;
 use super::upgrade::arguments::UpgradeCommand;
 use crate::shell::flags::Reach;
 use crate::shell::if_needed::IfNeeded;
@@ -336,21 +337,6 @@ pub enum TimeCommand {
     /// Join tokens keep their remaining lifetime; tokens that already expired stay expired. With `-o json`: `reset`
     /// (whether the time was ahead), `before_ms` and `time_ms` (milliseconds since 1970).
     Reset(Reach),
-}
-
-/// `cluster status`
-#[derive(Debug, Args)]
-#[command(mut_arg("config", crate::shell::homes::or_home))]
-pub struct Status {
-    /// Ask every member and every given endpoint for its own view; exit code 1 if they disagree
-    #[arg(long)]
-    pub all: bool,
-    /// Show it again every second
-    #[arg(long, short = 'w')]
-    pub watch: bool,
-    /// How to reach the cluster.
-    #[command(flatten)]
-    pub reach: Reach,
 }
 
 /// Flags of commands that remove a controller.

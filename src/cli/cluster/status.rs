@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clap::Args;
 use futures::future::join_all;
 
-use super::arguments::Status;
 use super::render::{members, members_json, members_without, status, status_json, status_without};
 use super::render_daemon;
 use super::render_daemon::InspectionResult;
@@ -28,6 +28,21 @@ use pilothouse_rpc::problems::majority;
 
 /// Longest wait for one of several controllers, so that one that hangs leaves time to show the others.
 const EACH_WITHIN: Duration = Duration::from_secs(6);
+
+/// `cluster status`
+#[derive(Debug, Args)]
+#[command(mut_arg("config", crate::shell::homes::or_home))]
+pub struct Status {
+    /// Ask every member and every given endpoint for its own view; exit code 1 if they disagree
+    #[arg(long)]
+    pub all: bool,
+    /// Show it again every second
+    #[arg(long, short = 'w')]
+    pub watch: bool,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
 
 /// `cluster status`.
 pub(crate) async fn of_cluster(Status { all, watch, reach }: Status, console: Console) -> Result<ExitStatus, Failure> {

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::cluster::arguments::Status;
 use crate::cluster::render::services;
 use crate::cluster::render_daemon;
+use crate::cluster::status::Status;
 use crate::cluster::status::{self, of_cluster};
 use crate::daemon::config::arguments::Role;
 use crate::daemon::config::detect_role;

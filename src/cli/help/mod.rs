@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn unlisted_pages_are_still_printed() {
-        for topic in ["versions", "architecture", "robustness"] {
+        for topic in ["architecture", "robustness"] {
             assert!(!pages(Style::PLAIN).contains(&format!("\n  {topic} ")));
             assert_eq!(page(topic).unwrap().topic, topic);
         }

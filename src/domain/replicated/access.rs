@@ -151,7 +151,6 @@ pub const TABLE: &[(&str, Access)] = &[
     ("/pilothouse.peer.v1.RaftPeer/Append", Access::Controller),
     ("/pilothouse.peer.v1.RaftPeer/Vote", Access::Controller),
     ("/pilothouse.peer.v1.RaftPeer/PreVote", Access::Controller),
-    ("/pilothouse.peer.v1.RaftPeer/Snapshot", Access::Controller),
     ("/pilothouse.peer.v1.RaftPeer/TransferLeader", Access::Controller),
     ("/pilothouse.peer.v1.RaftPeer/SnapshotPiece", Access::Controller),
     ("/pilothouse.relay.v1.Relay/Register", Access::Member),

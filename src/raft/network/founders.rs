@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use super::discovery::identify;
-use super::window::OldPeer;
+use crate::errors::OldPeer;
 use crate::errors::PeerError;
 use crate::network::peer_record::PeerRecord;
 use crate::peers::dial::Dial;

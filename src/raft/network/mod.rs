@@ -19,7 +19,7 @@ pub mod peer_record;
 pub mod reencode;
 mod snapshot_pieces;
 mod snapshot_refusals;
-pub mod window;
+mod window;
 
 pub use crate::peer_port::service;
 pub use crate::peers::dial;

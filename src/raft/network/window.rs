@@ -9,22 +9,16 @@ use futures::future::join_all;
 
 use super::discovery::identify;
 use super::peer_record::PeerRecord;
+use crate::errors::OldPeer;
 use crate::peers::dial::Dial;
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{ClusterId, ControllerName};
+use pilothouse_domain::ids::ClusterId;
 #[cfg(doc)]
 use pilothouse_domain::release::Release;
-use pilothouse_domain::release::{TooOld, check_window};
+use pilothouse_domain::release::check_window;
 
 /// The longest time by which silent peers can delay a start or an enlistment.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the controller {name} {too_old}")]
-pub struct OldPeer {
-    name: ControllerName,
-    too_old: TooOld,
-}
 
 impl OldPeer {
     /// Asks all these peer addresses at once. If `cluster` is given, controllers of other clusters are ignored.

@@ -237,8 +237,7 @@ fn is_recent(at: Instant, now: Instant) -> bool {
     now.saturating_duration_since(at) < OBSERVATION_MAX_AGE
 }
 
-/// Encodes timing settings. The default profile is sent with the timeouts that builds up to 0.3 expect, so the values
-/// may differ from those in use. See `Timing::announced`.
+/// Encodes the [announced](Timing::announced) timing settings, which may differ from those in use.
 pub(crate) fn timing_to_wire(timing: Timing) -> peer::Timing {
     let Timing {
         heartbeat_ms,
@@ -274,6 +273,24 @@ mod tests {
     use super::*;
     use pilothouse_domain::fixtures::id;
     use pilothouse_domain::timing::Profile;
+
+    #[test]
+    fn a_peer_may_announce_the_real_timeouts_of_the_default_profile() {
+        let local = Profile::Local.timing();
+        let real = peer::Timing {
+            heartbeat_ms: local.heartbeat_ms,
+            election_min_ms: local.election_min_ms,
+            election_max_ms: local.election_max_ms,
+        };
+        let announced = timing_to_wire(local);
+        assert_ne!(real, announced);
+        assert_eq!(timing_from_wire(Some(&real)), timing_from_wire(Some(&announced)));
+        let other = peer::Timing {
+            heartbeat_ms: real.heartbeat_ms + 1,
+            ..real
+        };
+        assert_ne!(timing_from_wire(Some(&other)), timing_from_wire(Some(&announced)));
+    }
 
     #[test]
     fn the_typical_round_trip_needs_several_recent_answers() {

@@ -22,10 +22,10 @@ use futures::future::join_all;
 use tokio::time::Duration;
 
 use super::enlistment::{check_enlistment, refuse_old_peers};
+use crate::errors::OldPeer;
 use crate::errors::{EnlistRefusal, StartError};
 use crate::network::founders::{Obstacle, RunningFounder};
 use crate::network::peer_record::PeerRecord;
-use crate::network::window::OldPeer;
 use crate::node::Node;
 use crate::node::inner::NodeInner;
 use crate::settings::{Bootstrap, InitialMember, NodeSettings, Seams};

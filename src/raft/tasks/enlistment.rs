@@ -6,7 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use crate::errors::EnlistRefusal;
-use crate::network::window::OldPeer;
+use crate::errors::OldPeer;
 use crate::node::Node;
 use crate::peers::identity;
 use crate::peers::identity::{MembershipView, ParsedHeader, PeerRejected};

@@ -84,6 +84,7 @@ impl Reports {
             ["service", state] => self.status.services.push(ServiceStatus {
                 name: "db".into(),
                 state: state.into(),
+                summary: format!("db is {state}"),
                 ..ServiceStatus::default()
             }),
             ["router", state] => routers.by_state.push(group(state)),

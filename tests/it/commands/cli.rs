@@ -19,7 +19,7 @@ fn wrong_usage_ends_with_2_and_says_so_on_stderr() {
         &["--nonsense"][..],
         &["cluster"],
         &["cluster", "status", "--endpoint", "127.0.0.1:1"],
-        &["cluster", "promote", "zero"],
+        &["cluster", "promote", "0"],
         &["cluster", "set-address", "1"],
         &["routers", "show", "not a name"],
         &["controller", "check", "--set", "nothing"],

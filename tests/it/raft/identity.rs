@@ -12,15 +12,7 @@ use tonic::{Code, Status};
 use support::raft::nodes::Nodes;
 
 /// RPCs that require an identity. `Identify` is the request for one.
-const GUARDED: &[&str] = &[
-    "Append",
-    "Enlist",
-    "PreVote",
-    "Snapshot",
-    "SnapshotPiece",
-    "TransferLeader",
-    "Vote",
-];
+const GUARDED: &[&str] = &["Append", "Enlist", "PreVote", "SnapshotPiece", "TransferLeader", "Vote"];
 
 /// Calls one RPC with this header and a vote that loses against every other.
 async fn ask(client: &mut RaftPeerClient<Channel>, rpc: &str, header: Option<Header>) -> Result<(), Status> {
@@ -172,7 +164,7 @@ async fn every_rpc_rejects_every_wrong_header_before_raft() {
     assert_eq!((before.term, before.leader), (after.term, after.leader));
 
     // The requests above were rejected for their headers: with a valid header the same requests succeed.
-    for rpc in GUARDED.iter().filter(|rpc| !["Enlist", "Snapshot"].contains(rpc)) {
+    for rpc in GUARDED.iter().filter(|rpc| **rpc != "Enlist") {
         ask(&mut client, rpc, Some(good.clone()))
             .await
             .unwrap_or_else(|status| panic!("{rpc}: {status}"));

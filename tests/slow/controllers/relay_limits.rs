@@ -315,19 +315,3 @@ async fn follower_believes_a_notice_of_removal_only_from_its_leader() {
     from_leader.removed(RemovedRequest { header }).await.unwrap();
     assert!(cluster.controllers[victim].running().is_removed());
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn an_older_leader_gets_the_id_of_each_connected_router() {
-    let cluster = Cluster::of(2).await;
-    let port = cluster.controllers[1].router;
-    let _first = Session::welcomed(port, hello("edge-1", 1)).await;
-    let _second = Session::welcomed(port, hello("edge-2", 1)).await;
-    let (mut relay, header) = relay(&cluster, 0, 1);
-    let request = SessionsRequest {
-        header,
-        ids_only: true,
-        ..SessionsRequest::default()
-    };
-    let mut pages = relay.sessions(request).await.unwrap().into_inner();
-    assert_eq!(pages.message().await.unwrap().unwrap().watching, ["edge-1", "edge-2"]);
-}

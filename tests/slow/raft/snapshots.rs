@@ -120,9 +120,9 @@ async fn damaged_snapshot_is_replaced_by_the_previous_one() {
     bytes[middle] ^= 1;
     std::fs::write(&snapshots[1], bytes).unwrap();
 
-    let settings = storage::DirectoryOptions {
+    let settings = pilothouse_storage::DirectoryOptions {
         on_fatal: OnFatal::call(|_| {}),
-        ..storage::DirectoryOptions::default()
+        ..pilothouse_storage::DirectoryOptions::default()
     };
     let directory = Directory::open_with(folder.path(), settings).unwrap();
     let log = LogStore::open(&directory).unwrap();

@@ -20,7 +20,7 @@ use pilothouse::rpc::client::{AdminClient, ClientError};
 use pilothouse::rpc::join_token::JoinToken;
 use pilothouse::tls::{Security, TlsConfig, TlsFile};
 
-use support::fleet::{Fleet, steady};
+use support::fleet::Fleet;
 use support::{SOON, eventually, expect};
 
 async fn admin_client(endpoint: Endpoint) -> Result<AdminClient, ClientError> {
@@ -68,7 +68,7 @@ async fn test_a_router(mut settings: RunSettings, case: Case) -> Result<Report, 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_of_version_0_12_embeds_a_router_and_administers_its_cluster() {
-    let fleet = Fleet::found(&steady(), 1).await;
+    let fleet = Fleet::found(1).await;
     let ports = fleet.controllers[0].0;
     let folder = tempfile::tempdir().unwrap();
     let file = RouterFile {

@@ -14,7 +14,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::release::TooOld;
 use pilothouse_raft::Dial;
-use pilothouse_raft::network::window::OldPeer;
+use pilothouse_raft::errors::OldPeer;
 use pilothouse_raft::recovery::state_of;
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_storage::directory::last_release;

@@ -166,8 +166,15 @@ impl Admin for Scripted {
         ))))
     }
 
-    async fn find_routers(&self, _: Request<FindRoutersRequest>) -> Result<Response<ListRoutersResponse>, Status> {
-        Err(Status::unimplemented("not in the script"))
+    async fn find_routers(
+        &self,
+        request: Request<FindRoutersRequest>,
+    ) -> Result<Response<ListRoutersResponse>, Status> {
+        let page = ListRoutersRequest {
+            after: request.into_inner().after,
+            ..ListRoutersRequest::default()
+        };
+        self.list_routers(Request::new(page)).await
     }
 
     async fn summarize_routers(&self, _: Request<RouterFilter>) -> Result<Response<RouterSummary>, Status> {

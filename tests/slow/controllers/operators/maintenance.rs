@@ -13,7 +13,7 @@ use support::fleet::{Answer, Fleet, steady};
 use support::process::{binary, command, write_script};
 
 async fn start(file: RouterFile) -> Agent {
-    Agent::start(file.validate().unwrap(), router::AgentParts::default())
+    Agent::start(file.validate().unwrap(), pilothouse_router::AgentParts::default())
         .await
         .unwrap()
 }

@@ -77,10 +77,7 @@ fn allowed_roles(path: &str) -> [bool; 5] {
     let [controller, router, admin, anonymous] = match (service.rsplit('.').next().unwrap(), method) {
         ("Enrolment", "Trust" | "Enroll" | "Accept") | ("Health", "Check") => [true, true, true, true],
         ("Enrolment", "Renew") | ("RouterControl", "Register" | "Session" | "Watch") => [false, true, false, false],
-        (
-            "RaftPeer",
-            "Identify" | "Enlist" | "Append" | "Vote" | "PreVote" | "Snapshot" | "SnapshotPiece" | "TransferLeader",
-        )
+        ("RaftPeer", "Identify" | "Enlist" | "Append" | "Vote" | "PreVote" | "SnapshotPiece" | "TransferLeader")
         | ("Relay", "Removed" | "Membership") => [true, false, false, false],
         (
             "Relay",
