@@ -51,10 +51,11 @@ pub(crate) fn days() -> clap::builder::RangedI64ValueParser<u32> {
 }
 
 /// Fails if no controller's clock agrees with this host's clock, which sets the start of new certificates. The
-/// controllers' times are seconds since 1970; an older build reports 0.
+/// controllers' times are seconds since 1970.
 pub(crate) fn check_clock(controllers_s: impl IntoIterator<Item = i64>) -> Result<(), Failure> {
-    let reported = controllers_s.into_iter().filter(|clock_s| *clock_s != 0);
-    let ahead_s = reported.map(|clock_s| unix_now().saturating_sub(clock_s));
+    let ahead_s = controllers_s
+        .into_iter()
+        .map(|clock_s| unix_now().saturating_sub(clock_s));
     match ahead_s.min_by_key(|by_s| by_s.unsigned_abs()) {
         Some(by_s) if by_s.unsigned_abs() > CLOCK_SKEW.as_secs() => {
             let by = lasting(Duration::from_secs(by_s.unsigned_abs()));

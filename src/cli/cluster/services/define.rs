@@ -21,7 +21,6 @@ use crate::shell::process::signals::explain_interruption;
 use crate::shell::reach::REPEAT_EVERY;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::feature::FeatureLevel;
-use pilothouse_domain::services::definitions::is_tcp;
 use pilothouse_domain::services::drain_wait::PRIMARY_TIMEOUT;
 use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::{Address, ServiceName};
@@ -88,16 +87,11 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
     )
 }
 
-/// Refuses backups and TCP checks below feature level 9. An older leader would take a backup for a regular server, and
-/// call a TCP check malformed. Below level 10, it would ignore `--failback`.
+/// Refuses `--failback` below feature level 10, because a leader of 0.12 would ignore it.
 async fn require_level(given: &admin::SetService, reach: &Reach) -> Result<(), Failure> {
     const HINT: &str = "upgrade all controllers, and run `pilothouse cluster upgrade finalize`";
     if given.failback == Some(true) && status::of_leader(reach).await?.feature_level < FeatureLevel::TEN.get() {
         return Err(Failure::new("--failback needs feature level 10").hint(HINT));
-    }
-    let is_new = !given.backups.is_empty() || given.check.as_ref().is_some_and(|check| is_tcp(&check.url));
-    if is_new && status::of_leader(reach).await?.feature_level < FeatureLevel::NINE.get() {
-        return Err(Failure::new("backups and stored TCP checks need feature level 9").hint(HINT));
     }
     Ok(())
 }
