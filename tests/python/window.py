@@ -105,6 +105,7 @@ def first_start_beside_an_old_member_changes_nothing(network):
     site.await_versions(old, old, old)
     site.stop(3)
     before = files_in("c3")
+    assert names_the_remedy(NEW.run("controller check --home c3").stdout)
     site.start(3, NEW)
     site.await_refused_start(3)
     assert files_in("c3") == before
@@ -116,7 +117,9 @@ def first_start_beside_an_old_member_changes_nothing(network):
     for number in 1, 2:
         site.restart(number, PREVIOUS)
     site.await_versions(PREVIOUS, PREVIOUS, PREVIOUS)
-    site.restart(3, NEW)
+    site.stop(3)
+    assert not names_the_remedy(NEW.run("controller check --home c3").stdout)
+    site.start(3, NEW)
     site.await_versions(PREVIOUS, PREVIOUS, NEW)
 
     # After a rollback, the next start is a first one again.

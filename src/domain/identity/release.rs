@@ -42,7 +42,7 @@ impl TooOld {
     #[must_use]
     pub fn hint() -> String {
         format!(
-            "first upgrade every older controller to {}, or stop all of them before you start the new version; \
+            "first upgrade every older controller to {}, or move the whole cluster to this version at once; \
              `pilothouse help upgrades` has the steps",
             Release::PREVIOUS
         )

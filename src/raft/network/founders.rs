@@ -114,7 +114,7 @@ impl Obstacle {
             Self::WrongName { .. } => "correct initial_members on all members",
             Self::WrongMembers { .. } => "give all of them the same list",
             Self::Joins { .. } => "give it the same initial_members as the others",
-            Self::TooOld(_) => "install the new version on that controller, and restart it",
+            Self::TooOld(_) => "install the same version as here on that controller, and restart it",
             Self::SameProcess => "give each its own address",
             Self::AlreadyFormed(_) => {
                 "this controller lacks its data: put the data back, or else replace the controller as `pilothouse help \

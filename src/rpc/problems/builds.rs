@@ -5,7 +5,7 @@ use super::controllers::is_out;
 use super::{Findings, HASHES};
 use crate::convert::status::MemberState;
 use crate::convert::upgrade::{STATE_DIFFERS, STATE_UNKNOWN};
-use pilothouse_domain::release::{Release, check_window};
+use pilothouse_domain::release::{Release, TooOld, check_window};
 use pilothouse_proto::admin::{StatusResponse, UpgradeResponse};
 
 pub(super) fn add(upgrade: &UpgradeResponse, status: &StatusResponse, findings: &mut Findings) {
@@ -15,18 +15,23 @@ pub(super) fn add(upgrade: &UpgradeResponse, status: &StatusResponse, findings: 
 
 /// Reports the running members whose release is from before the window. The version of any other member may be outdated.
 pub(super) fn add_old_members(status: &StatusResponse, findings: &mut Findings) {
-    for member in status
-        .members
+    let members = status.members.iter();
+    let running = Vec::from_iter(members.filter(|member| MemberState::of(member) == MemberState::Up));
+    let are_all_old = running
         .iter()
-        .filter(|member| MemberState::of(member) == MemberState::Up)
-    {
+        .all(|member| check_window(&member.software_version).is_err());
+    for member in running {
         if let Err(too_old) = check_window(&member.software_version) {
             let message = format!("controller {} {too_old}", member.id);
-            let hint = format!(
-                "restart it with version {} or newer, or run `pilothouse cluster remove {}`",
-                Release::PREVIOUS,
-                member.id
-            );
+            let hint = if are_all_old {
+                TooOld::hint()
+            } else {
+                format!(
+                    "restart it with version {}, or run `pilothouse cluster remove {}`",
+                    Release::PREVIOUS,
+                    member.id
+                )
+            };
             findings.fail("versions", message, hint);
         }
     }

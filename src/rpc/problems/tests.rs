@@ -32,6 +32,8 @@ no tolerance, 1 errs link_down 2                   | tolerance link_down! | reac
 2 holds unknown                                    | hashes               | not compared
 2 holds unknown, 2 is down                         | members!             |
 2 runs 0.9.0                                       | versions             | 0.9.0, 0.10.0 at
+2 states 0.11.0                                    | versions!            | cluster remove 2
+2 states 0.11.0, 2 is down                         | members!             |
 service down                                       | service_down!        | db is down
 router disconnected                                | router_sessions      | router edge is disconnected
 router disconnected, 1 warns routers_lost 0        | routers_lost         |
@@ -105,6 +107,7 @@ impl Reports {
             [_, "errs", code, about] => member.conditions.push(condition("error", code, about)),
             [_, "warns", code, about] => member.conditions.push(condition("warning", code, about)),
             [_, "holds", state] => self.upgrade.builds[place].state = state.into(),
+            [_, "states", version] => member.software_version = version.into(),
             [_, "runs", version] => self.upgrade.builds[place].software_version = version.into(),
             [_, "hides", "routers"] => routers.unreachable.push(member.id),
             _ => panic!("unknown words: {words:?}"),
@@ -166,4 +169,15 @@ fn routers_cannot_cause_many_questions() {
     let mut fleet = Fleet::default();
     fleet.summary.by_condition = vec![group("any"); 33];
     assert_eq!(routers::questions(&fleet.summary).len(), 8);
+}
+
+#[test]
+fn a_cluster_of_old_members_is_sent_to_the_manual() {
+    let mut status = Reports::healthy().status;
+    for member in &mut status.members {
+        member.software_version = "0.8.0".into();
+    }
+    let findings = format!("{:?}", list(&status, None, None));
+    assert!(findings.contains("pilothouse help upgrades"), "{findings}");
+    assert!(!findings.contains("cluster remove"), "{findings}");
 }

@@ -45,6 +45,7 @@ use pilothouse_controller::config::{
 use pilothouse_controller::listeners::Listeners;
 use pilothouse_controller::{Attempts, ControllerError, ControllerParts, RunningController};
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
+use pilothouse_domain::release::TooOld;
 use pilothouse_domain::services::checks::CheckOutcome;
 use pilothouse_domain::timing::Profile;
 use pilothouse_ops::ReadySignal;
@@ -204,6 +205,9 @@ pub(crate) async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Resul
         );
     } else {
         findings.creatable("data directory", &config.data_dir);
+    }
+    if let Ok(Some(old)) = window::old_member(&config).await {
+        findings.push(Grade::Fail, "versions", &old.to_string(), &TooOld::hint());
     }
     if let Some(backup) = config.backup.as_ref().filter(|_| !is_created_at_start) {
         findings.add("backup directory", backup_directory(&backup.dir, &config.data_dir));

@@ -21,28 +21,33 @@ use pilothouse_storage::directory::last_release;
 use pilothouse_storage::recovery::{Stopped, assignment_of};
 use pilothouse_tls::invitation::InvitationFile;
 
-/// Fails if another release made the last start on the data, and a member that is too old responds.
+/// Fails if [`old_member`] finds one.
 pub(super) async fn refuse_old_members(config: &ControllerConfig) -> Result<(), Failure> {
+    let refusal = refuse(old_member(config).await?);
+    refusal.map_err(|failure| failure.doing("this controller does not start, and its data is unchanged"))
+}
+
+/// A running member that is too old. Nobody is asked if this release made the last start, or if the data is in use.
+pub(super) async fn old_member(config: &ControllerConfig) -> Result<Option<OldPeer>, Failure> {
     let data_dir = config.data_dir.clone();
     let Some(assignment) = assignment_of(&data_dir) else {
-        return Ok(());
+        return Ok(None);
     };
     if last_release::is_this_release(&data_dir) {
-        return Ok(());
+        return Ok(None);
     }
     // The start itself explains why a directory cannot be read.
     let Some(addresses) = pilothouse_ops::blocking(move || peer_addresses(&data_dir)).await else {
-        return Ok(());
+        return Ok(None);
     };
-    let refusal = refuse_old_peers(config, &addresses, Some(assignment.cluster)).await;
-    refusal.map_err(|failure| failure.doing("this controller does not start, and its data is unchanged"))
+    old_peer(config, &addresses, Some(assignment.cluster)).await
 }
 
 /// Fails if a controller of the cluster that has made the invitation is too old. The certificates must be installed.
 pub(super) async fn refuse_old_inviters(file: &InvitationFile, config: &ControllerConfig) -> Result<(), Failure> {
     let token: JoinToken = file.token.parse().map_err(Failure::of)?;
     let addresses = Vec::from_iter(token.controllers.iter().filter_map(host::peer_of_router));
-    refuse_old_peers(config, &addresses, None).await
+    refuse(old_peer(config, &addresses, None).await?)
 }
 
 /// Notes that this release runs on the data, so that its next start asks no member.
@@ -61,14 +66,18 @@ fn peer_addresses(data_dir: &Path) -> Option<Vec<Endpoint>> {
     Some(others.flat_map(|member| member.peer.clone()).collect())
 }
 
-async fn refuse_old_peers(
+async fn old_peer(
     config: &ControllerConfig,
     addresses: &[Endpoint],
     cluster: Option<ClusterId>,
-) -> Result<(), Failure> {
+) -> Result<Option<OldPeer>, Failure> {
     let security = config.tls.open_with_retry().await.map_err(Failure::of)?;
     let dialer: Arc<dyn Dial> = Arc::new(Dialer(security));
-    match OldPeer::find(&dialer, addresses, cluster).await {
+    Ok(OldPeer::find(&dialer, addresses, cluster).await)
+}
+
+fn refuse(old: Option<OldPeer>) -> Result<(), Failure> {
+    match old {
         Some(old) => Err(Failure::of(old).hint(TooOld::hint())),
         None => Ok(()),
     }
