@@ -9,12 +9,6 @@ const AS_JSON: &str = "admin.v1.StatusResponse admin.v1.View admin.v1.VoterSet a
     admin.v1.NotAsked router.v1.ReportedEvent router.v1.Fact router.v1.Diagnosis router.v1.Candidate \
     router.v1.Service admin.v1.RouterCertificate admin.v1.ServiceStatus admin.v1.AddressStatus \
     router.v1.ForwardedAddress admin.v1.Definition admin.v1.StoredCheck admin.v1.AddressTrial";
-/// How generated clients and servers pass a unary call to tonic, and how they pass it to `unary.rs` instead. If tonic
-/// changes its text, the calls still work, and the compiler warns that `unary.rs` is unused.
-const UNARY_CALLS: [(&str, &str); 2] = [
-    ("self.inner.unary(", "crate::unary::call(&mut self.inner, "),
-    ("grpc.unary(", "crate::unary::serve(&mut grpc, "),
-];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     // `schemas` links to `proto/`, so that the packaged crate contains these files.
@@ -57,27 +51,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".pilothouse.admin.v1.InstallCertificatesRequest",
         ])
         .compile_fds(descriptors)?;
-    for service in pool.services() {
-        let file = out.join(format!("{}.rs", service.package_name()));
-        let mut code = std::fs::read_to_string(&file)?;
-        untype_unary_calls(&mut code).ok_or("a unary call has no codec")?;
-        std::fs::write(file, code)?;
-    }
     Ok(())
-}
-
-/// Sends each unary call through `unary.rs`, with the codec of that module. Returns `None` if the generated code
-/// creates no codec before a call.
-fn untype_unary_calls(code: &mut String) -> Option<()> {
-    let codec = "crate::codec::Codec::default()";
-    for (typed, untyped) in UNARY_CALLS {
-        while let Some(call_at) = code.find(typed) {
-            code.replace_range(call_at..call_at + typed.len(), untyped);
-            let codec_at = code[..call_at].rfind(codec)?;
-            code.replace_range(codec_at..codec_at + codec.len(), "crate::unary::Untyped");
-        }
-    }
-    Some(())
 }
 
 /// Implements `elements::Schema` for a message.

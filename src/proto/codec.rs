@@ -54,7 +54,7 @@ impl<U: Message + Schema + Default> tonic::codec::Decoder for Decoder<U> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         // tonic holds a message in one chunk.
-        check_elements::<U>(buffer.chunk())?;
+        elements::check::<U>(buffer.chunk()).map_err(refusal)?;
         self.0.decode(buffer)
     }
 
@@ -63,12 +63,8 @@ impl<U: Message + Schema + Default> tonic::codec::Decoder for Decoder<U> {
     }
 }
 
-pub(crate) fn buffer_settings() -> BufferSettings {
+fn buffer_settings() -> BufferSettings {
     BufferSettings::new(BUFFER_BYTES, SENT_AT_BYTES)
-}
-
-pub(crate) fn check_elements<M: Schema>(bytes: &[u8]) -> Result<(), Status> {
-    elements::check::<M>(bytes).map_err(refusal)
 }
 
 /// The codes are tonic's own for oversized and for malformed messages.

@@ -1,4 +1,4 @@
-//! The generated messages and services of `proto/`. The modules `codec`, `elements` and `unary` are written by hand.
+//! The generated messages and services of `proto/`. The modules `codec` and `elements` are written by hand.
 #![allow(
     clippy::too_many_lines,
     missing_docs,
@@ -14,7 +14,6 @@
 
 pub mod codec;
 pub mod elements;
-mod unary;
 
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $package:literal) => {
