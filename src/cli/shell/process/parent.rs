@@ -9,6 +9,7 @@ use std::io::Read;
 use nix::sys::signal::{Signal, raise};
 
 /// The hidden flag that turns this on in a daemon.
+#[cfg(feature = "lab")]
 pub(crate) const FLAG: &str = "--exit-with-parent";
 
 /// Starts a thread that shuts this process down once standard input ends.
