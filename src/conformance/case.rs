@@ -119,6 +119,8 @@ pub enum Case {
     MissingService,
     #[strum(message = "keeps a service whose addresses all fail, and takes no address from a verdict")]
     LyingVerdicts,
+    #[strum(message = "registers again in every session, because the cluster may have lost its record")]
+    LostRecord,
 }
 
 impl Case {
@@ -164,6 +166,7 @@ impl Case {
             (_, Self::AnonymousController) => Some("controllers of protocol 1 need no id"),
             (_, Self::NoEndpoints | Self::DuplicateIds) => Some("lists of protocol 1 have addresses, not controllers"),
             (_, Self::MissingService | Self::LyingVerdicts) => Some("lists of protocol 1 have no services"),
+            (_, Self::LostRecord) => Some("a router of protocol 1 need not register again"),
             (_, Self::ForeignCluster) => Some("lists of protocol 1 name no cluster"),
             (
                 _,

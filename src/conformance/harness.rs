@@ -92,7 +92,7 @@ pub(super) struct Harness {
     pub(super) controller: FakeController,
     events: mpsc::Receiver<Event>,
     /// The service for further controllers. It also keeps the queue of events open.
-    service: Service,
+    pub(super) service: Service,
     pub(super) sessions: BTreeMap<u64, Session>,
     /// The router's answers to offers, by nonce.
     pub(super) answers: BTreeMap<u64, Answer>,

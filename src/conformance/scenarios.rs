@@ -53,6 +53,7 @@ impl Harness {
             Case::DistantEpoch => self.distant_epoch().await,
             Case::MissingService => self.missing_service().await,
             Case::LyingVerdicts => self.lying_verdicts().await,
+            Case::LostRecord => self.lost_record().await,
             _ if case.is_about_signatures() => self.unendorsed_offers(case).await,
             Case::BadWelcome => self.bad_welcome().await,
             Case::Silence => self.silence().await,
@@ -96,6 +97,24 @@ impl Harness {
         }
         self.expect_good_list_survives_reconnect().await?;
         Ok(seen.join("; "))
+    }
+
+    /// Two sessions are needed, because the first registration may be a late one from the router's start.
+    async fn lost_record(&mut self) -> CaseResult {
+        let within = self.settings.timeout;
+        for _ in 0..2 {
+            self.wait_for_session().await?;
+            self.service.lose_record();
+            self.expect_reconnect().await?;
+            let registered = self.wait(within, |harness| harness.service.has_record().then_some(()));
+            if registered.await.is_none() {
+                let seconds = within.as_secs();
+                return Err(failed(format!(
+                    "it did not call Register within {seconds} s of a new session"
+                )));
+            }
+        }
+        Ok("it registered in two new sessions".to_owned())
     }
 
     async fn older_after_restart(&mut self) -> CaseResult {

@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::Stream;
@@ -193,6 +193,8 @@ pub struct Service {
     numbers: Arc<AtomicU64>,
     events: mpsc::Sender<Event>,
     register: Arc<dyn Fn() -> Result<RegisterResponse, Status> + Send + Sync>,
+    /// Whether a registration has arrived at any clone since the record was last lost.
+    has_record: Arc<AtomicBool>,
 }
 
 impl Service {
@@ -206,8 +208,17 @@ impl Service {
             numbers: Arc::new(AtomicU64::new(1)),
             events,
             register: Arc::new(register),
+            has_record: Arc::default(),
         };
         (service, received)
+    }
+
+    pub(super) fn has_record(&self) -> bool {
+        self.has_record.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn lose_record(&self) {
+        self.has_record.store(false, Ordering::Relaxed);
     }
 
     /// A clone of the service for another fake controller.
@@ -232,6 +243,7 @@ impl RouterControl for Service {
     type WatchStream = ResponseStream<ListUpdate>;
 
     async fn register(&self, _: Request<RegisterRequest>) -> Result<Response<RegisterResponse>, Status> {
+        self.has_record.store(true, Ordering::Relaxed);
         (self.register)().map(Response::new)
     }
 

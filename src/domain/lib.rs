@@ -42,6 +42,8 @@
 //! | [`command`] | What can a log entry change? |
 //! | [`state`] | Is a log entry accepted, and what is the state after it? |
 //!
+//! [`registry`]: what a program that keeps a copy of the fleet gets next, and which routers count as connected.
+//!
 //! `change`: how the cluster changes.
 //!
 //! | module | the question that it answers |
@@ -78,6 +80,7 @@ pub mod fixtures;
 mod identity;
 mod limits;
 mod list;
+pub mod registry;
 mod replicated;
 
 pub use self::change::{crowding, membership_change, placement, recovery, state_change, state_digest, upgrade};

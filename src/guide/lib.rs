@@ -61,6 +61,7 @@ pages! {
         controllers: "controllers", "controllers.md", "Set up a cluster, replace or drain a host, and take backups";
         services: "services", "services.md", "Add or change a service, and drain a server";
         fleet: "fleet", "routers.md", "Enroll routers, find them, and retire them";
+        registry: "registry", "registry.md", "Follow the routers from a script, a program or Prometheus";
         health_checks: "checks", "health-checks.md", "Health checks, graceful shutdown, and failover of a primary";
         recipes: "recipes", "recipes.md", "Kubernetes, PostgreSQL, Redis, Galera, Vault, nginx, HAProxy";
         monitoring: "monitoring", "monitoring.md", "Status commands, dashboard, metrics, logs and traces";

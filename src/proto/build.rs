@@ -1,5 +1,6 @@
 //! Compiles the protocol buffers without protoc: protox parses them in this process.
 
+use prost_build::{Config, Service, ServiceGenerator};
 use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
 
 /// Messages that the HTTP API and `-o json` show with the field names of the protocol.
@@ -24,7 +25,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
     let messages = pool.all_messages().filter(|message| !message.is_map_entry());
     std::fs::write(out.join("schemas.rs"), messages.map(schema).collect::<String>())?;
-    let mut builder = tonic_prost_build::configure();
+    let services = tonic_prost_build::configure().codec_path("crate::codec::Codec");
+    let mut config = Config::new();
+    config.service_generator(Box::new(Services {
+        clients: services.clone().build_server(false).service_generator(),
+        servers: services.build_client(false).service_generator(),
+    }));
+    let mut builder = tonic_prost_build::configure().build_client(false).build_server(false);
     for name in AS_JSON.split_whitespace() {
         builder = builder.message_attribute(format!(".pilothouse.{name}"), "#[derive(serde::Serialize)]");
     }
@@ -37,7 +44,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             "#[serde(skip)]",
         )
         .field_attribute(".pilothouse.admin.v1.StatusResponse.used_ids", "#[serde(skip)]")
-        .codec_path("crate::codec::Codec")
         // Deterministic encoding: canonical bytes may not depend on a hash map's order.
         .btree_map(".")
         .bytes(".pilothouse.router.v1.ListUpdate.list")
@@ -50,8 +56,27 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             ".pilothouse.admin.v1.CreateTokenResponse",
             ".pilothouse.admin.v1.InstallCertificatesRequest",
         ])
-        .compile_fds(descriptors)?;
+        .compile_fds_with_config(descriptors, config)?;
     Ok(())
+}
+
+/// Generates tonic's clients and servers. The server of `WatchRouters` sends messages that are already encoded, because
+/// many consumers get the same one.
+struct Services {
+    clients: Box<dyn ServiceGenerator>,
+    servers: Box<dyn ServiceGenerator>,
+}
+
+impl ServiceGenerator for Services {
+    fn generate(&mut self, mut service: Service, code: &mut String) {
+        self.clients.generate(service.clone(), code);
+        for method in &mut service.methods {
+            if method.proto_name == "WatchRouters" {
+                method.output_type = "crate::encoded::Encoded".to_owned();
+            }
+        }
+        self.servers.generate(service, code);
+    }
 }
 
 /// Implements `elements::Schema` for a message.

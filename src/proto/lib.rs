@@ -1,4 +1,4 @@
-//! The generated messages and services of `proto/`. The modules `codec` and `elements` are written by hand.
+//! The generated messages and services of `proto/`. The modules `codec`, `elements` and `encoded` are not generated.
 #![allow(
     clippy::too_many_lines,
     missing_docs,
@@ -14,6 +14,8 @@
 
 pub mod codec;
 pub mod elements;
+#[doc(hidden)]
+pub mod encoded;
 
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $package:literal) => {

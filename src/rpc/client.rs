@@ -29,9 +29,9 @@ use tonic::{Code, Extensions, Request, Status, Streaming};
 use self::calls::Call;
 use self::dialing::{alive, dial};
 pub use self::error::{ClientError, Target};
-pub use self::streams::{EventStream, Progress};
+pub use self::streams::{EventStream, Progress, RouterStream};
 use self::window::OldMembers;
-use super::status::{hint_of, reason_of};
+use super::status::{TOO_MANY_STREAMS, hint_of, reason_of};
 use pilothouse_domain::access::Denial;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{AdminId, ClusterId, ControllerId, RouterId};
@@ -462,7 +462,7 @@ impl AdminClient {
 
 /// Whether another controller may be able to handle a request that this one rejected.
 fn others_may_know(reason: &str) -> bool {
-    [NOT_MEMBER, OTHER_CLUSTER, Denial::Unknown.code()].contains(&reason)
+    [NOT_MEMBER, OTHER_CLUSTER, TOO_MANY_STREAMS, Denial::Unknown.code()].contains(&reason)
 }
 
 /// Whether the transport failed before the controller responded.

@@ -59,6 +59,9 @@ pub enum NotServing {
     /// A watch is a call of `Watch`, which streams the lists to a simple client without a session.
     #[error("this router has {limit} watches on this controller, which is its limit")]
     TooManyWatches { limit: usize },
+    /// It ends a stream, because the controller learns of no change.
+    #[error("this controller has lost contact with its cluster")]
+    NoLeader,
 }
 
 /// Why the first message does not open a session.
@@ -275,6 +278,13 @@ pub enum AdminError {
     /// The leader cannot leave, because the other voters have a broken link.
     #[error("controllers {one} and {other} cannot connect to each other, so the cluster needs its current leader")]
     LinkNeeded { one: ControllerId, other: ControllerId },
+    /// The consumer of `WatchRouters` has seen a newer state than this controller has.
+    #[error("the cursor is ahead of this controller")]
+    CursorAhead,
+    #[error("the cursor comes from another cluster")]
+    ForeignCursor,
+    #[error("this controller serves {limit} streams of routers{}, which is its limit", if *.of_viewer { " to this viewer" } else { "" })]
+    TooManyStreams { limit: usize, of_viewer: bool },
 }
 
 fn listed(blockers: &[Blocker]) -> String {

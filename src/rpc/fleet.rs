@@ -25,8 +25,12 @@ pub enum RouterState {
     Behind,
     /// It holds another list, and rejected the last offer.
     Refusing,
-    /// It has no session with a controller that has reported.
+    /// It gets the lists with `Watch`, and so never reports which one it holds.
+    Watching,
+    /// It has neither a session nor a watch with a controller that has reported.
     Disconnected,
+    /// It is disconnected, which is no problem, because a token's rule will forget it.
+    Departed,
     Banned,
 }
 
@@ -37,6 +41,10 @@ impl RouterState {
     pub const fn of(router: &RouterStatus) -> Self {
         if router.banned {
             Self::Banned
+        } else if router.controllers.is_empty() && !router.watches.is_empty() {
+            Self::Watching
+        } else if router.controllers.is_empty() && router.forget_after_ms.is_some() {
+            Self::Departed
         } else if router.controllers.is_empty() {
             Self::Disconnected
         } else if router.current {
@@ -101,67 +109,98 @@ impl Groups {
     }
 }
 
-/// Counts routers. The caller adds the committed list, and which controller responds.
+/// Counts routers one by one, in memory that does not grow with the fleet.
+#[derive(Default)]
+pub struct RouterCounts {
+    /// The plain numbers of the result.
+    summary: RouterSummary,
+    controllers: BTreeMap<u64, Groups>,
+    states: Groups,
+    lists: Groups,
+    refusals: Groups,
+    sources: Groups,
+    software: Groups,
+    protocols: Groups,
+    conditions: Groups,
+    certificates: Groups,
+    without_record: Groups,
+}
+
+impl RouterCounts {
+    pub fn add(&mut self, router: &RouterStatus) {
+        let state = RouterState::of(router);
+        self.summary.total += 1;
+        self.states.add(state.as_str(), router);
+        if let Some(certificate) = router.certificate.as_ref().filter(|_| state != RouterState::Departed) {
+            self.certificates.add(&certificate.state, router);
+        }
+        match state {
+            RouterState::Disconnected | RouterState::Departed | RouterState::Banned => {}
+            // A controller of version 0.12 does not report the protocol of a watch.
+            RouterState::Watching if router.protocol == 0 => {}
+            RouterState::Watching => self.protocols.add(&router.protocol.to_string(), router),
+            RouterState::Current | RouterState::Behind | RouterState::Refusing => self.add_session(router, state),
+        }
+    }
+
+    fn add_session(&mut self, router: &RouterStatus, state: RouterState) {
+        self.summary.connected += 1;
+        self.summary.current += u64::from(state == RouterState::Current);
+        if state == RouterState::Refusing {
+            self.refusals.add(&router.last_refusal, router);
+        }
+        if router.session_without_record {
+            self.without_record.add("without_record", router);
+        }
+        // `applied` is present if the router reports outputs.
+        self.summary.unapplied += u64::from(router.applied.is_some() && !router.current);
+        *self.summary.using_older.get_or_insert(0) += u64::from(router.uses_older);
+        for condition in &router.conditions {
+            self.conditions.add(&condition.code, router);
+        }
+        self.lists.add(&router.held, router);
+        self.sources.add(&router.source, router);
+        self.software.add(&router.software_version, router);
+        self.protocols.add(&router.protocol.to_string(), router);
+        for controller in &router.controllers {
+            self.controllers
+                .entry(*controller)
+                .or_default()
+                .add(&router.held, router);
+        }
+    }
+
+    /// The caller adds the committed list, and which controller responds.
+    #[must_use]
+    pub fn summary(self) -> RouterSummary {
+        let mut by_controller = Vec::new();
+        for (controller, lists) in self.controllers {
+            let groups = lists.by_size().into_iter();
+            by_controller.extend(groups.map(|group| RouterGroup { controller, ..group }));
+        }
+        RouterSummary {
+            by_controller,
+            by_state: self.states.by_size(),
+            by_list: self.lists.by_size(),
+            by_refusal: self.refusals.by_size(),
+            by_source: self.sources.by_size(),
+            by_software: self.software.by_size(),
+            by_protocol: self.protocols.by_size(),
+            by_condition: self.conditions.by_size(),
+            by_certificate: self.certificates.by_size(),
+            without_record: self.without_record.by_size().pop(),
+            ..self.summary
+        }
+    }
+}
+
 #[must_use]
 pub fn summarize(routers: impl Iterator<Item = RouterStatus>) -> RouterSummary {
-    let mut summary = RouterSummary::default();
-    let mut controllers = BTreeMap::<u64, Groups>::new();
-    let mut states = Groups::default();
-    let mut lists = Groups::default();
-    let mut refusals = Groups::default();
-    let mut sources = Groups::default();
-    let mut software = Groups::default();
-    let mut protocols = Groups::default();
-    let mut conditions = Groups::default();
-    let mut certificates = Groups::default();
+    let mut counts = RouterCounts::default();
     for router in routers {
-        let state = RouterState::of(&router);
-        summary.total += 1;
-        states.add(state.as_str(), &router);
-        if let Some(certificate) = &router.certificate {
-            certificates.add(&certificate.state, &router);
-        }
-        // Everything below counts connected routers only.
-        match state {
-            RouterState::Disconnected | RouterState::Banned => continue,
-            RouterState::Current => summary.current += 1,
-            RouterState::Refusing => refusals.add(&router.last_refusal, &router),
-            RouterState::Behind => {}
-        }
-        summary.connected += 1;
-        // `applied` is present if the router reports outputs.
-        summary.unapplied += u64::from(router.applied.is_some() && !router.current);
-        *summary.using_older.get_or_insert(0) += u64::from(router.uses_older);
-        for condition in &router.conditions {
-            conditions.add(&condition.code, &router);
-        }
-        lists.add(&router.held, &router);
-        sources.add(&router.source, &router);
-        software.add(&router.software_version, &router);
-        protocols.add(&router.protocol.to_string(), &router);
-        for controller in &router.controllers {
-            controllers.entry(*controller).or_default().add(&router.held, &router);
-        }
+        counts.add(&router);
     }
-    for (controller, lists) in controllers {
-        summary.by_controller.extend(
-            lists
-                .by_size()
-                .into_iter()
-                .map(|group| RouterGroup { controller, ..group }),
-        );
-    }
-    RouterSummary {
-        by_state: states.by_size(),
-        by_list: lists.by_size(),
-        by_refusal: refusals.by_size(),
-        by_source: sources.by_size(),
-        by_software: software.by_size(),
-        by_protocol: protocols.by_size(),
-        by_condition: conditions.by_size(),
-        by_certificate: certificates.by_size(),
-        ..summary
-    }
+    counts.summary()
 }
 
 #[cfg(test)]

@@ -60,6 +60,8 @@ pub struct JoinToken {
     pub controllers: Vec<Endpoint>,
     pub id: TokenId,
     pub secret: Secret,
+    /// The limit and the rule of a token that never ends. Only `token create --from` reads them.
+    pub lasting: Option<wire::LastingToken>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -89,6 +91,7 @@ impl fmt::Display for JoinToken {
             controllers: self.controllers.iter().map(Endpoint::to_string).collect(),
             token_id: self.id.to_bytes().into(),
             secret: self.secret.0.into(),
+            lasting: self.lasting,
         };
         write!(f, "{PREFIX}{}", URL_SAFE_NO_PAD.encode(token.encode_to_vec()))
     }
@@ -116,7 +119,7 @@ impl FromStr for JoinToken {
 
 fn parse(token: wire::JoinToken) -> Result<JoinToken, InvalidJoinToken> {
     let damaged = |what| InvalidJoinToken::Damaged { what };
-    // The secret is the last field.
+    // The secret is the last field that a router needs.
     if token.secret.is_empty() {
         return Err(InvalidJoinToken::CutOff);
     }
@@ -137,6 +140,7 @@ fn parse(token: wire::JoinToken) -> Result<JoinToken, InvalidJoinToken> {
         controllers: token.controllers.into_iter().map(endpoint).collect::<Result<_, _>>()?,
         id: TokenId::from_slice(&token.token_id).ok_or(damaged("the token id"))?,
         secret: Secret(token.secret.try_into().map_err(|_| damaged("the secret"))?),
+        lasting: token.lasting,
     })
 }
 
@@ -157,6 +161,7 @@ mod tests {
             id: TokenId::from_u128(0x70_ce4),
             secret: Secret::new([0xab; 32]),
             is_prefix: false,
+            lasting: None,
         }
     }
 

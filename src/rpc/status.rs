@@ -156,7 +156,7 @@ pub const fn not_serving_hint(why: NotServing) -> &'static str {
     match why {
         NotServing::NotReady => "try another controller, or this one again in a moment",
         NotServing::NotMember => "try another controller; the log of this one says what it waits for",
-        NotServing::Draining | NotServing::Full { .. } => "try another controller",
+        NotServing::Draining | NotServing::Full { .. } | NotServing::NoLeader => "try another controller",
         NotServing::Banned => ALLOW,
         NotServing::TooOften { .. } => {
             "keep sessions open instead of opening new ones; if this repeats, two routers use the same id"
@@ -302,6 +302,10 @@ const STRANDS: &str = "repair that first: `pilothouse routers show ID --live` sh
 const AT_RISK: &str = "see `pilothouse cluster services`; to do it anyway, add `--accept-risk strand-routers`";
 const NOT_WORKING: &str = "see `pilothouse cluster services`: make another server work, or switch the primary \
                            over, and repeat the command; to continue anyway, add --accept-risk strand-routers";
+pub const FOREIGN_CURSOR: &str = "foreign_cursor";
+pub(crate) const TOO_MANY_STREAMS: &str = "too_many_streams";
+const CURSOR_AHEAD: &str = "try another controller; if all of them say this, start with an empty cursor";
+const START_ANEW: &str = "check the addresses of the controllers; to follow this cluster, start with an empty cursor";
 const LEADER_CHANGING: &str = "the leader is changing: try again in a moment";
 const REPEAT_OR_ACCEPT: &str = "repeat the command; to continue anyway, add --accept-risk strand-routers";
 
@@ -327,6 +331,9 @@ impl From<AdminError> for Status {
                 "`pilothouse status` on its host says why; start all controllers of a new cluster, or else ask a member",
             ),
             AdminError::TooManyHops { .. } => (Unavailable, "too_many_hops", LEADER_CHANGING),
+            AdminError::CursorAhead => (Unavailable, "cursor_ahead", CURSOR_AHEAD),
+            AdminError::ForeignCursor => (FailedPrecondition, FOREIGN_CURSOR, START_ANEW),
+            AdminError::TooManyStreams { .. } => (ResourceExhausted, TOO_MANY_STREAMS, "try another controller"),
             AdminError::LeaderUnreachable { .. } => (
                 Unavailable,
                 LEADER_UNREACHABLE,

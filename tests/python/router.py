@@ -123,6 +123,7 @@ class Session:
         self.outgoing = queue.Queue()
         self.over = threading.Event()
         self.certified_id = None
+        self.has_heartbeat = False
         # Set by a valid Welcome.
         self.sender = None
         self.heartbeat_s = None
@@ -158,6 +159,8 @@ class Router:
         self.verifier = None
         self.data_dir = arguments.data_dir
         self.stopping = threading.Event()
+        self.registration_due = threading.Event()
+        self.registration_due.set()
         # Guards `held`, `sessions` and the output.
         self.lock = threading.RLock()
         # The last session at each address.
@@ -277,6 +280,13 @@ class Router:
         with socket.create_connection(host_and_port(address), DEADLINE_S) as plain, context.wrap_socket(plain) as secure:
             return x509.load_der_x509_certificate(secure.getpeercert(binary_form=True))
 
+    def keep_registered(self):
+        """Registers at the start, and after the first heartbeat of each session."""
+        while not self.stopping.is_set():
+            if self.registration_due.wait(TICK_S):
+                self.registration_due.clear()
+                self.register_once()
+
     def register_once(self):
         """Retries at the controllers of the open sessions until the registration succeeds."""
         delay_s = RETRY_S_MIN
@@ -383,6 +393,9 @@ class Router:
             session.retry_after_ms = message.goodbye.retry_after_ms
             raise Lost(message.goodbye.reason)
         elif kind == "heartbeat":
+            if not session.has_heartbeat:
+                self.registration_due.set()
+            session.has_heartbeat = True
             self.handle_heartbeat(session, message.heartbeat)
         elif kind == "update":
             session.outgoing.put(self.respond(session.sender, message.update))
@@ -504,7 +517,7 @@ def main():
     arguments.data_dir.mkdir(parents=True, exist_ok=True)
     router = Router(arguments, *generated(arguments.proto))
     threads = [threading.Thread(target=router.run) for _ in range(SESSIONS)]
-    threads.append(threading.Thread(target=router.register_once))
+    threads.append(threading.Thread(target=router.keep_registered))
     if router.tls:
         enrolment = generated(pathlib.Path(arguments.proto).with_name("enrolment.proto"))
         threads.append(threading.Thread(target=router.keep_renewing, args=(arguments.renew_after, *enrolment)))

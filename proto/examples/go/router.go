@@ -42,6 +42,8 @@ type router struct {
 	held      *HeldVersion // It is nil until the router has a list.
 	lock      sync.Mutex   // It guards the endpoints, which the registration reads too.
 	endpoints []string
+	// A value in it asks for a registration. An unchanged one costs the cluster no write.
+	registrationDue chan struct{}
 }
 
 func main() {
@@ -49,7 +51,7 @@ func main() {
 	if len(os.Args) != 2 {
 		log.Fatal("usage: router ROUTER.TOML")
 	}
-	r := &router{bootID: make([]byte, 16)}
+	r := &router{bootID: make([]byte, 16), registrationDue: make(chan struct{}, 1)}
 	if err := r.settings.read(os.Args[1]); err != nil {
 		log.Fatalf("cannot start with %s: %v", os.Args[1], err)
 	}
@@ -66,7 +68,12 @@ func main() {
 		fmt.Printf("the saved list is %s: starting from the seeds\n", refusal)
 	}
 	// A registration needs a leader. Lists do not, so the session must not wait for the registration.
-	go r.tryControllers("cannot register at", r.register)
+	go func() {
+		for {
+			r.tryControllers("cannot register at", r.register)
+			<-r.registrationDue
+		}
+	}()
 	r.tryControllers("no session with", r.session)
 }
 
@@ -101,6 +108,14 @@ func pause() {
 	time.Sleep(time.Duration(200+jitter.Int64()) * time.Millisecond)
 }
 
+// registerAgain is for every session, because the cluster may have lost the record, as in a restore.
+func (r *router) registerAgain() {
+	select {
+	case r.registrationDue <- struct{}{}:
+	default: // A registration is already due.
+	}
+}
+
 func (r *router) register(controller RouterControlClient) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -127,6 +142,7 @@ func (r *router) session(controller RouterControlClient) error {
 		ProtocolMin: protocol, ProtocolMax: protocol, Held: r.held}
 	// If any Send fails, the next Recv returns the reason.
 	_ = stream.Send(&RouterMessage{Kind: &RouterMessage_Hello{Hello: hello}})
+	var firstHeartbeat sync.Once
 	for {
 		message, err := stream.Recv()
 		if ctx.Err() != nil {
@@ -144,6 +160,7 @@ func (r *router) session(controller RouterControlClient) error {
 			_ = stream.Send(r.answer(kind.Update))
 		case *ControllerMessage_Heartbeat: // Both sides have the same interval, so an answer to each heartbeat is enough.
 			_ = stream.Send(&RouterMessage{Kind: &RouterMessage_Heartbeat{Heartbeat: &RouterHeartbeat{Held: r.held}}})
+			firstHeartbeat.Do(r.registerAgain)
 		case *ControllerMessage_Refused:
 			return errors.New(kind.Refused.Reason)
 		case *ControllerMessage_Goodbye:

@@ -68,6 +68,8 @@ class Router:
                          "protocol_min": PROTOCOL, "protocol_max": PROTOCOL}
         files = [Path(config["tls"]["dir"], name) for name in ("ca-controllers.pem", "key.pem", "certificate.pem")]
         self.credentials = grpc.ssl_channel_credentials(*(file.read_bytes() for file in files))
+        self.registration_due = threading.Event()
+        self.registration_due.set()
         self.list = pb.ControllerList()
         self.held: pb.HeldVersion | None = None
         self.list_path = config_path.with_name("list.bin")
@@ -108,13 +110,16 @@ class Router:
                 time.sleep(random.uniform(0.2, 1.0))  # The routers of a fleet must not all return at once.
 
     def register(self) -> None:
-        for address, controller in self.controllers():
-            try:
-                controller.Register(pb.RegisterRequest(sequence=1, **self.identity), timeout=TIMEOUT_S)
-                log(f"registered as {self.identity['router_id']}")
-                return
-            except grpc.RpcError as error:
-                log(f"cannot register at {address}: {error.details()}")
+        """Registers whenever that is due. An unchanged registration costs the cluster no write."""
+        while self.registration_due.wait():
+            self.registration_due.clear()
+            for address, controller in self.controllers():
+                try:
+                    controller.Register(pb.RegisterRequest(sequence=1, **self.identity), timeout=TIMEOUT_S)
+                    log(f"registered as {self.identity['router_id']}")
+                    break
+                except grpc.RpcError as error:
+                    log(f"cannot register at {address}: {error.details()}")
 
     def answer(self, update: pb.ListUpdate) -> pb.RouterMessage:
         refusal = self.adopt(update.list) if update.protocol == PROTOCOL else "undecodable"
@@ -129,6 +134,7 @@ class Router:
         outgoing.put(pb.RouterMessage(hello=pb.Hello(held=self.held, **self.identity)))
         stream = controller.Session(iter(outgoing.get, None))
         silence_s = TIMEOUT_S
+        is_first_heartbeat = True
         try:
             while True:
                 watchdog = threading.Timer(silence_s, stream.cancel)  # A frozen host closes no connection.
@@ -146,6 +152,9 @@ class Router:
                         outgoing.put(self.answer(message.update))
                     case "heartbeat":  # Both sides have the same interval, so an answer to each heartbeat is enough.
                         outgoing.put(pb.RouterMessage(heartbeat=pb.RouterHeartbeat(held=self.held)))
+                        if is_first_heartbeat:  # The cluster may have lost the record, as in a restore.
+                            self.registration_due.set()
+                        is_first_heartbeat = False
                     case "refused" | "goodbye":
                         return message.refused.reason or message.goodbye.reason
         except (grpc.RpcError, StopIteration):

@@ -258,7 +258,7 @@ pub struct RouterFlags {
     /// Id of the router [default with --token-file: from the token and the name of this host]
     #[arg(long)]
     pub id: Option<String>,
-    /// Router port of a controller (repeatable; replaces the file's seeds)
+    /// Router port of a controller, also for the enrollment (repeatable; replaces the file's seeds)
     #[arg(long = "seed", value_name = "https://HOST:PORT")]
     pub seeds: Vec<String>,
     /// Number of controllers to keep a session with

@@ -10,6 +10,7 @@ use clap::Args;
 use crate::cluster::setup::arguments::RouterPurpose;
 use crate::shell::flags::OutputFlag;
 use crate::shell::homes;
+use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, ControllerName, RouterId};
 use pilothouse_domain::principal::TrustDomain;
 
@@ -84,6 +85,9 @@ pub struct RouterEnroll {
     /// Write any other key into the configuration, as in output.json_file=/run/list.json (repeatable)
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = crate::cluster::setup::arguments::key_value)]
     pub set: Vec<(String, serde_json::Value)>,
+    /// The seeds of `router run`, which are dialed beside the token's addresses.
+    #[arg(skip)]
+    pub seeds: Vec<Endpoint>,
     /// Time limit of each of the two steps: getting the certificate, and fetching the list
     #[arg(long, value_name = "SECONDS", default_value_t = STEP_SECONDS)]
     pub timeout: NonZeroU32,

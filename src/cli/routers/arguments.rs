@@ -33,6 +33,16 @@ pub enum RoutersCommand {
         #[command(flatten)]
         reach: Reach,
     },
+    /// Print all routers, and then each registration, connection, ban and removal
+    ///
+    /// It reconnects by itself. With `-o json`, each line is one event. `pilothouse help registry` explains them.
+    Watch {
+        #[command(flatten)]
+        filter: Filter,
+        /// How to reach the cluster.
+        #[command(flatten)]
+        reach: Reach,
+    },
     /// Show how many routers hold which list, and which refuse it and why
     Convergence {
         /// Wait until this share of the connected routers holds the committed list, as in 100%

@@ -1,39 +1,38 @@
 //! `routers …`: shows, deletes and bans routers.
 //!
 //! To *forget* a router is to delete its registration; a router that still runs registers again. To *ban* it also makes
-//! the controllers refuse it. A *trust reset* asks a router to accept the cluster's list although it holds a newer one,
-//! as after a recovery. *Convergence* is how far the committed list has spread among the routers.
+//! the controllers refuse it. *Convergence* is how far the committed list has spread among the routers.
 
 pub(crate) mod arguments;
+mod bulk;
+pub(crate) mod convergence;
 mod filter;
+mod listing;
 pub(crate) mod render;
 pub(crate) mod render_fleet;
 pub(crate) mod selection;
 pub(crate) mod token;
-
-use std::time::{Duration, Instant};
+mod trust_reset;
+mod watch;
 
 use self::arguments::RoutersCommand;
-use self::render::{list, router_json, show, show_json};
+use self::render::{show, show_json};
+use self::selection::Range;
+use self::trust_reset::trust_reset;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::if_needed::IfNeeded;
-use crate::shell::input::selector::Selector;
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::staleness;
 use crate::shell::output::text::json;
 use crate::shell::output::view::View;
-use crate::shell::reach::{ANSWER_MAX, CHANGE_MAX, connect, repeat, request, within};
+use crate::shell::reach::{ANSWER_MAX, connect, repeat, request, within};
 use crate::shell::restore_notes::{self, Fact};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_proto::admin::{DiagnoseRouterRequest, RouterFilter};
 use pilothouse_proto::admin::{ListRoutersRequest, RouterStatus};
 use pilothouse_proto::router::Diagnosis;
-
-/// Time to wait for routers to accept a list. They respond at once, and controllers report that within a second.
-const FOLLOWS_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_EVERY: Duration = Duration::from_millis(300);
 
 pub(crate) async fn dispatch(command: RoutersCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
@@ -46,27 +45,30 @@ pub(crate) async fn dispatch(command: RoutersCommand, console: Console) -> Resul
             reach,
         } => {
             let selection = selection::selection(filter)?;
-            let after = after.map(String::from).unwrap_or_default();
+            let range = Range {
+                after: after.map(String::from).unwrap_or_default(),
+                limit: limit.map(u32::from),
+            };
             let show = async || {
                 if summary {
                     let counts = selection.count(&reach).await?;
                     selection::print_counts(&counts, self::render_fleet::summary, &reach, console)
                 } else {
-                    let found = selection.find(&reach, &after, limit.map(u32::from)).await?;
-                    selection.print(&found, &reach, console)
+                    selection.print(&range, |_| true, &reach, console).await
                 }
             };
             repeat(watch, console, show).await
         }
+        RoutersCommand::Watch { filter, reach } => watch::watch(&selection::selection(filter)?, &reach, console).await,
         RoutersCommand::Convergence { wait, watch, reach } => {
             repeat(watch, console, async || convergence(wait, &reach, console).await).await
         }
         RoutersCommand::Show { id, live, reach } => show_one(&id, live, &reach, console).await,
-        RoutersCommand::TrustReset { ids, selector, reach } => trust_reset(ids, &selector, &reach, console).await,
+        RoutersCommand::TrustReset { ids, selector, reach } => trust_reset(ids, selector, &reach, console).await,
         RoutersCommand::Ban { targets, reach } => match &targets.id {
             Some(id) => ban(id, &reach, console).await,
             // Without an id, a filter selects the routers. `true` bans them as well as deleting them.
-            None => selection::forget(targets, true, IfNeeded::default(), &reach, console).await,
+            None => bulk::forget(targets, true, IfNeeded::default(), &reach, console).await,
         },
         RoutersCommand::Unban { id, reach, if_needed } => unban(&id, if_needed, &reach, console).await,
         RoutersCommand::Forget {
@@ -75,7 +77,7 @@ pub(crate) async fn dispatch(command: RoutersCommand, console: Console) -> Resul
             if_needed,
         } => match &targets.id {
             Some(id) => forget(id, if_needed, &reach, console).await,
-            None => selection::forget(targets, false, if_needed, &reach, console).await,
+            None => bulk::forget(targets, false, if_needed, &reach, console).await,
         },
     }
 }
@@ -83,7 +85,7 @@ pub(crate) async fn dispatch(command: RoutersCommand, console: Console) -> Resul
 /// Prints how far the list has spread. With `wait`, it first waits until that percentage of the routers has applied it.
 async fn convergence(wait: Option<f64>, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let summary = match wait {
-        Some(percent) => selection::converge(percent, reach, console).await?,
+        Some(percent) => convergence::converge(percent, reach, console).await?,
         None => selection::count(&RouterFilter::default(), reach).await?,
     };
     selection::print_counts(&summary, self::render_fleet::convergence, reach, console)
@@ -127,75 +129,6 @@ async fn diagnose(id: &RouterId, router: &RouterStatus, reach: &Reach) -> Result
         controller,
     };
     request(reach, async |mut client| client.diagnose_router(asked).await).await
-}
-
-async fn ids_with_labels(selectors: &[Selector], reach: &Reach) -> Result<Vec<String>, Failure> {
-    let mut routers = selection::find(reach, &RouterFilter::default(), "", None)
-        .await?
-        .routers;
-    routers.retain(|router| selectors.iter().all(|selector| selector.matches(&router.labels)));
-    selection::refuse_ambiguous(selectors, &routers)?;
-    Ok(routers.into_iter().map(|router| router.id).collect())
-}
-
-/// Asks routers to accept the cluster's list, and waits up to `FOLLOWS_WITHIN` until they use it. Fails if some do not.
-async fn trust_reset(
-    ids: Vec<RouterId>,
-    selector: &[Selector],
-    reach: &Reach,
-    console: Console,
-) -> Result<ExitStatus, Failure> {
-    let asking = async {
-        let mut client = connect(reach).await?;
-        let mut ids: Vec<_> = ids.iter().map(RouterId::to_string).collect();
-        ids.sort();
-        ids.dedup();
-        if !selector.is_empty() {
-            ids = ids_with_labels(selector, reach).await?;
-        }
-        if ids.is_empty() {
-            return Err(Failure::new("no router has these labels").hint("`pilothouse routers list -o json` shows them"));
-        }
-        let answer = client.reset_trust(ids.clone()).await?;
-        let until = Instant::now() + FOLLOWS_WITHIN;
-        loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let routers = selection::find(reach, &RouterFilter::default(), "", None)
-                .await?
-                .routers;
-            let asked = routers
-                .into_iter()
-                .filter(|router| ids.contains(&router.id))
-                .collect::<Vec<_>>();
-            // A router is `current` once it holds and uses the cluster's list. Only a router that was offered the list
-            // is worth waiting for.
-            let decided = |router: &RouterStatus| router.current || !answer.offered.contains(&router.id);
-            if asked.iter().all(decided) || Instant::now() > until {
-                return Ok((ids, asked, answer));
-            }
-        }
-    };
-    let (ids, asked, answer) = within(reach.deadline_or(CHANGE_MAX), asking).await?;
-    // An id that the cluster does not know is missing from `asked`, and counts as behind too.
-    let behind = asked.iter().filter(|router| !router.current).count() + ids.len() - asked.len();
-    console.data(&match reach.output.output {
-        Output::Json => {
-            let routers: Vec<_> = asked.iter().map(router_json).collect();
-            json(&serde_json::json!({ "routers": routers, "unreachable": answer.unreachable }))
-        }
-        Output::Table => list(&asked, console.style()),
-    })?;
-    if behind == 0 {
-        return Ok(ExitStatus::Done);
-    }
-    Err(Failure::new(format!(
-        "{behind} of {} routers do not hold the cluster's list",
-        ids.len()
-    ))
-    .hint(
-        "a router needs a session with a controller, and `allow_trust_reset = true` in its configuration; otherwise \
-         stop it and run `pilothouse router trust --cluster UUID --reset-floor` on its host",
-    ))
 }
 
 async fn ban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
@@ -253,8 +186,12 @@ async fn forget(id: &RouterId, if_needed: IfNeeded, reach: &Reach, console: Cons
     if !within(reach.deadline_or(ANSWER_MAX), asking).await? {
         return if_needed.end(unknown(id), reach, console);
     }
-    selection::warn_of_connected(&before.routers, console);
-    console.note(selection::ENDS_GRACE);
+    let connected = before
+        .routers
+        .into_iter()
+        .filter(|router| !router.controllers.is_empty());
+    bulk::warn_of_connected(&Vec::from_iter(connected.map(|router| router.id)), console);
+    console.note(bulk::ENDS_GRACE);
     console.data(&match reach.output.output {
         Output::Json => json(&serde_json::json!({ "forgotten": id.to_string() })),
         Output::Table => format!("router {id} was deleted; a running router registers again\n"),

@@ -5,6 +5,8 @@
 //! (endorsed), and its *conditions* are its lasting problems. `known` turns 0 and an empty text, which mean "unknown"
 //! or "none" in `RouterStatus`, into `None`.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use time::OffsetDateTime;
 
@@ -15,8 +17,10 @@ use crate::shell::output::text::object;
 use crate::shell::output::text::{ago, known, listed, or_hyphen};
 use crate::shell::output::view::View;
 use pilothouse_domain::certificates::grace::Standing;
+use pilothouse_domain::text::time_span;
 use pilothouse_proto::admin::{ListRoutersResponse, RouterCertificate, RouterStatus};
 use pilothouse_proto::router::Diagnosis;
+use pilothouse_rpc::fleet::RouterState;
 
 /// The routers, as `routers list -o json` prints them.
 #[must_use]
@@ -59,6 +63,9 @@ pub(crate) fn router_json(router: &RouterStatus) -> impl Serialize {
         rank: known(&router.rank),
         signers: &router.signers,
         controllers: &router.controllers,
+        watches: &router.watches,
+        session_without_record: router.session_without_record,
+        forget_after_ms: router.forget_after_ms,
         reached_controllers: &router.reached_controllers,
         last_heard_ms: router.last_heard_ms,
         silent_ms: router.silent_ms,
@@ -87,7 +94,9 @@ pub(crate) fn router_json(router: &RouterStatus) -> impl Serialize {
 }
 
 fn tone(router: &RouterStatus) -> Tone {
-    if router.controllers.is_empty() {
+    if matches!(RouterState::of(router), RouterState::Watching | RouterState::Departed) {
+        Tone::Plain
+    } else if router.controllers.is_empty() {
         Tone::Bad
     } else if !router.last_refusal.is_empty() || !router.current || !router.conditions.is_empty() {
         Tone::Doubtful
@@ -99,6 +108,7 @@ fn tone(router: &RouterStatus) -> Tone {
 const fn registered(router: &RouterStatus) -> &'static str {
     match (router.banned, router.registered) {
         (true, _) => "no (banned: `pilothouse routers unban ID` lifts it)",
+        (false, true) if router.session_without_record => "only an earlier start of it",
         (false, true) => "yes",
         (false, false) => "no (connected, but not registered)",
     }
@@ -137,34 +147,51 @@ pub(crate) fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
     }
 }
 
-/// The table of `routers list`. A narrow terminal gets fewer columns.
-#[must_use]
-pub(crate) fn list(routers: &[RouterStatus], style: Style) -> String {
-    let table = table(routers);
+/// All columns of `routers list`, and with `wide` two more. With `is_partial`, other routers may need the column for
+/// conditions.
+pub(super) fn columns(routers: &[RouterStatus], wide: bool, is_partial: bool) -> Table {
+    let mut table = table(routers);
+    if is_partial || routers.iter().any(|router| !router.conditions.is_empty()) {
+        table.column("CONDITIONS", routers.iter().map(condition_codes));
+    }
+    if wide {
+        table.column("ENDORSED", routers.iter().map(|router| or_hyphen(known(&router.rank))));
+        table.column("LABELS", routers.iter().map(|router| labels(&router.labels)));
+    }
+    table
+}
+
+/// Leaves out the columns for which a narrow terminal has no room.
+pub(super) fn fitted(table: Table, style: Style) -> Table {
     let mut optional = vec!["SOURCE", "PROTOCOL", "VERSION"];
     if !table.is_filled("LAST REFUSAL") {
         optional.push("LAST REFUSAL");
     }
-    table.fitted(style, &optional).render(style)
+    if !table.is_filled("CONDITIONS") {
+        optional.push("CONDITIONS");
+    }
+    table.fitted(style, &optional)
 }
 
-/// As [`list`], with all columns.
-#[must_use]
-pub(crate) fn wide_list(routers: &[RouterStatus], style: Style) -> String {
-    let mut table = table(routers);
-    table.column("ENDORSED", routers.iter().map(|router| or_hyphen(known(&router.rank))));
-    table.column("LABELS", routers.iter().map(labels));
-    table.render(style)
+fn condition_codes(router: &RouterStatus) -> String {
+    listed(&Vec::from_iter(
+        router.conditions.iter().map(|condition| &condition.code),
+    ))
 }
 
-fn labels(router: &RouterStatus) -> String {
-    listed(
-        &router
-            .labels
-            .iter()
-            .map(|(key, value)| format!("{key}={value}"))
-            .collect::<Vec<_>>(),
-    )
+/// The controllers with which the router has sessions, or else watches.
+fn controllers(router: &RouterStatus) -> String {
+    match RouterState::of(router) {
+        RouterState::Watching => format!("{} (watching)", listed(&router.watches)),
+        RouterState::Departed => "- (departed)".into(),
+        _ => listed(&router.controllers),
+    }
+}
+
+pub(super) fn labels(labels: &BTreeMap<String, String>) -> String {
+    listed(&Vec::from_iter(
+        labels.iter().map(|(key, value)| format!("{key}={value}")),
+    ))
 }
 
 fn table(routers: &[RouterStatus]) -> Table {
@@ -184,7 +211,7 @@ fn table(routers: &[RouterStatus]) -> Table {
             or_hyphen(known(&router.software_version)),
             or_hyphen(known(&router.protocol)),
             held(router),
-            listed(&router.controllers),
+            controllers(router),
             or_hyphen(known(&router.source)),
             last_heard(router),
             if router.banned {
@@ -194,18 +221,6 @@ fn table(routers: &[RouterStatus]) -> Table {
             },
         ];
         table.row(tone(router), cells);
-    }
-    if routers.iter().any(|router| !router.conditions.is_empty()) {
-        let codes = |router: &RouterStatus| {
-            listed(
-                &router
-                    .conditions
-                    .iter()
-                    .map(|condition| &condition.code)
-                    .collect::<Vec<_>>(),
-            )
-        };
-        table.column("CONDITIONS", routers.iter().map(codes));
     }
     table
 }
@@ -240,12 +255,17 @@ pub(crate) fn show(router: &RouterStatus, style: Style) -> String {
             or_hyphen(known(&router.rank).map(|rank| endorsement(rank, &router.signers))),
         ),
         ("source of the list", or_hyphen(known(&router.source))),
-        ("sessions on", listed(&router.controllers)),
+        ("sessions on", controllers(router)),
         ("has reached", listed(&router.reached_controllers)),
         ("last heard", last_heard(router)),
         ("last refusal", or_hyphen(known(&router.last_refusal))),
-        ("labels", labels(router)),
+        ("labels", labels(&router.labels)),
     ];
+    lines.extend(
+        router
+            .forget_after_ms
+            .map(|ms| ("forgotten after", format!("{} without a session", time_span(ms)))),
+    );
     lines.extend(known(&router.zone).map(|zone| ("zone", zone.clone())));
     lines.extend(
         router
@@ -322,7 +342,7 @@ mod tests {
 
     #[test]
     fn formats_routers_for_people() {
-        golden("routers.txt", &list(&answers(), Style::PLAIN));
+        golden("routers.txt", &columns(&answers(), false, false).render(Style::PLAIN));
         golden("router.txt", &show(&answers()[0], Style::PLAIN));
     }
 

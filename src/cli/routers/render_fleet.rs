@@ -1,11 +1,14 @@
 //! Output for counts of routers, the diagnosis of one router, and join tokens. Their JSON has the field names of
 //! `proto/admin.proto`.
 
+use std::time::Duration;
+
 use crate::events::render::rfc3339;
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::Table;
-use crate::shell::output::text::{known, listed, or_hyphen};
+use crate::shell::output::text::{known, lasting, listed, or_hyphen};
 use pilothouse_domain::text::{counted, is_unprintable};
+use pilothouse_domain::token::NEVER_MS;
 use pilothouse_proto::admin::{RouterGroup, RouterSummary, TokenStatus};
 use pilothouse_proto::router::Diagnosis;
 
@@ -110,17 +113,38 @@ pub(crate) fn diagnosis(diagnosis: &Diagnosis, style: Style) -> String {
     text
 }
 
+/// `None` for a token that never ends.
+pub(crate) fn expiry(expires_ms: u64) -> Option<u64> {
+    (expires_ms != NEVER_MS).then_some(expires_ms)
+}
+
+pub(crate) fn tokens_json(tokens: &[TokenStatus]) -> Vec<serde_json::Value> {
+    let mut listed = Vec::new();
+    for token in tokens {
+        let mut fields = serde_json::json!(token);
+        fields["expires_ms"] = expiry(token.expires_ms).into();
+        listed.push(fields);
+    }
+    listed
+}
+
 #[must_use]
 pub(crate) fn tokens(tokens: &[TokenStatus], style: Style) -> String {
     let mut table = Table::new(&["ID", "FOR", "USED", "EXPIRES"]);
     for token in tokens {
-        let cells = vec![
-            token.id.clone(),
-            token.routers.clone(),
-            format!("{} of {}", token.used, token.uses),
-            rfc3339(token.expires_ms),
-        ];
-        table.row(Tone::Plain, cells);
+        let (tone, end) = match expiry(token.expires_ms) {
+            _ if token.ended_by_rotation => (Tone::Doubtful, "ended by a rotation".to_owned()),
+            Some(expires_ms) => (Tone::Plain, rfc3339(expires_ms)),
+            None => (Tone::Plain, "never".to_owned()),
+        };
+        let used = format!("{} of {}", token.used, token.uses);
+        table.row(tone, vec![token.id.clone(), token.routers.clone(), used, end]);
+    }
+    if tokens.iter().any(|token| token.forget_after_ms.is_some()) {
+        let times = tokens
+            .iter()
+            .map(|token| token.forget_after_ms.map(Duration::from_millis));
+        table.column("FORGETS AFTER", times.map(|time| or_hyphen(time.map(lasting))));
     }
     table.render(style)
 }

@@ -1,107 +1,147 @@
-//! Commands for many routers at once: filters, counts, convergence, and bulk changes.
+//! Finds, prints and counts the routers that match a filter, page by page.
 //!
 //! A *selector* is a condition on a router's labels, as in `site=north,rack!=a7`. A router's *silence* is the time for
-//! which no controller has heard from it. To *forget* a router is to delete its registration.
+//! which no controller has heard from it.
 //!
 //! A response can be imperfect in two ways. Its view is not `current` unless it comes from a leader that a majority has
 //! confirmed. Its `unreachable` lists the controllers that did not report their sessions, so their routers may look
 //! disconnected.
 
-use tokio::time::Instant;
+use std::collections::BTreeMap;
 
-use super::arguments::Targets;
 use super::filter::Filter;
-use super::render::{list, list_json, wide_list};
-use super::render_fleet::spread;
+use super::listing::Listing;
 use crate::shell::flags::{Output, Reach};
-use crate::shell::if_needed::{IfNeeded, unchanged};
 use crate::shell::input::selector::Selector;
-use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::{Console, Style, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::progress::Progress;
 use crate::shell::output::staleness;
 use crate::shell::output::text::json;
-use crate::shell::output::text::listed;
 use crate::shell::output::view::View;
-use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, request};
-use crate::shell::restore_notes::{self, Fact};
+use crate::shell::reach::{ANSWER_MAX, connect, request, within};
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_domain::text::{counted, routers_that, time_span};
+use pilothouse_domain::text::time_span;
 use pilothouse_domain::timing::millis;
-use pilothouse_proto::admin::{
-    FindRoutersRequest, ForgetRoutersRequest, ListRoutersResponse, RouterFilter, RouterStatus, RouterSummary,
-};
-use pilothouse_rpc::fleet::{EXAMPLES, RouterState, summarize};
-
-/// The note that forgetting a router ends its grace period, in which it may still renew an expired certificate.
-pub(crate) const ENDS_GRACE: &str =
-    "note: a forgotten router cannot renew a certificate that has expired, and another host can enroll under its id";
-/// Routers in one request of a bulk change.
-const CHANGED_AT_ONCE: usize = 250;
+use pilothouse_proto::admin::{FindRoutersRequest, ListRoutersResponse, RouterFilter, RouterStatus, RouterSummary};
+use pilothouse_rpc::fleet::RouterCounts;
 
 /// The conditions of a command. Controllers apply `filter`, and the command checks the selectors and the prefix itself.
+#[derive(Default)]
 pub(crate) struct Selection {
-    filter: RouterFilter,
-    selectors: Vec<Selector>,
+    pub(super) filter: RouterFilter,
+    pub(super) selectors: Vec<Selector>,
     /// The prefix of the ids. Controllers can only check that an id contains it.
     prefix: String,
 }
 
+/// A part of the selected routers. The default is all of them.
+#[derive(Default)]
+pub(super) struct Range {
+    /// It begins after this id.
+    pub(super) after: String,
+    pub(super) limit: Option<u32>,
+}
+
 impl Selection {
+    pub(super) fn by_labels(selectors: Vec<Selector>) -> Self {
+        Self {
+            selectors,
+            ..Self::default()
+        }
+    }
+
     /// Whether `filter` expresses all conditions, so that the controllers can also limit and count the result.
     fn is_left_to_controllers(&self) -> bool {
         self.filter.labels.len() == self.selectors.len() && self.prefix.is_empty()
     }
 
-    /// Finds the matching routers whose ids follow `after`. An empty `after` begins with the first router.
-    pub(crate) async fn find(
-        &self,
-        reach: &Reach,
-        after: &str,
-        limit: Option<u32>,
-    ) -> Result<ListRoutersResponse, Failure> {
-        let mut found = find(
-            reach,
-            &self.filter,
-            after,
-            limit.filter(|_| self.is_left_to_controllers()),
-        )
-        .await?;
-        found
-            .routers
-            .retain(|router| self.selectors.iter().all(|selector| selector.matches(&router.labels)));
-        found.routers.retain(|router| router.id.starts_with(&self.prefix));
-        let limit = limit.map_or(usize::MAX, |limit| limit as usize);
-        found.more |= found.routers.len() > limit;
-        found.routers.truncate(limit);
-        Ok(found)
+    pub(super) fn matches_name(&self, id: &str, labels: &BTreeMap<String, String>) -> bool {
+        id.starts_with(&self.prefix) && self.selectors.iter().all(|selector| selector.matches(labels))
     }
 
-    pub(crate) fn print(
+    /// Passes each page of matching routers to `visit`, until that returns false. Each page has the command's time
+    /// limit. Returns what the pages say beside their routers.
+    pub(super) async fn scan_range(
         &self,
-        found: &ListRoutersResponse,
+        range: &Range,
+        reach: &Reach,
+        mut visit: impl FnMut(Vec<RouterStatus>) -> Result<bool, Failure>,
+    ) -> Result<ListRoutersResponse, Failure> {
+        let deadline = reach.deadline_or(ANSWER_MAX);
+        let mut client = within(deadline, Box::pin(connect(reach))).await?;
+        let mut overall = ListRoutersResponse::default();
+        let mut after = range.after.clone();
+        let mut left = range.limit.unwrap_or(u32::MAX);
+        loop {
+            let asked = FindRoutersRequest {
+                filter: Some(self.filter.clone()),
+                after: after.clone(),
+                limit: if self.is_left_to_controllers() { left } else { 0 },
+            };
+            let asking = Box::pin(async { Ok(client.find_routers(asked).await?) });
+            let mut page = within(deadline, asking).await?;
+            let mut routers = std::mem::take(&mut page.routers);
+            after = routers.last().map(|last| last.id.clone()).unwrap_or_default();
+            let is_past_prefix = after > self.prefix && !after.starts_with(&self.prefix);
+            let has_next_page = page.more && !routers.is_empty() && !is_past_prefix;
+            routers.retain(|router| self.matches_name(&router.id, &router.labels));
+            add_page(&mut overall, page);
+            overall.more = has_next_page || routers.len() > left as usize;
+            routers.truncate(left as usize);
+            left -= routers.len() as u32;
+            if !visit(routers)? || !has_next_page || left == 0 {
+                return Ok(overall);
+            }
+        }
+    }
+
+    /// Passes each matching router to `visit`. Returns what the pages say beside their routers.
+    pub(crate) async fn scan(
+        &self,
+        reach: &Reach,
+        mut visit: impl FnMut(RouterStatus),
+    ) -> Result<ListRoutersResponse, Failure> {
+        let visit_page = |routers: Vec<RouterStatus>| {
+            routers.into_iter().for_each(&mut visit);
+            Ok(true)
+        };
+        self.scan_range(&Range::default(), reach, visit_page).await
+    }
+
+    /// Prints the matching routers that `is_shown` accepts.
+    pub(super) async fn print(
+        &self,
+        range: &Range,
+        mut is_shown: impl FnMut(&RouterStatus) -> bool,
         reach: &Reach,
         console: Console,
     ) -> Result<ExitStatus, Failure> {
-        staleness::warn(&View::of(found), console);
-        console.data(&match reach.output.output {
-            Output::Json => json(&list_json(found)),
-            Output::Table if reach.output.wide => wide_list(&found.routers, console.style()),
-            Output::Table => list(&found.routers, console.style()),
-        })?;
+        let mut listing = Listing::new(&reach.output, console);
+        let mut last = None;
+        let print_page = |mut routers: Vec<RouterStatus>| {
+            routers.retain(&mut is_shown);
+            if let Some(router) = routers.last() {
+                last = Some(router.id.clone());
+            }
+            Ok(listing.add(routers)?)
+        };
+        let overall = self.scan_range(range, reach, print_page).await?;
+        staleness::warn(&View::of(&overall), console);
+        listing.finish(&overall)?;
         let none = match self.filter.silent_ms {
             0 => "no such router is registered",
             _ => "no matching router is known to have been silent for that long",
         };
-        match found.routers.last() {
+        match last {
             None if reach.output.output == Output::Table => console.note(none),
-            Some(last) if found.more => console.note(&format!("there are more: continue with --after {}", last.id)),
+            Some(last) if overall.more && range.limit.is_some() => {
+                console.note(&format!("there are more: continue with --after {last}"));
+            }
             _ => {}
         }
-        warn_of_unknown_silence(found, console);
-        staleness::warn_of_gaps(&found.unreachable, console);
+        warn_of_unknown_silence(&overall, console);
+        staleness::warn_of_gaps(&overall.unreachable, console);
         Ok(ExitStatus::Done)
     }
 
@@ -110,14 +150,26 @@ impl Selection {
         if self.is_left_to_controllers() {
             return Ok(counted_by_controllers);
         }
-        let found = self.find(reach, "", None).await?;
+        let mut counts = RouterCounts::default();
+        let overall = self.scan(reach, |router| counts.add(&router)).await?;
         Ok(RouterSummary {
             list: counted_by_controllers.list,
-            unreachable: found.unreachable,
-            view: found.view,
-            ..summarize(found.routers.into_iter())
+            unreachable: overall.unreachable,
+            view: overall.view,
+            ..counts.summary()
         })
     }
+}
+
+/// If one page may be outdated or incomplete, the whole list may be.
+fn add_page(overall: &mut ListRoutersResponse, page: ListRoutersResponse) {
+    if overall.view.is_none() || View::of(overall).current {
+        overall.view = page.view;
+    }
+    if overall.unreachable.is_empty() {
+        overall.unreachable = page.unreachable;
+    }
+    overall.silence_known_ms = overall.silence_known_ms.or(page.silence_known_ms);
 }
 
 pub(crate) fn selection(filter: Filter) -> Result<Selection, Failure> {
@@ -157,46 +209,8 @@ pub(crate) fn selection(filter: Filter) -> Result<Selection, Failure> {
     })
 }
 
-/// Fetches pages until `limit` routers are found, or all. It begins after the id `after`, or with the first router if
-/// that is empty.
-pub(crate) async fn find(
-    reach: &Reach,
-    filter: &RouterFilter,
-    after: &str,
-    limit: Option<u32>,
-) -> Result<ListRoutersResponse, Failure> {
-    request(reach, async |mut client| {
-        let mut found = ListRoutersResponse::default();
-        let mut left = limit.unwrap_or(u32::MAX);
-        loop {
-            let after = found.routers.last().map_or(after, |last| &last.id).to_owned();
-            let asked = FindRoutersRequest {
-                filter: Some(filter.clone()),
-                after,
-                limit: left,
-            };
-            let mut page = client.find_routers(asked).await?;
-            // If one page may be outdated or incomplete, the whole list may be.
-            if found.routers.is_empty() || View::of(&found).current {
-                found.view = page.view;
-            }
-            if found.unreachable.is_empty() {
-                found.unreachable = page.unreachable;
-            }
-            found.silence_known_ms = found.silence_known_ms.or(page.silence_known_ms);
-            left = left.saturating_sub(page.routers.len() as u32);
-            found.more = page.more && !page.routers.is_empty();
-            found.routers.append(&mut page.routers);
-            if !found.more || left == 0 {
-                return Ok(found);
-            }
-        }
-    })
-    .await
-}
-
 /// Says that a selection by silence may be incomplete.
-fn warn_of_unknown_silence(found: &ListRoutersResponse, console: Console) {
+pub(super) fn warn_of_unknown_silence(found: &ListRoutersResponse, console: Console) {
     let Some(known_ms) = found.silence_known_ms else { return };
     let reason = if found.unreachable.is_empty() {
         format!(
@@ -229,229 +243,4 @@ pub(crate) fn print_counts(
     })?;
     staleness::warn_of_gaps(&summary.unreachable, console);
     Ok(ExitStatus::Done)
-}
-
-/// Whether this share of the routers holds the committed list, which only a confirmed leader knows. Disconnected
-/// routers count as behind if a controller did not report, because they may be connected to it, and if no router at all
-/// is connected.
-fn has_converged(summary: &RouterSummary, percent: f64) -> bool {
-    let in_doubt = !summary.unreachable.is_empty() || summary.connected == 0;
-    let missing = summary
-        .by_state
-        .iter()
-        .find(|group| in_doubt && group.name == RouterState::Disconnected.as_str())
-        .map_or(0, |group| group.count);
-    View::of(summary).current && summary.current as f64 * 100.0 >= (summary.connected + missing) as f64 * percent
-}
-
-fn name_disconnected(summary: &RouterSummary, console: Console) {
-    for group in summary
-        .by_state
-        .iter()
-        .filter(|group| group.name == RouterState::Disconnected.as_str())
-    {
-        console.note(&format!(
-            "note: no session with {}",
-            super::render_fleet::some_routers(group)
-        ));
-    }
-}
-
-/// Waits until this share of the connected routers has applied the committed list.
-pub(crate) async fn converge(percent: f64, reach: &Reach, console: Console) -> Result<RouterSummary, Failure> {
-    let deadline = Instant::now() + reach.deadline_or(CHANGE_MAX);
-    let progress = Progress::begin(console, "counting routers …");
-    loop {
-        match count(&RouterFilter::default(), reach).await {
-            Ok(summary) if has_converged(&summary, percent) => {
-                drop(progress);
-                name_disconnected(&summary, console);
-                return Ok(summary);
-            }
-            last if Instant::now() >= deadline => {
-                drop(progress);
-                let last = last?;
-                name_disconnected(&last, console);
-                let message = format!(
-                    "{percent} % of the routers were not confirmed in time: {}",
-                    spread(&last)
-                );
-                return Err(Failure::new(message).hint("`pilothouse check --routers` shows why"));
-            }
-            last => progress.waiting(last.map_or_else(|why| why.into_texts().0, |summary| spread(&summary))),
-        }
-        tokio::time::sleep(REPEAT_EVERY).await;
-    }
-}
-
-/// Refuses a selector that has two readings, if both select routers, and not the same ones. A change must not reach
-/// routers by a reading that the operator did not mean.
-pub(super) fn refuse_ambiguous(selectors: &[Selector], selected: &[RouterStatus]) -> Result<(), Failure> {
-    let labels = || selected.iter().map(|router| &router.labels);
-    match selectors.iter().find_map(|selector| selector.ambiguous_among(labels())) {
-        None => Ok(()),
-        Some(text) => Err(Failure::usage(format!(
-            "{text:?} selects some routers as one label, and others as several conditions"
-        ))
-        .hint("nothing was changed; name the routers by their ids, or give each condition its own -l")),
-    }
-}
-
-/// Warns of selected routers that are still connected. An operator who forgets a running router wants to free its id,
-/// or to keep it out, and achieves neither.
-pub(super) fn warn_of_connected(selected: &[RouterStatus], console: Console) {
-    let connected = Vec::from_iter(selected.iter().filter(|router| !router.controllers.is_empty()));
-    if connected.is_empty() {
-        return;
-    }
-    let examples = Vec::from_iter(connected.iter().take(EXAMPLES).map(|router| &router.id));
-    console.note(&format!(
-        "warning: {} still connected, and will register again; to free its id, stop a router before you forget \
-         it; to keep a router out, use `pilothouse routers ban`",
-        routers_that(connected.len(), &listed(&examples), "is", "are")
-    ));
-}
-
-/// Deletes the routers that match a filter, and with `ban` also bans them. It changes exactly the routers that the
-/// operator has confirmed, even if others match by then.
-pub(crate) async fn forget(
-    targets: Targets,
-    ban: bool,
-    if_needed: IfNeeded,
-    reach: &Reach,
-    console: Console,
-) -> Result<ExitStatus, Failure> {
-    let is_any_silence = targets.filter.silent_for.is_some_and(|time| time.is_zero());
-    let selection = selection(targets.filter)?;
-    let filter = &selection.filter;
-    // In an outage, `--silent-for 0s` alone would select the whole fleet, so it counts as no condition. `selection` has
-    // turned it into a `silent_ms` of 1.
-    let unconditional = RouterFilter {
-        silent_ms: is_any_silence.into(),
-        ..RouterFilter::default()
-    };
-    if *filter == unconditional && selection.selectors.is_empty() {
-        return Err(Failure::usage("this filter can match every router").hint("give a condition, such as --prefix"));
-    }
-    let mut found = selection.find(reach, "", None).await?;
-    refuse_ambiguous(&selection.selectors, &found.routers)?;
-    if ban && !targets.dry_run && found.routers.is_empty() {
-        return Err(Failure::new("no router matches, so none was banned")
-            .hint("`pilothouse routers list -o wide` shows the ids and the labels"));
-    }
-    found.routers.retain(|router| !router.banned);
-    let is_complete = View::of(&found).current && found.unreachable.is_empty();
-    if found.routers.is_empty() && is_complete && if_needed.is_given {
-        return unchanged(reach, console);
-    }
-    if !ban {
-        warn_of_connected(&found.routers, console);
-    }
-    if targets.dry_run || found.routers.is_empty() {
-        return selection.print(&found, reach, console);
-    }
-    if !View::of(&found).current || (!found.unreachable.is_empty() && !filter.state.is_empty()) {
-        return Err(
-            Failure::new("a controller did not respond, so routers could be selected by mistake")
-                .hint("nothing was changed; run `pilothouse check`"),
-        );
-    }
-    warn_of_unknown_silence(&found, console);
-    let ids: Vec<_> = found.routers.into_iter().map(|router| router.id).collect();
-    let all = counted(ids.len(), "router");
-    let done = if ban { "banned" } else { "forgotten" };
-    if !ban {
-        console.note(ENDS_GRACE);
-    }
-    if !targets.yes {
-        console.note(&format!(
-            "{all} will be {done}, among them {}",
-            listed(&ids[..ids.len().min(EXAMPLES)])
-        ));
-        confirm(console)?;
-    }
-    forget_in_batches(&ids, ban, &format!("{all} are {done}"), reach, console).await?;
-    console.data(&match reach.output.output {
-        Output::Json => json(&serde_json::json!({ done: ids })),
-        Output::Table => format!("{all} {done}\n"),
-    })?;
-    Ok(ExitStatus::Done)
-}
-
-/// `goal` completes the words "at least 100 of" in the progress.
-async fn forget_in_batches(
-    ids: &[String],
-    ban: bool,
-    goal: &str,
-    reach: &Reach,
-    console: Console,
-) -> Result<(), Failure> {
-    let progress = Progress::begin(console, "changing routers …");
-    for (round, batch) in ids.chunks(CHANGED_AT_ONCE).enumerate() {
-        let so_far = format!("at least {} of {goal}", round * CHANGED_AT_ONCE);
-        progress.so_far(so_far.clone());
-        let asked = ForgetRoutersRequest {
-            ids: batch.to_vec(),
-            ban,
-        };
-        request(reach, async |mut client| client.forget_routers(asked).await)
-            .await
-            .map_err(|why| why.doing(format!("stopped when {so_far}")))?;
-        if ban {
-            let owners = batch.iter().map(|id| format!("router/{id}")).collect();
-            restore_notes::note_change(Fact::Ban(owners), reach, console).await;
-        }
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use pilothouse_proto::admin::{self, RouterGroup};
-
-    #[test]
-    fn what_is_unknown_has_not_converged() {
-        let by = |respondent: &str| {
-            Some(admin::View {
-                respondent: respondent.into(),
-                ..Default::default()
-            })
-        };
-        let by_state = vec![RouterGroup {
-            name: "disconnected".into(),
-            count: 5,
-            ..Default::default()
-        }];
-        let known = RouterSummary {
-            current: 95,
-            connected: 100,
-            by_state,
-            view: by("leader"),
-            ..Default::default()
-        };
-        assert!(has_converged(&known, 95.0) && !has_converged(&known, 95.1));
-        assert!(!has_converged(
-            &RouterSummary {
-                view: by("follower"),
-                ..known.clone()
-            },
-            95.0
-        ));
-        assert!(!has_converged(
-            &RouterSummary {
-                unreachable: vec![3],
-                ..known.clone()
-            },
-            95.0
-        ));
-        assert!(!has_converged(
-            &RouterSummary {
-                current: 0,
-                connected: 0,
-                ..known
-            },
-            95.0
-        ));
-    }
 }

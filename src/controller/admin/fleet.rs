@@ -23,13 +23,13 @@ use pilothouse_domain::certificates::grace::Policy;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::ProtocolVersion;
-use pilothouse_domain::state::{RouterRecord, RouterTable};
+use pilothouse_domain::state::{ForgetRules, RouterRecord, RouterTable};
 use pilothouse_proto::admin::{
     ListRoutersResponse, RouterCertificate, RouterFilter, RouterStatus, RouterSummary, View,
 };
 use pilothouse_proto::relay::SessionsRequest;
 use pilothouse_rpc::convert::status;
-use pilothouse_rpc::fleet::{RouterState, matches, summarize};
+use pilothouse_rpc::fleet::{matches, summarize};
 use pilothouse_rpc::list_codec::Publication;
 
 /// Later pages of a listing reuse the sessions that were collected for the first page, up to this age.
@@ -190,14 +190,15 @@ impl Fleet {
         let turn = self.searches.clone().acquire_owned().await;
         let gathered = gather.await;
         let Sessions { serving, publisher, .. } = &self.sessions;
-        let (registered, banned) = serving
+        let (registered, banned, forget_rules) = serving
             .node()
-            .read(|state| (state.routers.clone(), state.banned.clone()));
+            .read(|state| (state.routers.clone(), state.banned.clone(), state.forget_rules()));
         let all = AllRouters {
             window: self.sessions.contact_window(&gathered),
             is_undecided: Cell::default(),
             registered,
             banned,
+            forget_rules,
             gathered,
             published: publisher.newest(),
             committed: serving.committed(),
@@ -221,6 +222,7 @@ struct AllRouters {
     is_undecided: Cell<bool>,
     registered: RouterTable,
     banned: BTreeSet<RouterId>,
+    forget_rules: ForgetRules,
     gathered: Arc<ClusterSessions>,
     /// The newest list that this controller offers to routers.
     published: Option<Arc<Publication>>,
@@ -269,7 +271,7 @@ impl AllRouters {
         ids.filter_map(|id| self.router(id, filter))
     }
 
-    /// The router, if it is registered, is banned or has a session, and matches the filter. It sets `is_undecided` if
+    /// The router, if it is registered, is banned or is connected, and matches the filter. It sets `is_undecided` if
     /// the router might match with its real silence.
     fn router(&self, id: &str, filter: &RouterFilter) -> Option<RouterStatus> {
         let record = self.registered.get(id);
@@ -277,25 +279,29 @@ impl AllRouters {
         let banned = self.banned.contains(id);
         let live = seen.map(RouterPresence::live_sessions).unwrap_or_default();
         let is_connected = seen.is_some_and(RouterPresence::is_connected);
-        // A router that only uses the `Watch` stream reports no list, so its state shows as disconnected. A filter for
-        // absent routers must not select it.
-        let wants_absent = filter.state == RouterState::Disconnected.as_str() || filter.silent_ms > 0;
-        let exists = record.is_some() || banned || !live.is_empty();
-        if !exists || (wants_absent && is_connected) {
+        let exists = record.is_some() || banned || is_connected;
+        if !exists || (filter.silent_ms > 0 && is_connected) {
             return None;
         }
         let silence = self.window.silence(last_seen(record.as_ref(), seen));
         // A router with a session reports the expiry of its certificate itself. That does not help if it could not save
         // the certificate, because a restart would leave it with the older one.
         let is_cared_for = !live.is_empty() && !seen.is_some_and(RouterPresence::has_unsaved_certificate);
-        let router = RouterStatus {
+        let mut router = RouterStatus {
             certificate: record
                 .as_ref()
                 .and_then(|record| self.certificate(record, is_cared_for)),
             silent_ms: (!is_connected).then_some(silence.ms),
             silence_is_capped: silence.is_capped && !is_connected,
+            watches: seen.map(|seen| seen.watches.clone()).unwrap_or_default(),
+            forget_after_ms: record
+                .as_ref()
+                .and_then(|record| self.forget_rules.forget_after_ms(record)),
             ..status::router(id, record.as_ref(), &live, |held| self.is_current(held), banned)
         };
+        if live.is_empty() {
+            router.protocol = seen.map_or(0, |seen| seen.watch_protocol);
+        }
         if matches(filter, &router, silence.ms) {
             return Some(router);
         }

@@ -10,6 +10,7 @@ pub(crate) mod definitions;
 pub(crate) mod fleet;
 pub(crate) mod membership;
 pub(crate) mod placement;
+pub(crate) mod registry;
 pub(crate) mod service;
 pub(crate) mod trust_resets;
 pub mod upgrade;

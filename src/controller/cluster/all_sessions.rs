@@ -35,6 +35,8 @@ use pilothouse_rpc::session::LiveSession as Session;
 
 /// Longest wait for a response of one controller; a slower one is listed as unreachable.
 pub(crate) const GATHER_WITHIN: Duration = Duration::from_secs(1);
+/// A router registers at the first heartbeat of a session. This leaves time for an election and a retry.
+const REGISTERS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Asks the members about themselves and their sessions, and answers for this one.
 #[derive(Clone)]
@@ -94,14 +96,13 @@ impl Sessions {
         // In this order, a session that ends meanwhile is in both lists instead of in none.
         let sessions = publisher.sessions_of(only);
         let (ended, complete_for) = publisher.departures(only);
+        let (watching, watch_protocols) = publisher.watching(only);
+        let registered = node.read(|state| state.routers.clone());
         SessionsResponse {
-            sessions: describe_sessions(&sessions, request, &with_primary),
-            ended: describe_sessions(&ended, request, &with_primary),
-            watching: if only.is_empty() {
-                publisher.watching()
-            } else {
-                Vec::new()
-            },
+            sessions: describe_sessions(&sessions, request, &with_primary, Some(&registered)),
+            ended: describe_sessions(&ended, request, &with_primary, None),
+            watching,
+            watch_protocols,
             remembers_ms: Some(millis(complete_for)),
             ..own
         }
@@ -113,10 +114,12 @@ impl Sessions {
         let sessions = self.publisher.sessions();
         // The empty name asks for the ended sessions of all routers.
         let (ended, complete_for) = self.publisher.departures("");
+        let (watching, watch_protocols) = self.publisher.watching("");
         SessionsResponse {
             sessions: grouped(sessions.iter().map(|session| describe_contact(session))),
             ended: grouped(ended.iter().map(|session| describe_contact(session))),
-            watching: self.publisher.watching(),
+            watching,
+            watch_protocols,
             remembers_ms: Some(millis(complete_for)),
             ..SessionsResponse::default()
         }
@@ -184,22 +187,32 @@ impl Sessions {
 }
 
 /// Converts sessions to their wire form. A non-empty `request.until` leaves out the routers with later ids.
-/// `with_primary` names the services that have a primary.
+/// `with_primary` names the services that have a primary. With `registered`, each session is compared with its record.
 fn describe_sessions(
     sessions: &[Arc<Session>],
     request: &SessionsRequest,
     with_primary: &[String],
+    registered: Option<&RouterTable>,
 ) -> Vec<LiveSession> {
     let until = request.until.as_str();
     let wanted = sessions
         .iter()
         .filter(|session| until.is_empty() || session.router.as_str() <= until);
-    let described = wanted.map(|session| describe_session(session, request, with_primary));
+    let described = wanted.map(|session| LiveSession {
+        lacks_record: registered.is_some_and(|registered| lacks_record(session, registered)),
+        ..describe_session(session, request, with_primary)
+    });
     if request.grouped {
         grouped(described)
     } else {
         described.collect()
     }
+}
+
+/// Whether the session's router has had the time to register this start of its process, and has not.
+fn lacks_record(session: &Session, registered: &RouterTable) -> bool {
+    let is_of_session = |record: RouterRecord<'_>| session.boot.is_none_or(|boot| boot == record.boot);
+    session.opened.elapsed() >= REGISTERS_WITHIN && !registered.get(&session.router).is_some_and(is_of_session)
 }
 
 fn describe_session(session: &Arc<Session>, request: &SessionsRequest, with_primary: &[String]) -> LiveSession {

@@ -20,7 +20,7 @@ use pilothouse_raft::ChangeError;
 use pilothouse_rpc::errors::AdminError;
 
 /// Deletions of one request that are written at the same time, so that they share syncs.
-const FORGOTTEN_AT_ONCE: usize = 64;
+pub(crate) const FORGOTTEN_AT_ONCE: usize = 64;
 /// Longest wait until a new cluster has written its identity and the builds of its members.
 const BUILDS_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
@@ -139,7 +139,9 @@ async fn write_decision(leader: &Leader, change: Change) -> Result<bool, AdminEr
 pub(crate) async fn write_token(leader: &Leader, token: Token) -> Result<u64, AdminError> {
     leader.confirm().await?;
     await_known_builds(leader).await?;
-    if token.uses.is_some() {
+    if token.lasting.is_some() {
+        leader.node().read(|state| state.require_level(FeatureLevel::TEN))?;
+    } else if token.uses.is_some() {
         leader.node().read(|state| state.require_level(FeatureLevel::SIX))?;
     }
     let clock_ms = leader.node().clock_ms();
@@ -162,10 +164,13 @@ pub(crate) async fn revoke_token(leader: &Leader, id: TokenId) -> Result<admin::
     let Some(before) = leader.node().read(|state| users_of(state, id)) else {
         return Ok(admin::RevokeTokenResponse::default());
     };
+    let lasts = |state: &ClusterState| state.tokens.get(&id).is_some_and(|token| token.lasting.is_some());
+    let omits_forgotten = leader.node().read(lasts);
     leader.propose(Change::RevokeToken(id)).await?;
     Ok(admin::RevokeTokenResponse {
         existed: true,
         users: leader.node().read(|state| users_of(state, id)).unwrap_or(before),
+        omits_forgotten,
     })
 }
 

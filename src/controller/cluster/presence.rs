@@ -84,7 +84,9 @@ struct Reported {
 pub(crate) struct RouterPresence {
     sessions: Vec<Reported>,
     /// The controllers at which it has a watch.
-    watches: Vec<u64>,
+    pub(crate) watches: Vec<u64>,
+    /// The newest protocol among those watches; 0 if it is unknown.
+    pub(crate) watch_protocol: u32,
 }
 
 impl RouterPresence {
@@ -125,6 +127,12 @@ impl RouterPresence {
     /// Whether the router has an open session or a watch.
     pub(crate) fn is_connected(&self) -> bool {
         self.has_session() || !self.watches.is_empty()
+    }
+
+    /// The controllers with which the router has an open session or a watch.
+    pub(crate) fn connected_to(&self) -> Vec<ControllerId> {
+        let ids = self.live().map(|session| &session.controller).chain(&self.watches);
+        ids.copied().filter_map(ControllerId::new).collect()
     }
 
     /// Whether a restart would leave the router with an older certificate than its sessions use.
@@ -193,8 +201,13 @@ impl ClusterSessions {
         for group in answer.ended {
             self.add_group(controller, group, false);
         }
-        for router in answer.watching.into_iter().filter_map(|id| RouterId::new(id).ok()) {
-            self.routers.entry(router).or_default().watches.push(controller);
+        let protocols = answer.watch_protocols.into_iter().chain(std::iter::repeat(0));
+        for (id, protocol) in answer.watching.into_iter().zip(protocols) {
+            if let Ok(router) = RouterId::new(id) {
+                let seen = self.routers.entry(router).or_default();
+                seen.watches.push(controller);
+                seen.watch_protocol = seen.watch_protocol.max(protocol);
+            }
         }
     }
 

@@ -23,6 +23,10 @@ use pilothouse_rpc::session::{Farewell, LeaderView};
 /// A leader is reported as unknown once this controller has not heard from it for this long, which is enough for
 /// several elections. The limit is never shorter than the time after which a follower doubts its leader.
 const LEADER_HEARD_WITHIN: Duration = Duration::from_secs(5);
+/// A stream ends once its controller has had no leader for this long. That outlasts several elections.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(15);
+/// How often a stream looks for a leader.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A controller that finds no leader for this long after its start serves the endorsed list that it has stored.
 const ALONE_AFTER: Duration = Duration::from_secs(10);
 
@@ -155,6 +159,23 @@ impl Serving {
         match &**self.node.lists().borrow() {
             ListState::Known(list) => Some(list.version()),
             ListState::Unknown => None,
+        }
+    }
+
+    /// Whether this controller learns what its cluster commits.
+    pub(crate) fn follows_a_leader(&self) -> bool {
+        self.leader().leader.is_some() && self.node.conflicting_leader().is_none()
+    }
+
+    /// Returns once this controller has followed no leader for [`CUT_OFF_AFTER`], counted from the call at the
+    /// earliest. A client must then look elsewhere, because silence would tell it that nothing changes.
+    pub(crate) async fn until_cut_off(&self) {
+        let mut followed_at = tokio::time::Instant::now();
+        while followed_at.elapsed() < CUT_OFF_AFTER {
+            tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
+            if self.follows_a_leader() {
+                followed_at = tokio::time::Instant::now();
+            }
         }
     }
 

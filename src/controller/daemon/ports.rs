@@ -96,7 +96,7 @@ impl Ports {
         let mut outside = Vec::new();
         let tasks = &controller.tasks;
         // On the router port, `Certificates` makes the TLS handshake, so that it can note each router's certificate.
-        let incoming = routers.incoming(router, controller.enroller.certificates.clone());
+        let incoming = routers.incoming(router, controller.sessions.certificates.clone());
         let routes = router_handler(controller, timeouts);
         outside.push(tasks.spawn("router port", serve(incoming, routes, None, stop.clone())));
         // The port and the socket share the limits of this service.

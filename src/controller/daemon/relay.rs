@@ -87,6 +87,7 @@ impl RelayService {
         let mut live = take(&mut whole.sessions).into_iter();
         let mut ended = take(&mut whole.ended).into_iter();
         let mut watching = take(&mut whole.watching).into_iter();
+        let mut watch_protocols = take(&mut whole.watch_protocols).into_iter();
         let longest = live.len().max(ended.len()).max(watching.len());
         let page_count = longest.div_ceil(SESSIONS_PER_MESSAGE).max(1);
         let mut pages = Vec::new();
@@ -95,6 +96,7 @@ impl RelayService {
                 sessions: live.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
                 ended: ended.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
                 watching: watching.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
+                watch_protocols: watch_protocols.by_ref().take(SESSIONS_PER_MESSAGE).collect(),
                 ..whole.clone()
             });
         }

@@ -19,6 +19,7 @@ use crate::admin::cluster_status::ClusterStatus;
 use crate::admin::fleet::Fleet;
 use crate::admin::membership::{MembershipChanges, Turns, invited};
 use crate::admin::placement;
+use crate::admin::registry;
 use crate::admin::service::AdminService;
 use crate::admin::upgrade::Upgrade;
 use crate::admin::upgrade::watching::{Soak, SoakIntervals};
@@ -106,6 +107,7 @@ pub(crate) struct Controller {
     pub(crate) audit: Audit,
     pub(super) sessions: Sessions,
     registrar: Registrar,
+    registry: registry::Registry,
     /// Signs each list, and publishes it once enough controllers have signed it.
     endorsing: Arc<ListSigner>,
     pub(crate) enroller: Enroller,
@@ -173,13 +175,12 @@ impl Controller {
         let controller = Self {
             inspector: Inspector::new(sessions.clone(), foundation.security.clone(), foundation.registry),
             registrar,
+            registry: registry::Registry::start(sessions.clone(), &tasks),
             endorsing: Arc::new(endorsing),
             enroller: Enroller {
                 leader: leader.clone(),
-                serving: sessions.serving.clone(),
-                publisher: sessions.publisher.clone(),
+                sessions: sessions.clone(),
                 authority: foundation.authority,
-                certificates: sessions.certificates.clone(),
                 rate_limits: rate_limits.clone(),
                 events: events.clone(),
                 metrics: metrics.clone(),
@@ -372,6 +373,7 @@ impl Controller {
             events: self.cluster_events(),
             membership: self.membership_changes(),
             fleet: Fleet::new(self.sessions.clone()),
+            registry: self.registry.clone(),
             inspector: self.inspector.clone(),
             enroller: self.enroller.clone(),
             upgrade: self.upgrade.clone(),

@@ -18,6 +18,7 @@ use super::{
 };
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::ids::RouterId;
+use pilothouse_domain::negotiation::ProtocolVersion;
 use pilothouse_ops::events::Event;
 use pilothouse_rpc::errors::NotServing;
 use pilothouse_rpc::session::{Farewell, LiveSession};
@@ -33,7 +34,7 @@ pub(super) struct Occupancy {
     /// The number of open watches.
     pub(super) watchers: usize,
     /// Watches per router, for watchers whose router is known.
-    pub(super) watches: BTreeMap<RouterId, usize>,
+    pub(super) watches: BTreeMap<RouterId, Watches>,
     /// The last sessions of routers that have left.
     pub(super) departures: Departures,
     /// The router ids that two hosts may be using.
@@ -41,6 +42,14 @@ pub(super) struct Occupancy {
     /// Whether a router may hold a newer list than the published one. Every status request asks, and looking at 10,000
     /// sessions takes milliseconds.
     pub(super) may_be_ahead: bool,
+}
+
+/// The open watches of one router.
+#[derive(Debug)]
+pub(super) struct Watches {
+    pub(super) count: usize,
+    /// The protocol of the newest one.
+    protocol: ProtocolVersion,
 }
 
 impl Occupancy {
@@ -142,17 +151,25 @@ impl ListPublisher {
     ///
     /// # Errors
     /// [`NotServing`] when the publisher is closing or full, or when this router has reached its limit of watches.
-    pub fn subscribe_watcher(self: &Arc<Self>, router: Option<&RouterId>) -> Result<Subscription, NotServing> {
+    pub fn subscribe_watcher(
+        self: &Arc<Self>,
+        router: Option<&RouterId>,
+        protocol: ProtocolVersion,
+    ) -> Result<Subscription, NotServing> {
         let mut occupancy = self.occupancy.lock();
         self.check_room(&occupancy)?;
         if let Some(router) = router {
-            let watches = occupancy.watches.entry(router.clone()).or_default();
-            if *watches >= WATCHES_PER_ROUTER_MAX {
+            let watches = occupancy
+                .watches
+                .entry(router.clone())
+                .or_insert(Watches { count: 0, protocol });
+            if watches.count >= WATCHES_PER_ROUTER_MAX {
                 return Err(NotServing::TooManyWatches {
                     limit: WATCHES_PER_ROUTER_MAX,
                 });
             }
-            *watches += 1;
+            watches.count += 1;
+            watches.protocol = protocol;
         }
         occupancy.watchers += 1;
         self.update_counts(&occupancy);
@@ -229,9 +246,15 @@ impl ListPublisher {
         self.occupancy.lock().sessions.contains_key(router)
     }
 
-    /// The routers that have a watch here.
-    pub(crate) fn watching(&self) -> Vec<String> {
-        self.occupancy.lock().watches.keys().map(ToString::to_string).collect()
+    /// The routers that have a watch here, and the protocol of each. A non-empty `only` names the one router to look for.
+    pub(crate) fn watching(&self, only: &str) -> (Vec<String>, Vec<u32>) {
+        let watches = &self.occupancy.lock().watches;
+        let describe = |(router, watches): (&RouterId, &Watches)| (router.to_string(), watches.protocol.get());
+        if only.is_empty() {
+            watches.iter().map(describe).unzip()
+        } else {
+            watches.get_key_value(only).into_iter().map(describe).unzip()
+        }
     }
 
     /// The ended session of the named router, or all ended sessions if `only` is empty. The duration says how far back

@@ -46,8 +46,8 @@ impl Drop for Subscription {
                 if let Some(router) = router
                     && let Entry::Occupied(mut watches) = occupancy.watches.entry(router.clone())
                 {
-                    *watches.get_mut() -= 1;
-                    if *watches.get() == 0 {
+                    watches.get_mut().count -= 1;
+                    if watches.get().count == 0 {
                         // The end of a router's last watch is remembered like the end of a session. The placeholder
                         // records the router and the present time as its last contact.
                         let (router, _) = watches.remove_entry();

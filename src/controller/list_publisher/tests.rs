@@ -204,7 +204,7 @@ fn reports_no_event_when_the_same_process_reconnects() {
 fn rejects_sessions_while_full_and_reuses_a_freed_place() {
     let (publisher, _) = publisher(Codec::default());
     let mut subscriptions: Vec<_> = (0..SESSIONS_MAX)
-        .map(|_| publisher.subscribe_watcher(None).unwrap())
+        .map(|_| publisher.subscribe_watcher(None, ProtocolVersion::FLAT).unwrap())
         .collect();
     assert_eq!(
         publisher.subscribe(session("edge-1", 1)).unwrap_err(),
@@ -219,15 +219,23 @@ fn limits_and_releases_the_watches_of_one_router() {
     let (publisher, _) = publisher(Codec::default());
     let [one, other] = ["edge-1", "edge-2"].map(|id| RouterId::new(id).unwrap());
     let mut subscriptions: Vec<_> = (0..WATCHES_PER_ROUTER_MAX)
-        .map(|_| publisher.subscribe_watcher(Some(&one)).unwrap())
+        .map(|_| publisher.subscribe_watcher(Some(&one), ProtocolVersion::FLAT).unwrap())
         .collect();
     let enough = NotServing::TooManyWatches {
         limit: WATCHES_PER_ROUTER_MAX,
     };
-    assert_eq!(publisher.subscribe_watcher(Some(&one)).unwrap_err(), enough);
-    assert!(publisher.subscribe_watcher(Some(&other)).is_ok() && publisher.subscribe(session("edge-1", 1)).is_ok());
+    assert_eq!(
+        publisher
+            .subscribe_watcher(Some(&one), ProtocolVersion::FLAT)
+            .unwrap_err(),
+        enough
+    );
+    assert!(
+        publisher.subscribe_watcher(Some(&other), ProtocolVersion::FLAT).is_ok()
+            && publisher.subscribe(session("edge-1", 1)).is_ok()
+    );
     subscriptions.pop();
-    assert!(publisher.subscribe_watcher(Some(&one)).is_ok());
+    assert!(publisher.subscribe_watcher(Some(&one), ProtocolVersion::FLAT).is_ok());
     drop(subscriptions);
     assert!(
         publisher.occupancy.lock().watches.is_empty(),
@@ -266,7 +274,9 @@ fn limits_and_releases_the_superseded_sessions_of_one_router() {
 #[test]
 fn drain_time_limits_the_spread_of_farewells() {
     let (publisher, _) = publisher(Codec::default());
-    let _watchers: Vec<_> = (0..4_000).map(|_| publisher.subscribe_watcher(None).unwrap()).collect();
+    let _watchers: Vec<_> = (0..4_000)
+        .map(|_| publisher.subscribe_watcher(None, ProtocolVersion::FLAT).unwrap())
+        .collect();
     assert_eq!(
         [1, 15].map(|drain_s| publisher.drain(Duration::from_secs(drain_s)).as_secs()),
         [1, 2]

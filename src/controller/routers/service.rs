@@ -146,7 +146,7 @@ impl Watch {
             bans::check(routers.serving.node(), router)?;
         }
         Ok(Self {
-            _subscription: routers.publisher.subscribe_watcher(router.as_ref())?,
+            _subscription: routers.publisher.subscribe_watcher(router.as_ref(), agreed.protocol)?,
             router,
             protocol: agreed.protocol,
         })
@@ -187,6 +187,7 @@ impl Watch {
         tokio::select! {
             () = banned => NotServing::Banned,
             why = routers.publisher.closed() => why,
+            () = routers.serving.until_cut_off() => NotServing::NoLeader,
         }
     }
 }

@@ -197,6 +197,7 @@ async fn all_pages(node: &Node, member: ControllerId, request: SessionsRequest) 
             whole.sessions.append(&mut page.sessions);
             whole.ended.append(&mut page.ended);
             whole.watching.append(&mut page.watching);
+            whole.watch_protocols.append(&mut page.watch_protocols);
         }
         Ok(whole)
     })

@@ -111,6 +111,7 @@ const SKIPPED_IDS_MIN: u64 = 50;
 /// gone may have returned, so the times since which they were gone are cleared.
 #[must_use]
 pub fn without_stale_grants(mut state: ClusterState) -> ClusterState {
+    state.backdate_spared_routers();
     state.tokens = Default::default();
     let last_skipped = (state.next_id().get() + SKIPPED_IDS_MIN).next_multiple_of(100);
     state.invitations.clear();

@@ -183,6 +183,7 @@ pub const TABLE: &[(&str, Access)] = &[
     ("/pilothouse.admin.v1.Admin/ResetTrust", Access::Admin),
     ("/pilothouse.admin.v1.Admin/FindRouters", Access::Viewer),
     ("/pilothouse.admin.v1.Admin/SummarizeRouters", Access::Viewer),
+    ("/pilothouse.admin.v1.Admin/WatchRouters", Access::Viewer),
     ("/pilothouse.admin.v1.Admin/DiagnoseRouter", Access::Viewer),
     ("/pilothouse.admin.v1.Admin/ListTokens", Access::Viewer),
     ("/pilothouse.admin.v1.Admin/Inspect", Access::Viewer),

@@ -108,6 +108,7 @@ impl Change {
     pub fn level(&self) -> FeatureLevel {
         match self {
             Self::Announce(Announcement { start: Some(_), .. }) => FeatureLevel::FOUR,
+            Self::CreateToken(token) if token.lasting.is_some() || !token.ca_sha256.is_empty() => FeatureLevel::TEN,
             Self::CreateToken(Token { uses: Some(_), .. }) | Self::Drain { .. } | Self::RevokeToken(_) => {
                 FeatureLevel::SIX
             }

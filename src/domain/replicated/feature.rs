@@ -41,7 +41,8 @@ impl FeatureLevel {
     /// The cluster stores since when a router is gone, and a shared token keeps the ids of forgotten routers. A stored
     /// service may have a TCP check, and backups.
     pub const NINE: Self = Self(NonZeroU32::MIN.saturating_add(8));
-    /// A stored service may let its clients return from a backup by themselves.
+    /// A stored service may let its clients return from a backup by themselves. A shared token may last, and tokens
+    /// name the issuers that they trust.
     pub const TEN: Self = Self(NonZeroU32::MIN.saturating_add(9));
     /// The newest level that this build can read.
     pub const SUPPORTED: Self = Self::TEN;

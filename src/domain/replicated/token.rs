@@ -8,8 +8,8 @@
 //! to the first key that is presented for that id. A router is *forgotten* when its registration is deleted. *Applied
 //! time* is the cluster's clock, which comes from the timestamps of the log entries.
 
-use std::collections::BTreeMap;
-use std::num::NonZeroU32;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::{NonZeroU32, NonZeroU64};
 
 use strum::{EnumString, IntoStaticStr, VariantNames};
 
@@ -23,6 +23,10 @@ pub const TOKENS_MAX: usize = 10_000;
 pub const TOKEN_TTL_MS_MIN: u64 = 60 * 1000;
 /// Longest lifetime of a token in milliseconds: 30 days.
 pub const TOKEN_TTL_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
+/// The lifetime and the expiry of a token that never ends.
+pub const NEVER_MS: u64 = u64::MAX;
+/// Shortest silence in milliseconds after which a token has its routers forgotten.
+pub const FORGET_AFTER_MS_MIN: u64 = 60 * 1000;
 
 /// A SHA-256 hash.
 pub type Sha256 = [u8; 32];
@@ -41,10 +45,32 @@ pub struct Token {
     pub role: RoleKind,
     /// Router that the certificate is for.
     pub subject: RouterId,
-    /// Lifetime in milliseconds of applied time.
+    /// Lifetime in milliseconds of applied time; 0 with `lasting`.
     pub ttl_ms: u64,
     /// If this is set, the token is for this many new routers, whose ids must begin with `subject`.
     pub uses: Option<NonZeroU32>,
+    /// Makes a shared token last until it is revoked, from feature level 10 on.
+    pub lasting: Option<LastingRule>,
+    /// The issuers of controllers that its holders trust; empty below feature level 10.
+    pub ca_sha256: Vec<Sha256>,
+}
+
+/// A *lasting* token never expires, so that it fits into the launch template of an autoscaling group. Its uses limit
+/// how many of [its routers](TokenRecord::owns) exist at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LastingRule {
+    /// When the token was first created, in milliseconds since 1970. Storing it again after a recovery keeps this time.
+    pub created_ms: u64,
+    /// The leader forgets a router of the token after this much silence.
+    pub forget_after_ms: Option<NonZeroU64>,
+}
+
+/// What the cluster stores of a lasting token.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lasting {
+    pub rule: LastingRule,
+    /// Routers of its prefix that had used another token, but not yet registered, when this one was stored.
+    pub spared: BTreeSet<RouterId>,
 }
 
 /// A token as the cluster stores it.
@@ -56,12 +82,16 @@ pub struct TokenRecord {
     pub role: RoleKind,
     /// Router that the certificate is for.
     pub subject: RouterId,
-    /// Expiry in milliseconds since 1970 of applied time; 0 if the token was revoked.
+    /// Expiry in milliseconds since 1970 of applied time; 0 if the token was revoked, or else [`NEVER_MS`] if it lasts.
     pub expires_ms: u64,
     /// Hash of the public key that the token was first used with; `None` if the token is unused or shared.
     pub used_by: Option<Sha256>,
     /// Replaces `used_by` if the token is for several routers. `subject` is then the beginning of their ids.
     pub shared: Option<SharedUse>,
+    /// Only a shared token can last.
+    pub lasting: Option<Lasting>,
+    /// As in [`Token::ca_sha256`].
+    pub ca_sha256: Vec<Sha256>,
 }
 
 /// The use of a token for several routers.
@@ -69,7 +99,8 @@ pub struct TokenRecord {
 pub struct SharedUse {
     /// Maximum number of routers that can redeem the token.
     pub uses: NonZeroU32,
-    /// Hash of the public key with which each router used the token; all zeros if the router was forgotten since.
+    /// Hash of the public key with which each router used the token; all zeros if the router was forgotten since. A
+    /// lasting token drops a forgotten router instead.
     pub users: BTreeMap<RouterId, Sha256>,
 }
 
@@ -135,8 +166,8 @@ pub enum TokenRefusal {
     #[error("the lifetime of a token must be between 1 minute and 30 days")]
     #[strum(serialize = "token_lifetime")]
     Lifetime,
-    /// Another token has this id. Ids are random, so this does not happen by chance.
-    #[error("a token with this id already exists")]
+    /// The cluster knows the token that is to be stored again.
+    #[error("the cluster already has this token, or knows that it has ended")]
     #[strum(serialize = "token_exists")]
     Exists,
     /// A member runs a build that cannot read tokens.
@@ -208,7 +239,11 @@ impl TokenRefusal {
                 "choose another id, or create a token for this one: `pilothouse token create --id`; \
                  `pilothouse routers forget ID` frees the id too, unless it was once banned or has an unused token of its own"
             }
-            Self::Expired | Self::Exhausted => "ask an operator for a new one: `pilothouse token create`",
+            Self::Expired => "ask an operator for a new one: `pilothouse token create`",
+            Self::Exhausted => {
+                "ask an operator for a new one: `pilothouse token create`; a token that never ends gets a use back \
+                 for each of its routers that is forgotten"
+            }
             Self::Used => {
                 "a second router on one host needs an --id of its own; a reinstalled host needs \
                  `pilothouse token create --id`, or for a shared token `pilothouse routers forget ID`; \
@@ -222,8 +257,8 @@ impl TokenRefusal {
                 "give fewer --uses, or end a token that `pilothouse token list` shows with `pilothouse token revoke`"
             }
             Self::Banned => "lift the ban first: `pilothouse routers unban ID`",
-            Self::Lifetime => "use a --ttl between 1m and 30d",
-            Self::Exists => "repeat the command",
+            Self::Lifetime => "use a --ttl between 1m and 30d, or with --prefix, --ttl never",
+            Self::Exists => "nothing to do if `pilothouse token list` shows it; otherwise create a new token",
             Self::NotAllUpgraded => "upgrade every controller first: `pilothouse cluster status` shows their versions",
         }
     }
@@ -254,6 +289,26 @@ impl TokenRecord {
             Some(shared) => shared.users.get(router).filter(|key| **key != FORGOTTEN_KEY),
             None => self.used_by.as_ref().filter(|_| self.subject == *router),
         }
+    }
+
+    /// Whether this is a lasting token, and a router that first registered at this time is one of its routers. Those
+    /// are the routers that have used it, and the others with its prefix that came later. A recovery loses the users,
+    /// but not that order.
+    #[must_use]
+    pub fn owns(&self, router: &str, registered_ms: u64) -> bool {
+        let Some(lasting) = &self.lasting else { return false };
+        if !router.starts_with(self.subject.as_str()) {
+            return false;
+        }
+        let is_later = registered_ms > lasting.rule.created_ms && !lasting.spared.contains(router);
+        is_later || self.shared.iter().any(|shared| shared.users.contains_key(router))
+    }
+
+    /// The silence after which the leader forgets the routers of this token; `None` if it does not.
+    #[must_use]
+    pub fn forget_after_ms(&self) -> Option<u64> {
+        let lasting = self.lasting.as_ref().filter(|_| self.expires_ms == NEVER_MS)?;
+        lasting.rule.forget_after_ms.map(NonZeroU64::get)
     }
 
     /// Whether this is the hash of the token's secret.

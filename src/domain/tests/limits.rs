@@ -133,6 +133,8 @@ fn banned_router_returns_only_with_a_new_certificate() {
         subject,
         ttl_ms: TOKEN_TTL_MS_MIN,
         uses: None,
+        lasting: None,
+        ca_sha256: Vec::new(),
     };
     let redemption = Redemption {
         id,

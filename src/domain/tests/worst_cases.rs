@@ -47,6 +47,8 @@ fn tokens_lift_the_bans_of_at_most_100_000_routers() {
                 subject,
                 ttl_ms,
                 uses: None,
+                lasting: None,
+                ca_sha256: Vec::new(),
             },
             0,
         )

@@ -212,7 +212,7 @@ kinds! {
          no longer leads.";
     RoutersLost: Cluster, Lasting, Warning,
         "Registered routers have had no session for two minutes. It names their number and the three most \
-         recent losses. Ends when all are back or forgotten.";
+         recent losses. Departed routers do not count. Ends when all are back or forgotten.";
     NoLeader: Cluster, Measured, Error,
         "A controller has not heard from a leader for 15 s. Ends when there is a leader.";
     MemberDown: Cluster, Measured, Warning,

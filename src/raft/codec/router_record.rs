@@ -5,11 +5,11 @@
 //! of their time.
 
 use prost::Message as _;
-use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::notes::encode_notes;
 use pilothouse_domain::certificates::RouterNotes;
 use pilothouse_domain::state::RouterRecord;
+use pilothouse_proto::encoded::Fields;
 
 /// Enough for most records, so that encoding allocates once.
 const USUAL_RECORD_BYTES: usize = 512;
@@ -49,43 +49,6 @@ fn encode_registration(record: &RouterRecord<'_>, fields: &mut Fields) {
             fields.number(1, key.scheme.into());
             fields.bytes(2, &key.bytes);
         });
-    }
-}
-
-/// A buffer to which the fields of a message are appended. Like proto3, it leaves out zeros and empty bytes.
-struct Fields(Vec<u8>);
-
-impl Fields {
-    fn number(&mut self, field: u32, number: u64) {
-        if number != 0 {
-            encode_key(field, WireType::Varint, &mut self.0);
-            encode_varint(number, &mut self.0);
-        }
-    }
-
-    fn bytes(&mut self, field: u32, bytes: impl AsRef<[u8]>) {
-        let bytes = bytes.as_ref();
-        if !bytes.is_empty() {
-            encode_key(field, WireType::LengthDelimited, &mut self.0);
-            encode_varint(bytes.len() as u64, &mut self.0);
-            self.0.extend_from_slice(bytes);
-        }
-    }
-
-    fn message(&mut self, field: u32, content: impl FnOnce(&mut Self)) {
-        encode_key(field, WireType::LengthDelimited, &mut self.0);
-        self.delimited(content);
-    }
-
-    /// Writes `content` with its length in front. The length is known only afterwards, so it is appended, and then
-    /// rotated to the front.
-    fn delimited(&mut self, content: impl FnOnce(&mut Self)) {
-        let start = self.0.len();
-        content(self);
-        let end = self.0.len();
-        encode_varint((end - start) as u64, &mut self.0);
-        let length_bytes = self.0.len() - end;
-        self.0[start..].rotate_right(length_bytes);
     }
 }
 

@@ -91,6 +91,8 @@ fn token() -> Token {
         subject: RouterId::new("edge-7").unwrap(),
         ttl_ms: 3_600_000,
         uses: None,
+        lasting: None,
+        ca_sha256: Vec::new(),
     }
 }
 
@@ -341,6 +343,8 @@ fn later_state() -> ClusterState {
             expires_ms: 1_764_000_000_000,
             used_by,
             shared: None,
+            lasting: None,
+            ca_sha256: Vec::new(),
         }
     };
     let tokens = [
@@ -446,6 +450,8 @@ fn shared_token() -> Token {
         subject: "edge-".parse().unwrap(),
         ttl_ms: 60_000,
         uses: 5.try_into().ok(),
+        lasting: None,
+        ca_sha256: Vec::new(),
     }
 }
 

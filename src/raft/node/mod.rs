@@ -48,6 +48,7 @@ use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::negotiation::ProtocolRange;
+use pilothouse_domain::registry::RouterJournal;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::state_change::StateChange;
 use pilothouse_proto::peer::Header;
@@ -157,6 +158,16 @@ impl Node {
     /// Reads the applied state. `f` must be quick: the state machine waits for it.
     pub fn read<T>(&self, f: impl FnOnce(&ClusterState) -> T) -> T {
         self.inner.applied.read(f)
+    }
+
+    /// Like [`Node::read`], together with the routers that the newest entries have changed.
+    pub fn read_with_journal<T>(&self, f: impl FnOnce(&ClusterState, &RouterJournal) -> T) -> T {
+        self.inner.applied.read_with_journal(f)
+    }
+
+    /// Follows [`RouterJournal::newest`].
+    pub fn router_changes(&self) -> watch::Receiver<u64> {
+        self.inner.applied.router_changes.subscribe()
     }
 
     /// The leader, if this controller heard from it within the lease, or within 1.5 s if that is longer. A leader returns

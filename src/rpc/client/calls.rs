@@ -44,6 +44,7 @@ calls! {
     upgrade(admin::UpgradeRequest) -> admin::UpgradeResponse;
     finalize_upgrade(admin::FinalizeUpgradeRequest) -> Streaming<admin::UpgradeProgress>;
     events(admin::EventsRequest) -> Streaming<admin::EventsResponse>;
+    watch_routers(admin::WatchRoutersRequest) -> Streaming<admin::RouterChanges>;
     reset_time(admin::ResetTimeRequest) -> admin::ResetTimeResponse;
     save_snapshot(admin::SaveSnapshotRequest) -> Streaming<admin::SnapshotPiece>;
     reset_trust(admin::ResetTrustRequest) -> admin::ResetTrustResponse;

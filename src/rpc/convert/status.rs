@@ -116,7 +116,7 @@ pub fn voter_sets(membership: &Membership) -> Vec<admin::VoterSet> {
 }
 
 /// Describes a session for another controller. `alike`, `forwarding` and `drained` depend on that controller's request,
-/// and are left empty here.
+/// and `lacks_record` on the replicated state, so they are left empty here.
 #[must_use]
 pub fn live_session(live: &LiveSession) -> relay::LiveSession {
     let facts = live.facts();
@@ -137,6 +137,7 @@ pub fn live_session(live: &LiveSession) -> relay::LiveSession {
         forwarding: None,
         drained: None,
         boot_id: Vec::new(),
+        lacks_record: false,
     }
 }
 
@@ -155,7 +156,7 @@ pub fn uses_older(session: &relay::LiveSession, current: impl Fn(&HeldVersion) -
 
 /// A router in the list of routers. `record` is its registration if there is one, and `sessions` has its sessions, each
 /// with the id of its controller. `current` says whether a list is the current one. The caller fills in `certificate`,
-/// `silent_ms` and `silence_is_capped`.
+/// `silent_ms`, `silence_is_capped`, `watches` and `forget_after_ms`.
 #[must_use]
 pub fn router(
     id: &str,
@@ -214,6 +215,9 @@ pub fn router(
         registered: record.is_some(),
         banned,
         certificate: None,
+        watches: Vec::new(),
+        session_without_record: sessions.iter().any(|(_, session)| session.lacks_record),
+        forget_after_ms: None,
         zone: latest.map(|session| session.zone.clone()).unwrap_or_default(),
         rank: held
             .and_then(|held| held.rank)

@@ -123,6 +123,14 @@ fn add_reports(summary: &RouterSummary, findings: &mut Findings) {
         findings.warn(SESSIONS, message, hint);
     }
     findings.otherwise_pass(SESSIONS, "every router has a session");
+    if let Some(group) = &summary.without_record {
+        let message = format!(
+            "{} a session, but the registration is missing or outdated, so the labels may be too",
+            subject(group, "has", "have")
+        );
+        let hint = "restart the router; a router of your own must call `Register` in every session";
+        findings.warn("records", message, hint);
+    }
 }
 
 fn add_lists(summary: &RouterSummary, findings: &mut Findings) {

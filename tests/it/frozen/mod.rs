@@ -35,17 +35,17 @@ async fn done(fleet: &Fleet, arguments: &[&str]) {
     assert_eq!(answer.code, 0, "{arguments:?}: {answer:?}");
 }
 
-/// Waits until the cluster lists these routers as registered, with the protocol of their session if they have one. A
-/// router with a session is known to hold the newest list.
-async fn are_known(fleet: &Fleet, wanted: &[(&str, Value)]) {
+/// Waits until the cluster lists these routers as registered, with protocol 1. Only a router with a session is known to
+/// hold the newest list.
+async fn are_known(fleet: &Fleet, wanted: &[(&str, Manner)]) {
     eventually("the routers of protocol 1 are listed", SOON, || async {
         let answer = fleet.cli(&["routers", "list", "-o", "json"]).await;
         let list: Value = serde_json::from_str(&answer.out).unwrap_or(Value::Null);
         let routers = list["routers"].as_array().cloned().unwrap_or_default();
-        let mut known = wanted.iter().map(|(id, protocol)| {
+        let mut known = wanted.iter().map(|(id, manner)| {
             let right = |router: &Value| {
-                let current = router["current"] == json!(!protocol.is_null());
-                router["registered"] == true && router["protocol"] == *protocol && current
+                let current = router["current"] == json!(matches!(manner, Manner::Session));
+                router["registered"] == true && router["protocol"] == 1 && current
             };
             routers.iter().any(|router| router["id"] == *id && right(router))
         });
@@ -67,7 +67,7 @@ async fn routers_of_protocol_1_follow_the_membership_and_fail_over() {
     let first = hold(&routers, &founders).await;
     assert_eq!(first >> 32, 1, "the first epoch");
     // A watching router has no session: it is registered, and no more is known about it.
-    are_known(&fleet, &[("old-1", json!(1)), ("old-2", Value::Null)]).await;
+    are_known(&fleet, &[("old-1", Manner::Session), ("old-2", Manner::Watch)]).await;
 
     // A fourth controller is added and promoted, and a founder is removed.
     let peer = fleet.newcomer().await;

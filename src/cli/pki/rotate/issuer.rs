@@ -21,7 +21,7 @@ use super::Rotation;
 use super::host::Host;
 use crate::pki::arguments::RotationRisk;
 use crate::routers::render_fleet::some_routers;
-use crate::routers::selection::find;
+use crate::routers::selection::Selection;
 use crate::shell::lifetimes::issuer_lifetime;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
@@ -32,7 +32,7 @@ use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{
-    InspectRequest, InstallCertificatesRequest, RouterCertificate, RouterFilter, RouterGroup, RouterStatus,
+    InspectRequest, InstallCertificatesRequest, RouterCertificate, RouterGroup, RouterStatus,
 };
 use pilothouse_rpc::fleet::EXAMPLES;
 use pilothouse_tls::authority::{Request, plural, split_bundle};
@@ -322,9 +322,11 @@ impl Rotation<'_> {
         let progress = Progress::begin(self.console, "asking for the routers …");
         let deadline = Instant::now() + reach.deadline_or(ROUTERS_FOLLOW_WITHIN);
         loop {
-            let mut found = find(reach, &RouterFilter::default(), "", None).await?;
+            let mut routers = Vec::new();
+            let keep = |router: RouterStatus| routers.extend((!router.banned && meets(&router)).then_some(router));
+            let mut found = Selection::default().scan(reach, keep).await?;
+            found.routers = routers;
             let is_current = View::of(&found).current;
-            found.routers.retain(|router| !router.banned && meets(router));
             let ids = found
                 .routers
                 .iter()

@@ -5,13 +5,14 @@
 
 pub(crate) mod arguments;
 mod pins;
+mod request;
 
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
 use self::arguments::{TokenCommand, TokenCreate};
-use super::render_fleet::tokens;
+use super::render_fleet::{expiry, tokens, tokens_json};
 use crate::shell::flags::{Output, Reach};
 use crate::shell::input::word;
 use crate::shell::output::console::{Console, Tone};
@@ -26,15 +27,22 @@ use pilothouse_domain::clocks::FOLLOWED_MS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::text::time_span;
 use pilothouse_domain::timing::millis;
+use pilothouse_domain::token::{NEVER_MS, TokenRefusal};
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::files::text;
 use pilothouse_proto::admin::{CreateTokenRequest, CreateTokenResponse, ListTokensRequest, RevokeTokenRequest};
+use pilothouse_rpc::client::ClientError;
 use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JOIN_TOKEN_CHARS_MAX, JoinToken, PREFIX};
 
 /// Most addresses from `--seed` in a token, so that it has room for those of the present controllers.
 const SEEDS_IN_TOKEN_MAX: usize = CONTROLLERS_IN_TOKEN_MAX / 2;
 /// A file with a token is shorter, also as JSON or in UTF-16.
 const TOKEN_FILE_BYTES_MAX: u64 = 4 * JOIN_TOKEN_CHARS_MAX as u64;
+const LASTING_REVOKED: &str = "note: forgotten routers, and those from before a recovery, are not listed, but keep their \
+                               certificates too; `pilothouse events --audit` shows the recent enrollments\n\
+                               note: the cluster no longer forgets the routers of this token by itself";
+const NO_SEED: &str = "note: the token names only the present controllers; to outlast them, create it with --seed and a \
+                       DNS name, or give `router run` that --seed";
 
 pub(crate) async fn dispatch(command: TokenCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
@@ -47,7 +55,7 @@ pub(crate) async fn dispatch(command: TokenCommand, console: Console) -> Result<
             let view = View::of(&found);
             staleness::warn(&view, console);
             console.data(&match reach.output.output {
-                Output::Json => json(&serde_json::json!({ "tokens": found.tokens, "view": view })),
+                Output::Json => json(&serde_json::json!({ "tokens": tokens_json(&found.tokens), "view": view })),
                 Output::Table => tokens(&found.tokens, console.style()),
             })?;
             Ok(ExitStatus::Done)
@@ -60,12 +68,18 @@ pub(crate) async fn dispatch(command: TokenCommand, console: Console) -> Result<
             }
             console.data(&match reach.output.output {
                 Output::Json => json(&serde_json::json!({ "revoked": id, "users": revoked.users })),
+                Output::Table if revoked.users.is_empty() && revoked.omits_forgotten => {
+                    format!("token {id} was revoked\n")
+                }
                 Output::Table if revoked.users.is_empty() => format!("token {id} was revoked; it was not used\n"),
                 Output::Table => format!(
                     "token {id} was revoked; these keep their certificates unless you ban or remove them:\n{}\n",
                     revoked.users.join("\n")
                 ),
             })?;
+            if revoked.omits_forgotten {
+                console.note(LASTING_REVOKED);
+            }
             Ok(ExitStatus::Done)
         }
     }
@@ -76,8 +90,7 @@ fn refuse_other_file(path: &Path) -> Result<(), Failure> {
     if !path.is_file() {
         return Ok(());
     }
-    let content = File::open(path).and_then(|file| text::read(file.take(TOKEN_FILE_BYTES_MAX)));
-    if content.is_ok_and(|content| is_token_or_empty(&content)) {
+    if read_token_text(path).is_ok_and(|token| token.is_empty() || token.starts_with(PREFIX)) {
         return Ok(());
     }
     Err(
@@ -86,60 +99,89 @@ fn refuse_other_file(path: &Path) -> Result<(), Failure> {
     )
 }
 
-fn is_token_or_empty(content: &str) -> bool {
-    let report: serde_json::Value = serde_json::from_str(content).unwrap_or_default();
-    let token = word(report["token"].as_str().unwrap_or(content));
-    token.is_empty() || token.starts_with(PREFIX)
+/// Reads a file that `token create` has written, in either format.
+fn read_token_text(path: &Path) -> std::io::Result<String> {
+    let content = text::read(File::open(path)?.take(TOKEN_FILE_BYTES_MAX))?;
+    let report: serde_json::Value = serde_json::from_str(&content).unwrap_or_default();
+    Ok(word(report["token"].as_str().unwrap_or(&content)))
 }
 
-async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, Failure> {
+async fn ask_for_token(asked: &CreateTokenRequest, reach: &Reach) -> Result<CreateTokenResponse, Failure> {
+    let answer = request(reach, async |mut client| Ok(client.create_token(asked.clone()).await)).await?;
+    let too_long: &str = TokenRefusal::Lifetime.into();
+    answer.map_err(|error| match error {
+        // A leader of 0.12 takes "never" for a very long time.
+        ClientError::Refused { reason, .. } if asked.ttl_ms == NEVER_MS && reason == too_long => {
+            Failure::new("the leader runs a version without tokens that never end")
+                .hint("upgrade the controllers, and run `pilothouse cluster upgrade finalize`")
+        }
+        error => error.into(),
+    })
+}
+
+/// `token create --from`: stores a token again that the cluster has lost.
+async fn restore(path: &Path, flags: &TokenCreate, console: Console) -> Result<ExitStatus, Failure> {
+    let text = read_token_text(path);
+    let text = text.map_err(|why| Failure::from(why).doing(format!("cannot read the token in {}", path.display())))?;
+    let known: JoinToken = text.parse().map_err(|why| Failure::usage(format!("the token {why}")))?;
+    let asked = request::from_flags(flags, Some(&known))?;
+    let made = ask_for_token(&asked, &flags.reach).await?;
+    if made.token_id != known.id.to_string() {
+        revoke_unseen(&made, &flags.reach).await;
+        return Err(
+            Failure::new("the leader runs a version that cannot store a token again")
+                .hint("upgrade the controllers first, or create a new token"),
+        );
+    }
+    console.data(&match flags.reach.output.output {
+        Output::Json => json(&serde_json::json!({
+            "role": asked.role,
+            "token_id": made.token_id,
+            "id": request::subject(&asked),
+            "expires_ms": expiry(made.expires_ms),
+        })),
+        Output::Table => format!("token {} is valid again, {}\n", made.token_id, request::terms(&asked)),
+    })?;
+    if let Some(fate) = request::fate(&asked) {
+        console.note(&fate);
+    }
+    Ok(ExitStatus::Done)
+}
+
+async fn create(flags: TokenCreate, console: Console) -> Result<ExitStatus, Failure> {
+    if let Some(path) = &flags.from {
+        return restore(path, &flags, console).await;
+    }
+    if flags.seeds.len() > SEEDS_IN_TOKEN_MAX {
+        return Err(Failure::usage(format!("a token has at most {SEEDS_IN_TOKEN_MAX} seeds")).hint("give one name"));
+    }
+    let asked = request::from_flags(&flags, None)?;
     let TokenCreate {
         role,
-        id,
-        prefix,
-        uses,
-        ttl,
         seeds,
         out,
         reach,
-    } = creation;
-    if seeds.len() > SEEDS_IN_TOKEN_MAX {
-        return Err(Failure::usage(format!("a token has at most {SEEDS_IN_TOKEN_MAX} seeds")).hint("give one name"));
-    }
-    let [id, prefix] = [id, prefix].map(|name| name.map(String::from).unwrap_or_default());
-    let (shown, certificates) = match uses {
-        Some(uses) => (
-            format!("{prefix}*"),
-            pilothouse_domain::text::counted(u32::from(uses), "certificate"),
-        ),
-        None => (id.clone(), "one certificate".to_owned()),
-    };
-    let asked = CreateTokenRequest {
-        role: role.to_string(),
-        id,
-        ttl_ms: millis(ttl),
-        prefix,
-        uses: uses.map_or(0, u32::from),
-        invite: None,
-    };
-    let asked_at = since_1970();
+        ..
+    } = flags;
+    let asked_at_ms = millis(since_1970());
+    let has_seeds = !seeds.is_empty();
     // A path that cannot be written must not leave a valid token behind.
     out.as_deref().map(refuse_other_file).transpose()?;
     let out = out.map(PrivateFile::create).transpose()?;
-    let mut made = request(&reach, async |mut client| client.create_token(asked).await).await?;
+    let mut made = ask_for_token(&asked, &reach).await?;
     made.token = finish_or_revoke_token(&made, seeds, &reach, console).await?;
-    if uses.is_none() {
+    if asked.uses == 0 {
         // This is the cluster's time, by which the router's new certificate will be dated.
-        let created_s = made.expires_ms.saturating_sub(millis(ttl)) / 1_000;
-        crate::shell::restore_notes::note_token(&shown, created_s, &reach, console).await;
+        let created_s = made.expires_ms.saturating_sub(asked.ttl_ms) / 1_000;
+        crate::shell::restore_notes::note_token(&asked.id, created_s, &reach, console).await;
     }
     let text = match reach.output.output {
         Output::Json => json(&serde_json::json!({
             "token": made.token,
             "role": role.to_string(),
             "token_id": made.token_id,
-            "id": shown,
-            "expires_ms": made.expires_ms,
+            "id": request::subject(&asked),
+            "expires_ms": expiry(made.expires_ms),
         })),
         Output::Table => format!("{}\n", made.token),
     };
@@ -149,14 +191,28 @@ async fn create(creation: TokenCreate, console: Console) -> Result<ExitStatus, F
     };
     written.map_err(|why| unwritten(why, &made.token_id))?;
     console.note(&format!(
-        "this secret token is valid for {certificates} for {role} {shown} within {}, and is not shown again\n\
+        "this secret token is valid {}, and is not shown again\n\
          on the host of the {role}, run: pilothouse router run --token-file FILE --forward SERVICE=127.0.0.1:PORT",
-        crate::shell::output::text::lasting(ttl)
+        request::terms(&asked)
     ));
-    if let Some(warning) = early_end(made.expires_ms, millis(asked_at + ttl)) {
+    if let Some(fate) = request::fate(&asked) {
+        console.note(&fate);
+        if !has_seeds {
+            console.note(NO_SEED);
+        }
+    }
+    if let Some(warning) = early_end(made.expires_ms, asked_at_ms.saturating_add(asked.ttl_ms)) {
         console.note(&format!("{} {warning}", console.err_paint(Tone::Doubtful, "warning:")));
     }
     Ok(ExitStatus::Done)
+}
+
+/// Revokes a token whose secret is never shown. If that fails, the token stays unused.
+async fn revoke_unseen(made: &CreateTokenResponse, reach: &Reach) {
+    let revoke = RevokeTokenRequest {
+        id: made.token_id.clone(),
+    };
+    _ = request(reach, async |mut client| client.revoke_token(revoke).await).await;
 }
 
 /// The leader's token with `seeds` before its addresses, and without the pins that the operator does not trust. If no
@@ -180,11 +236,7 @@ async fn finish_or_revoke_token(
     if let Some(own) = security.store()
         && let Err(failure) = pins::drop_untrusted_pins(&mut token, own, &made.anchors, console)
     {
-        // If this fails too, the token expires unused.
-        let revoke = RevokeTokenRequest {
-            id: made.token_id.clone(),
-        };
-        _ = request(reach, async |mut client| client.revoke_token(revoke).await).await;
+        revoke_unseen(made, reach).await;
         return Err(failure);
     }
     Ok(token.to_string())

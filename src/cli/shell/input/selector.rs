@@ -51,6 +51,39 @@ struct Matches {
     as_terms: bool,
 }
 
+/// Finds out whether both readings of a selector select some routers, and not the same ones.
+pub(crate) struct Ambiguity<'a> {
+    selector: &'a Selector,
+    selects_as_one_label: bool,
+    selects_as_terms: bool,
+    readings_differ: bool,
+}
+
+impl<'a> Ambiguity<'a> {
+    pub(crate) const fn of(selector: &'a Selector) -> Self {
+        Self {
+            selector,
+            selects_as_one_label: false,
+            selects_as_terms: false,
+            readings_differ: false,
+        }
+    }
+
+    pub(crate) fn observe(&mut self, labels: &BTreeMap<String, String>) {
+        let matches = self.selector.match_readings(labels);
+        self.selects_as_one_label |= matches.as_one_label;
+        self.selects_as_terms |= matches.as_terms;
+        self.readings_differ |= matches.as_one_label != matches.as_terms;
+    }
+
+    /// The text of the selector, if it is ambiguous among the observed routers.
+    pub(crate) fn text(&self) -> Option<String> {
+        let (key, value) = self.selector.whole.as_ref()?;
+        let is_ambiguous = self.selects_as_one_label && self.selects_as_terms && self.readings_differ;
+        is_ambiguous.then(|| format!("{key}={value}"))
+    }
+}
+
 /// Whether a text can be a key or a value in a term.
 fn is_word(text: &str) -> bool {
     !text.contains(|c: char| c.is_whitespace() || "=!(),;<>\"'`".contains(c))
@@ -147,21 +180,6 @@ impl Selector {
         matches.as_one_label || matches.as_terms
     }
 
-    /// The text of this selector if both of its readings select some of these routers, and not the same ones.
-    pub(crate) fn ambiguous_among<'a>(
-        &self,
-        routers: impl Iterator<Item = &'a BTreeMap<String, String>>,
-    ) -> Option<String> {
-        let all: Vec<_> = routers.map(|labels| self.match_readings(labels)).collect();
-        let both_select = all.iter().any(|matches| matches.as_one_label) && all.iter().any(|matches| matches.as_terms);
-        let differ = all.iter().any(|matches| matches.as_one_label != matches.as_terms);
-        if !both_select || !differ {
-            return None;
-        }
-        let (key, value) = self.whole.as_ref()?;
-        Some(format!("{key}={value}"))
-    }
-
     fn match_readings(&self, labels: &BTreeMap<String, String>) -> Matches {
         Matches {
             as_one_label: self
@@ -187,7 +205,12 @@ mod tests {
             labels(&[("uplink", "fiber,lte"), ("a b", "c")]),
             labels(&[("uplink", "fiber"), ("lte", "")]),
         ];
-        let is_ambiguous = |text, some: &[_]| Selector::parse(text).unwrap().ambiguous_among(some.iter()).is_some();
+        let is_ambiguous = |text, some: &[_]| {
+            let selector = Selector::parse(text).unwrap();
+            let mut ambiguity = Ambiguity::of(&selector);
+            some.iter().for_each(|labels| ambiguity.observe(labels));
+            ambiguity.text().is_some()
+        };
         assert!(is_ambiguous("uplink=fiber,lte", &routers));
         assert!(!is_ambiguous("uplink=fiber,lte", &routers[..1]) && !is_ambiguous("uplink=fiber,lte", &routers[1..]));
         assert!(!is_ambiguous("uplink=fiber", &routers));

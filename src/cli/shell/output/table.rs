@@ -14,14 +14,20 @@ const FOLDED_CHARS_MIN: usize = 10;
 pub(crate) struct Table {
     header: Vec<&'static str>,
     rows: Vec<(Tone, Vec<String>)>,
+    /// If this table continues another one, the widths of that one's columns. It is then printed without its header.
+    widths_above: Option<Vec<usize>>,
 }
+
+/// The name and the width of each column of a table.
+#[derive(Debug, Clone)]
+pub(crate) struct Layout(Vec<(&'static str, usize)>);
 
 impl Table {
     #[must_use]
     pub(crate) fn new(header: &[&'static str]) -> Self {
         Self {
             header: header.to_vec(),
-            rows: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -44,15 +50,40 @@ impl Table {
         let mut optional = optional.to_vec();
         optional.sort_by_key(|name| self.is_filled(name));
         for name in optional {
-            if let Some(index) = self.position(name)
-                && !self.fits(style)
-            {
-                self.header.remove(index);
-                for (_, cells) in &mut self.rows {
-                    cells.remove(index);
-                }
+            if !self.fits(style) {
+                self.remove(name);
             }
         }
+        self
+    }
+
+    fn remove(&mut self, column: &str) {
+        let Some(index) = self.position(column) else { return };
+        self.header.remove(index);
+        for (_, cells) in &mut self.rows {
+            cells.remove(index);
+        }
+    }
+
+    pub(crate) fn layout(&self) -> Layout {
+        let mut columns = Vec::new();
+        for (index, name) in self.header.iter().enumerate() {
+            let widths = self.rows.iter().map(|(_, cells)| cells[index].chars().count());
+            columns.push((*name, widths.fold(name.len(), usize::max)));
+        }
+        Layout(columns)
+    }
+
+    /// Makes this table the continuation of one with this layout, whose columns it must have too. A column grows if a
+    /// cell needs that.
+    #[must_use]
+    pub(crate) fn below(mut self, above: &Layout) -> Self {
+        for name in self.header.clone() {
+            if !above.0.iter().any(|(kept, _)| *kept == name) {
+                self.remove(name);
+            }
+        }
+        self.widths_above = Some(above.0.iter().map(|(_, width)| *width).collect());
         self
     }
 
@@ -83,7 +114,8 @@ impl Table {
         }
         let tones = std::iter::once(Tone::Strong).chain(self.rows.iter().map(|(tone, _)| *tone));
         let mut text = String::new();
-        for (line, tone) in self.lines().iter().zip(tones) {
+        let hidden_header = usize::from(self.widths_above.is_some());
+        for (line, tone) in self.lines().iter().zip(tones).skip(hidden_header) {
             text += &paint(style.colour, tone, &fold(style, "", line.trim_end()));
             text.push('\n');
         }
@@ -92,7 +124,11 @@ impl Table {
 
     fn lines(&self) -> Vec<String> {
         let mut table = comfy_table::Table::new();
-        table.load_style(NOTHING).set_header(self.header.clone());
+        table.load_style(NOTHING);
+        match &self.widths_above {
+            Some(widths) => table.set_header(widths.iter().map(|width| "-".repeat(*width))),
+            None => table.set_header(self.header.clone()),
+        };
         for (_, cells) in &self.rows {
             table.add_row(cells.iter().map(|cell| printable(cell)));
         }

@@ -363,7 +363,8 @@ function lastContact({ last_heard_ms, silent_ms, silence_is_capped }) {
 
 function stateOf(router) {
   if (router.banned) return "banned";
-  if (!router.controllers.length) return "disconnected";
+  if (!router.controllers.length && router.watches?.length) return "watching";
+  if (!router.controllers.length) return router.forget_after_ms ? "departed" : "disconnected";
   if (router.current) return "current";
   return router.last_refusal ? "refusing" : "behind";
 }

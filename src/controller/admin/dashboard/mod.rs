@@ -109,6 +109,7 @@ pub(crate) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: C
         .route("/api/v1/cluster", get(cluster))
         .route("/api/v1/fleet", get(fleet))
         .route("/api/v1/routers", get(routers))
+        .route("/api/v1/sd/routers", get(discover_routers))
         .route("/api/v1/events", get(events))
         .route("/api/v1/events/stream", get(stream_events))
         .route("/api/v1/live", get(stream_live_updates))
@@ -176,6 +177,25 @@ async fn routers(
         .find_routers(Request::new(FindRoutersRequest { filter, after, limit }))
         .await?;
     Ok(Json(json!(page.get_ref())))
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Discovery {
+    address_label: String,
+}
+
+async fn discover_routers(dashboard: Shared, Query(asked): Query<Discovery>) -> Result<Response, Problem> {
+    if asked.address_label.is_empty() {
+        return Err(Problem::new(
+            StatusCode::BAD_REQUEST,
+            "invalid",
+            "the cluster knows no address of a router",
+            "name the label that holds it, as in ?address_label=metrics",
+        ));
+    }
+    let targets = dashboard.admin.registry.targets(asked.address_label).await?;
+    Ok(([(CONTENT_TYPE, "application/json")], targets).into_response())
 }
 
 #[derive(Default, Deserialize)]

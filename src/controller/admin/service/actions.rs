@@ -54,7 +54,8 @@ pub(super) fn create_token(request: &CreateTokenRequest) -> Action {
     } else {
         "create_token"
     };
-    Action::new(name, &subject, format!("create a join token for {subject}"))
+    let verb = if request.known.is_some() { "restore" } else { "create" };
+    Action::new(name, &subject, format!("{verb} a join token for {subject}"))
 }
 
 pub(super) fn reset_trust(routers: &[String]) -> Action {

@@ -32,6 +32,7 @@ use super::cluster_status::ClusterStatus;
 use super::coalesced::Coalesced;
 use super::fleet::Fleet;
 use super::membership::{MembershipChanges, services};
+use super::registry::Registry;
 use super::trust_resets;
 use super::upgrade::Upgrade;
 use crate::admin::definitions;
@@ -42,6 +43,7 @@ use crate::events::audit::{Action, Audit};
 use crate::events::cluster_events::ClusterEvents;
 use crate::health::inspection::Inspector;
 use crate::routers::enrolment::Enroller;
+use crate::transport::guard::caller;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
 use pilothouse_ops::log_filter;
@@ -56,8 +58,9 @@ use pilothouse_proto::admin::{
     ResetTrustRequest, ResetTrustResponse, RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest,
     RevokeTokenResponse, RouterFilter, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse,
     SnapshotPiece, StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest,
-    UpgradeResponse,
+    UpgradeResponse, WatchRoutersRequest,
 };
+use pilothouse_proto::encoded::Encoded;
 use pilothouse_proto::router::Diagnosis;
 use pilothouse_rpc::client::AdminClient;
 use pilothouse_rpc::convert::{InvalidRequest, change};
@@ -83,6 +86,7 @@ pub(crate) struct AdminService {
     pub(crate) sessions: Sessions,
     /// Lists and counts the routers.
     pub(crate) fleet: Fleet,
+    pub(crate) registry: Registry,
     pub(crate) inspector: Inspector,
     pub(crate) events: ClusterEvents,
     pub(crate) membership: MembershipChanges,
@@ -99,6 +103,7 @@ impl Admin for AdminService {
     type FinalizeUpgradeStream = Messages<UpgradeProgress>;
     type SaveSnapshotStream = Messages<SnapshotPiece>;
     type EventsStream = Messages<EventsResponse>;
+    type WatchRoutersStream = Messages<Encoded>;
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let hops = hops(&request);
@@ -159,6 +164,14 @@ impl Admin for AdminService {
         let there = |mut leader: AdminClient| async move { leader.list_routers(request).await };
         self.read_with_view(hops, there, |view| self.fleet.page(page, view))
             .await
+    }
+
+    async fn watch_routers(&self, call: Request<WatchRoutersRequest>) -> Result<Response<Messages<Encoded>>, Status> {
+        let caller = caller(call.extensions());
+        self.registry
+            .watch(&caller, &call.get_ref().cursor)
+            .await
+            .map(Response::new)
     }
 
     async fn forget_router(

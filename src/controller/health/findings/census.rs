@@ -1,5 +1,5 @@
-//! Searches all registered routers for those that are lost, those that cannot return, and those to mark as gone.
-//! Nothing here does I/O.
+//! Searches all registered routers for those that are lost, those that cannot return, those to mark as gone, and those
+//! to forget. Nothing here does I/O.
 //!
 //! A router is *lost* if no search has found it connected for `Patience::router_lost`. It *cannot return* if its
 //! certificate no longer lets it connect. A *mark* is the time since which a router is gone, which the leader stores in
@@ -15,7 +15,7 @@ use crate::cluster::presence::{ClusterSessions, RouterPresence, last_seen};
 use pilothouse_domain::absence::{ContactWindow, LastSeen};
 use pilothouse_domain::certificates::grace::{Policy, Standing};
 use pilothouse_domain::ids::RouterId;
-use pilothouse_domain::state::{RouterRecord, RouterTable};
+use pilothouse_domain::state::{ForgetRules, RouterRecord, RouterTable};
 use pilothouse_ops::events::Finding;
 use pilothouse_rpc::fleet::EXAMPLES;
 
@@ -35,6 +35,9 @@ pub(super) struct Census {
     pub(super) settled_ms: u64,
     /// The rules that say whether a router can still connect with its certificate, or renew it.
     pub(super) policy: Policy,
+    pub(super) forget_rules: ForgetRules,
+    /// The users of those rules' tokens that have not registered, each with the time at which a search first found that.
+    pub(super) unregistered_since_ms: HashMap<RouterId, u64>,
 }
 
 /// The routers that are lost.
@@ -55,6 +58,40 @@ impl Census {
         marks.take(MARKS_PER_SEARCH_MAX).collect()
     }
 
+    /// The routers that have been silent for as long as their tokens allow. The silence is the one that
+    /// `--silent-for` selects by, so there are none while a member does not report.
+    pub(super) fn to_forget(&self) -> Vec<RouterId> {
+        let is_due = |router: &str, last_seen, after_ms| {
+            let is_connected = self
+                .gathered
+                .routers
+                .get(router)
+                .is_some_and(RouterPresence::is_connected);
+            !is_connected && self.window.silence(last_seen).ms >= after_ms
+        };
+        let mut routers = Vec::new();
+        for record in self.registered.iter() {
+            if let Some(after_ms) = self.forget_rules.forget_after_ms(&record)
+                && is_due(record.router, last_seen(Some(&record), self.seen(&record)), after_ms)
+            {
+                routers.extend(record.router.parse());
+            }
+        }
+        for (router, after_ms) in self.forget_rules.users() {
+            let Some(&registered_at_ms) = self.unregistered_since_ms.get(router) else {
+                continue;
+            };
+            let last_seen = LastSeen {
+                registered_at_ms,
+                ..last_seen(None, self.gathered.routers.get(router))
+            };
+            if is_due(router.as_str(), last_seen, after_ms) {
+                routers.push(router.clone());
+            }
+        }
+        routers
+    }
+
     /// Finds the lost routers. The examples are the most recent losses, which routers that left long ago would
     /// otherwise hide.
     pub(super) fn lost(&self) -> Option<Lost> {
@@ -62,7 +99,7 @@ impl Census {
         let mut ids = DefaultHasher::new();
         let mut newest = BTreeSet::new();
         for record in self.registered.iter() {
-            if record.history.registered_ms > self.settled_ms || self.is_connected(&record) {
+            if record.history.registered_ms > self.settled_ms || self.is_connected(&record) || self.may_leave(&record) {
                 continue;
             }
             routers += 1;
@@ -87,6 +124,9 @@ impl Census {
     /// The routers that cannot connect with the certificates on their disks, or soon cannot.
     pub(super) fn ending(&self) -> Option<Finding> {
         let (routers, examples) = count_routers_that(&self.registered, |record| {
+            if self.may_leave(record) && !self.is_connected(record) {
+                return false;
+            }
             // A router that has its newest certificate only in memory would lose it in a restart, so it is judged as if
             // it were disconnected.
             let is_unsaved = self.seen(record).is_some_and(RouterPresence::has_unsaved_certificate);
@@ -104,6 +144,11 @@ impl Census {
             known.heard_ms = Some(0);
         }
         known
+    }
+
+    /// Whether a token's rule will forget the router, so that its absence is no problem.
+    fn may_leave(&self, record: &RouterRecord<'_>) -> bool {
+        self.forget_rules.forget_after_ms(record).is_some()
     }
 
     fn seen(&self, record: &RouterRecord<'_>) -> Option<&RouterPresence> {

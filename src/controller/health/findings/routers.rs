@@ -4,7 +4,7 @@
 //! A registered router is *lost* if it has had neither a session nor a watch for the `patience`, which is
 //! `Patience::router_lost`. A *search* asks the members which routers are connected, and compares that with the
 //! registered routers (`census.rs`). On the leader, a search also writes *marks* to the Raft log: since when a router
-//! is gone, or that it is back.
+//! is gone, or that it is back. And it forgets the routers that their tokens' rules give up.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::census::{Census, Lost};
 use crate::cluster::all_sessions::Sessions;
+use crate::cluster::decisions::FORGOTTEN_AT_ONCE;
 use crate::events::store::finding_about_routers;
 use crate::transport::peers::count_request;
 use pilothouse_domain::certificates::{RouterNotes, Upkeep};
@@ -22,7 +23,7 @@ use pilothouse_domain::command::{Change, REGISTRATIONS_PER_ENTRY_MAX};
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::placement::lacking_capacity;
-use pilothouse_domain::state::ClusterState;
+use pilothouse_domain::state::{ClusterState, ForgetRules, RouterTable};
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::{Event, EventRecord, Finding, Kind};
 use pilothouse_raft::Node;
@@ -66,8 +67,10 @@ pub(super) struct FleetWatch {
     lost_ids: u64,
     /// The finding that the other controllers could not take all sessions after the loss of one.
     of_capacity: Option<Finding>,
-    /// The task that stores since when routers are gone, or that they are back. It runs apart, so that a slow log
-    /// delays no other check.
+    /// See [`Census::unregistered_since_ms`].
+    unregistered_since_ms: HashMap<RouterId, u64>,
+    /// The task that forgets routers, and stores since when routers are gone or that they are back. It runs apart, so
+    /// that a slow log delays no other check.
     marking: Option<AbortOnDropHandle<()>>,
 }
 
@@ -113,8 +116,12 @@ impl FleetWatch {
         let is_idle = self.marking.as_ref().is_none_or(|task| task.is_finished());
         // The records of routers have no marks below feature level 9.
         let takes_marks = node.read(|state| state.require_level(FeatureLevel::NINE)).is_ok();
+        let (registered, forget_rules) = node.read(|state| (state.routers.clone(), state.forget_rules()));
+        self.note_unregistered(&forget_rules, &registered, node.clock_ms());
         let census = Census {
-            registered: node.read(|state| state.routers.clone()),
+            registered,
+            forget_rules,
+            unregistered_since_ms: self.unregistered_since_ms.clone(),
             window: sessions.contact_window(&gathered),
             gathered,
             connected: self.connected.clone(),
@@ -127,16 +134,31 @@ impl FleetWatch {
         let may_judge = now >= *self.since.get_or_insert(now) + patience;
         // The search runs off the worker threads, because there may be a million routers.
         let search = tokio::task::spawn_blocking(move || {
-            let marks = may_mark.then(|| census.marks());
+            let marks = may_mark.then(|| (census.to_forget(), census.marks()));
             let findings = may_judge.then(|| (census.lost(), census.ending()));
             (marks, findings)
         });
         let (marks, findings) = search.await.unwrap_or_default();
-        if let Some(marks) = marks.filter(|marks| !marks.is_empty()) {
-            self.marking = Some(AbortOnDropHandle::new(tokio::spawn(write_marks(node.clone(), marks))));
+        if let Some((departed, marks)) = marks {
+            let node = node.clone();
+            let writing = tokio::spawn(async move {
+                forget(&node, departed).await;
+                write_marks(node, marks).await;
+            });
+            self.marking = Some(AbortOnDropHandle::new(writing));
         }
         if let Some((lost, ending)) = findings {
             self.replace_findings(lost, ending);
+        }
+    }
+
+    /// A host that ends between its enrollment and its first start holds a use of its token, but has no record that
+    /// could say since when.
+    fn note_unregistered(&mut self, rules: &ForgetRules, registered: &RouterTable, now_ms: u64) {
+        let before = std::mem::take(&mut self.unregistered_since_ms);
+        for (router, _) in rules.users().filter(|(router, _)| !registered.contains(router)) {
+            let since_ms = before.get(router).copied().unwrap_or(now_ms);
+            self.unregistered_since_ms.insert(router.clone(), since_ms);
         }
     }
 
@@ -152,6 +174,19 @@ impl FleetWatch {
             self.lost_ids = lost.ids;
         }
         self.of_routers.extend(ending);
+    }
+}
+
+/// Deletes the registrations of routers that have left. The next search repeats what has failed.
+async fn forget(node: &Node, departed: Vec<RouterId>) {
+    for batch in departed.chunks(FORGOTTEN_AT_ONCE) {
+        let deletions = batch.iter().map(|router| node.propose(Change::Forget(router.clone())));
+        if let Err(error) = futures::future::try_join_all(deletions).await {
+            tracing::debug!(%error, "cannot forget the departed routers yet");
+            return;
+        }
+        let routers = Vec::from_iter(batch.iter().map(RouterId::as_str)).join(", ");
+        tracing::info!(routers, "forgot departed routers, as their token asks");
     }
 }
 

@@ -18,11 +18,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::cluster::certificates::Certificates;
+use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::{Leader, Location, Origin};
-use crate::cluster::serving::Serving;
+use crate::cluster::presence::RouterPresence;
 use crate::events::audit::{Action, Audit, outcome};
-use crate::list_publisher::ListPublisher;
 use crate::metrics::Metrics;
 use crate::transport::guard::caller;
 use crate::transport::peers;
@@ -72,11 +71,9 @@ struct Application {
 #[derive(Clone)]
 pub(crate) struct Enroller {
     pub(crate) leader: Leader,
-    pub(crate) serving: Serving,
-    pub(crate) publisher: Arc<ListPublisher>,
+    pub(crate) sessions: Sessions,
     /// The issuer that signs certificates, and the trust anchors that routers get. A controller may lack either.
     pub(crate) authority: EnrolmentAuthority,
-    pub(crate) certificates: Certificates,
     pub(crate) rate_limits: Arc<RateLimits>,
     pub(crate) events: Events,
     pub(crate) metrics: Metrics,
@@ -87,7 +84,7 @@ pub(crate) struct Enroller {
 impl Enrolment for Enroller {
     async fn trust(&self, _: Request<TrustRequest>) -> Result<Response<TrustResponse>, Status> {
         // Routers trust this response because it comes from a member.
-        if self.serving.is_removed() {
+        if self.sessions.serving.is_removed() {
             return Err(NotServing::NotMember.into());
         }
         let trust = self.authority.trust.as_ref().ok_or(EnrolmentError::NoTrust)?;
@@ -95,7 +92,7 @@ impl Enrolment for Enroller {
             ca_controllers: trust.ca_controllers(),
             trust_domain: trust.domain(),
             time_s: self.node().clock_ms() / 1_000,
-            anchors: self.certificates.statement(),
+            anchors: self.sessions.certificates.statement(),
         }))
     }
 
@@ -188,7 +185,7 @@ impl Enroller {
         lapsed: Option<&Lapsed>,
         request: &[u8],
     ) -> Result<RenewResponse, EnrolmentError> {
-        self.serving.check()?;
+        self.sessions.serving.check()?;
         if self.node().live_leader().is_none() {
             return Err(NotServing::NotReady.into());
         }
@@ -197,7 +194,7 @@ impl Enroller {
         // disk, does not use up the renewals of the router itself.
         if let Some(lapsed) = lapsed {
             let key = issuer.key_sha256(request).map_err(invalid_request)?;
-            let policy = self.certificates.policy();
+            let policy = self.sessions.certificates.policy();
             self.node().read(|state| policy.renews(state, lapsed, key))?;
         }
         self.rate_limits
@@ -217,7 +214,7 @@ impl Enroller {
 
     /// Redeems the application's token, and issues the certificate.
     async fn redeem_and_issue(&self, application: Application) -> Result<EnrollResponse, EnrolmentError> {
-        let (cluster, _) = self.serving.check()?;
+        let (cluster, _) = self.sessions.serving.check()?;
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
         let trust = self.authority.trust.as_ref().ok_or(EnrolmentError::NoTrust)?;
         let Application {
@@ -342,6 +339,9 @@ impl Enroller {
             Ok(RedemptionKind::First) => {}
             judged => return Some(judged),
         }
+        if self.takes_id_of_running_router(redemption).await {
+            return Some(Err(TokenRefusal::IdTaken));
+        }
         match self.node().propose(Change::RedeemToken(redemption.clone())).await {
             Ok((_, Outcome::TokenRedeemed(judgement))) => Some(judgement),
             Ok((at, outcome)) => {
@@ -355,9 +355,24 @@ impl Enroller {
         }
     }
 
+    /// Whether a shared token is used for the id of a router that is connected without a record, as after a restore.
+    /// The replicated state cannot know such a router.
+    async fn takes_id_of_running_router(&self, redemption: &Redemption) -> bool {
+        let router = &redemption.subject;
+        let is_shared_and_new = self.node().read(|state| {
+            let token = state.tokens.get(&redemption.id);
+            token.is_some_and(|token| token.shared.is_some()) && !state.routers.contains(router)
+        });
+        if !is_shared_and_new {
+            return false;
+        }
+        let gathered = self.sessions.gather(router.as_str()).await;
+        gathered.routers.get(router).is_some_and(RouterPresence::is_connected)
+    }
+
     /// The router endpoints in the published list: one of each member first, then the others.
     fn router_endpoints(&self, count_max: usize) -> Vec<Endpoint> {
-        let Some(newest) = self.publisher.newest() else {
+        let Some(newest) = self.sessions.publisher.newest() else {
             return Vec::new();
         };
         let controllers = newest.held().list.controllers();

@@ -77,6 +77,8 @@ fn enroll(state: &mut ClusterState, day: u64, key: u8, is_shared: bool) -> Resul
         subject: router(),
         ttl_ms: 60_000,
         uses: std::num::NonZeroU32::new(is_shared.into()),
+        lasting: None,
+        ca_sha256: Vec::new(),
     };
     apply(state, day, Change::CreateToken(token));
     let redemption = Redemption {

@@ -14,6 +14,7 @@
 
 mod builds;
 mod invitations;
+mod lasting_tokens;
 mod registrations;
 mod router_record;
 mod router_table;
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub use self::builds::IncompatibleBuild;
+pub use self::lasting_tokens::ForgetRules;
 pub use self::router_record::{RouterHistory, RouterRecord};
 pub use self::router_table::RouterTable;
 use super::access::IdentityStatus;
@@ -157,6 +159,12 @@ impl ClusterState {
                 Outcome::Done
             }
         }
+    }
+
+    /// The index of the last applied entry; 0 before the first.
+    #[must_use]
+    pub fn applied_index(&self) -> u64 {
+        self.applied.map_or(0, |applied| applied.index)
     }
 
     /// Applies an entry without content. Each new leader writes one.
@@ -337,6 +345,7 @@ impl ClusterState {
         }
         self.raise_to(FeatureLevel::TWO);
         self.banned.insert(router.clone());
+        self.return_use(router);
         // Otherwise a token that was created before the ban could be used after the ban is lifted.
         self.tokens
             .retain(|_, token| token.shared.is_some() || token.subject != *router);

@@ -28,7 +28,11 @@ impl ClusterState {
         }
         self.time_ms = time_ms;
         self.tokens.retain(|_, token| token.expires_ms > before_ms);
-        let token_expiries = self.tokens.values_mut().map(|token| &mut token.expires_ms);
+        for lasting in self.tokens.values_mut().filter_map(|token| token.lasting.as_mut()) {
+            lasting.rule.created_ms = lasting.rule.created_ms.min(time_ms);
+        }
+        let expiring = self.tokens.values_mut().filter(|token| token.lasting.is_none());
+        let token_expiries = expiring.map(|token| &mut token.expires_ms);
         let invitation_expiries = self
             .invitations
             .values_mut()
@@ -71,6 +75,8 @@ mod tests {
             subject,
             ttl_ms: MINUTE,
             uses: None,
+            lasting: None,
+            ca_sha256: Vec::new(),
         }
     }
 

@@ -11,8 +11,8 @@ use crate::replicated::certificates::{RouterCertificate, RouterNotes, Upkeep};
 use crate::replicated::command::BANNED_ROUTERS_MAX;
 use crate::replicated::feature::FeatureLevel;
 use crate::replicated::token::{
-    FORGOTTEN_KEY, Redemption, RedemptionKind, SharedUse, TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN, TOKENS_MAX, Token,
-    TokenRecord, TokenRefusal,
+    FORGOTTEN_KEY, NEVER_MS, Redemption, RedemptionKind, SharedUse, TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN, TOKENS_MAX,
+    Token, TokenRecord, TokenRefusal,
 };
 
 impl ClusterState {
@@ -31,7 +31,8 @@ impl ClusterState {
         if self.banned.contains(&token.subject) && !can_lift_ban {
             return Err(TokenRefusal::Banned);
         }
-        if !(TOKEN_TTL_MS_MIN..=TOKEN_TTL_MS_MAX).contains(&token.ttl_ms) {
+        let lasts = token.lasting.is_some() && token.uses.is_some();
+        if !lasts && !(TOKEN_TTL_MS_MIN..=TOKEN_TTL_MS_MAX).contains(&token.ttl_ms) {
             return Err(TokenRefusal::Lifetime);
         }
         if self.tokens.contains_key(&token.id) {
@@ -66,6 +67,9 @@ impl ClusterState {
         let was_banned = self.certified_since_s.contains_key(router);
         if was_banned || (redeemed == RedemptionKind::First && self.is_id_in_use(router)) {
             return Err(TokenRefusal::IdTaken);
+        }
+        if redeemed == RedemptionKind::First && token.lasting.is_some() && self.used(token) >= token.uses() {
+            return Err(TokenRefusal::Exhausted);
         }
         Ok(redeemed)
     }
@@ -107,12 +111,13 @@ impl ClusterState {
     /// Lets a shared token enroll a router's id again, once that router is forgotten (its registration is deleted). It
     /// also deletes the used tokens that were for this router alone. Older builds do neither, so it needs level 7.
     ///
-    /// From level 9 on, a shared token still lists the id, with `FORGOTTEN_KEY` in place of its key, because the
-    /// router's certificate stays valid.
+    /// From level 9 on, a shared token with a lifetime still lists the id, with `FORGOTTEN_KEY` in place of its key,
+    /// because the router's certificate stays valid.
     pub(super) fn release_id(&mut self, router: &RouterId) {
         if self.level < Some(FeatureLevel::SEVEN) {
             return;
         }
+        self.return_use(router);
         let keeps_id = self.level >= Some(FeatureLevel::NINE);
         for shared in self.tokens.values_mut().filter_map(|token| token.shared.as_mut()) {
             if shared.users.remove(router).is_some() && keeps_id {
@@ -128,29 +133,24 @@ impl ClusterState {
         let now_ms = self.time_ms;
         self.judge_token(token, now_ms)?;
         self.raise_to(FeatureLevel::TWO);
+        // Expired tokens still show which routers have enrolled.
+        let lasting = token.lasting.map(|rule| self.begin_lasting(&token.subject, rule));
         self.tokens.retain(|_, known| known.expires_ms > now_ms);
-        let Token {
-            id,
-            secret_sha256,
-            role,
-            ref subject,
-            ttl_ms,
-            uses,
-        } = *token;
-        let shared = uses.map(|uses| SharedUse { uses, users: [].into() });
-        let expires_ms = now_ms.saturating_add(ttl_ms);
-        let subject = subject.clone();
-        self.tokens.insert(
-            id,
-            TokenRecord {
-                secret_sha256,
-                role,
-                subject,
-                expires_ms,
-                used_by: None,
-                shared,
-            },
-        );
+        let expires_ms = match lasting {
+            Some(_) => NEVER_MS,
+            None => now_ms.saturating_add(token.ttl_ms),
+        };
+        let record = TokenRecord {
+            secret_sha256: token.secret_sha256,
+            role: token.role,
+            subject: token.subject.clone(),
+            expires_ms,
+            used_by: None,
+            shared: token.uses.map(|uses| SharedUse { uses, users: [].into() }),
+            lasting,
+            ca_sha256: token.ca_sha256.clone(),
+        };
+        self.tokens.insert(token.id, record);
         Ok(expires_ms)
     }
 

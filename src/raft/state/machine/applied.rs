@@ -15,6 +15,7 @@ use pilothouse_domain::command::{Change, Outcome, RegistrationEffect};
 use pilothouse_domain::controller_list::{Defect, ListState};
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::membership::Member;
+use pilothouse_domain::registry::RouterJournal;
 use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_domain::state_change::{CHANGES_KEPT_MAX, StateChange};
 use pilothouse_ops::Latency;
@@ -32,6 +33,10 @@ pub struct ListDefect {
 #[derive(Debug)]
 pub struct AppliedState {
     pub(super) state: RwLock<ClusterState>,
+    /// It changes only while `state` is locked for writing, so that a reader of both sees one moment.
+    pub(super) journal: RwLock<RouterJournal>,
+    /// [`RouterJournal::newest`].
+    pub(crate) router_changes: watch::Sender<u64>,
     pub(crate) lists: watch::Sender<Arc<ListState>>,
     /// The last applied membership that gave no valid list. A later valid list does not clear it.
     pub(crate) defects: watch::Sender<Option<ListDefect>>,
@@ -58,6 +63,16 @@ impl AppliedState {
     /// Reads the applied state. `f` must be quick: the state machine waits for it.
     pub fn read<T>(&self, f: impl FnOnce(&ClusterState) -> T) -> T {
         f(&self.state.read())
+    }
+
+    pub(crate) fn read_with_journal<T>(&self, f: impl FnOnce(&ClusterState, &RouterJournal) -> T) -> T {
+        self.read(|state| f(state, &self.journal.read()))
+    }
+
+    pub(super) fn notify_router_changes(&self) {
+        let newest = self.journal.read().newest();
+        self.router_changes
+            .send_if_modified(|known| std::mem::replace(known, newest) != newest);
     }
 
     /// A copy that shares the records of routers. Bans and tokens are copied, which can take tens of milliseconds.

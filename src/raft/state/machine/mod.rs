@@ -32,6 +32,7 @@ use crate::log::store::{Durable, LogStore};
 use crate::types::{Entry, LogId, TypeConfig};
 use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::controller_list::ListState;
+use pilothouse_domain::registry::RouterJournal;
 use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_domain::state_change::{Changed, StateChange, member_changes};
 use pilothouse_ops::Latency;
@@ -109,7 +110,10 @@ impl StateMachine {
             state = snapshot::read(&file)?;
             snapshot = Some((meta, file));
         }
+        let journal = RouterJournal::starting_after(state.applied_index());
         let applied = Arc::new(AppliedState {
+            router_changes: watch::Sender::new(journal.newest()),
+            journal: RwLock::new(journal),
             state: RwLock::new(state),
             lists: watch::Sender::new(Arc::new(ListState::Unknown)),
             defects: watch::Sender::new(None),
@@ -177,11 +181,17 @@ impl StateMachine {
         let identity_before = state.identity;
         let level_before = state.level;
         self.applied.notify_forgotten(&command.change, &state);
+        let bans_before = state.banned.len();
         let outcome = state.apply(position, command);
+        let lifted_ban = state.banned.len() < bans_before;
+        let mut journal = self.applied.journal.write();
+        journal.record(position.index, &command.change, &outcome, lifted_ban);
+        drop(journal);
         self.applied.notify_registrations(&command.change, &outcome);
         let list_may_change = state.identity != identity_before;
         let level = state.level;
         drop(state);
+        self.applied.notify_router_changes();
 
         // A new feature level is recorded as a change, except for the first level of a new cluster.
         if let Some(new_level) = level
@@ -317,7 +327,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let expected = meta.last_log_id.as_ref().map(codec::position);
         let installed = run_blocking(self.io_mode, move || read_and_install(&snapshots, &file, expected)).await?;
         let (state, file) = installed.map_err(|error| report_fatal(&self.on_fatal, error))?;
-        let earlier = self.applied.modify(|current| std::mem::replace(current, state));
+        let earlier = self.applied.modify(|current| {
+            *self.applied.journal.write() = RouterJournal::starting_after(state.applied_index());
+            std::mem::replace(current, state)
+        });
+        self.applied.notify_router_changes();
         self.applied.removed_at_once.store(0, Ordering::Relaxed);
         self.applied.notify_access_change();
         // `None` tells subscribers that any registration may have been replaced.

@@ -16,8 +16,9 @@ use pilothouse_proto::admin::{
     ResetTimeRequest, ResetTimeResponse, ResetTrustRequest, ResetTrustResponse, RetireServiceRequest,
     RetireServiceResponse, RevokeTokenRequest, RevokeTokenResponse, RouterFilter, RouterStatus, RouterSummary,
     SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse, SnapshotPiece, StatusRequest, StatusResponse,
-    TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse,
+    TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest, UpgradeResponse, WatchRoutersRequest,
 };
+use pilothouse_proto::encoded::Encoded;
 use pilothouse_proto::router::{Diagnosis, ReportedEvent};
 use pilothouse_rpc::status::refusal;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -62,6 +63,14 @@ impl Admin for Scripted {
         &self,
         _: Request<InstallCertificatesRequest>,
     ) -> Result<Response<InstalledCertificates>, Status> {
+        Err(Status::unimplemented("not in the script"))
+    }
+
+    type WatchRoutersStream = futures::stream::Empty<Result<Encoded, Status>>;
+    async fn watch_routers(
+        &self,
+        _: Request<WatchRoutersRequest>,
+    ) -> Result<Response<Self::WatchRoutersStream>, Status> {
         Err(Status::unimplemented("not in the script"))
     }
 

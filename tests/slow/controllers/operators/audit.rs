@@ -32,7 +32,7 @@ async fn forwarded_request_is_audited_with_its_operator() {
         ttl_ms: 60_000,
         prefix: String::new(),
         uses: 0,
-        invite: None,
+        ..Default::default()
     };
     operator.create_token(token).await.unwrap();
     cluster.change(follower, Change::Promote(1)).await.unwrap_err();

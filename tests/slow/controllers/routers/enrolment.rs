@@ -75,7 +75,7 @@ async fn create(controller: &Controller, router: &str, ttl_ms: u64) -> Result<Jo
         ttl_ms,
         prefix: String::new(),
         uses: 0,
-        invite: None,
+        ..Default::default()
     };
     let made = controller.admin_client().await.create_token(request).await?;
     Ok(made.token.parse().expect("a token that can be read"))
@@ -342,7 +342,7 @@ async fn ban_revokes_tokens_and_a_new_token_lifts_the_ban() {
         ttl_ms: HOUR_MS,
         prefix: String::new(),
         uses: 0,
-        invite: None,
+        ..Default::default()
     };
     let (reason, hint) = reason_and_hint(controller.admin_client().await.create_token(admin).await.err().unwrap());
     assert!(

@@ -87,7 +87,7 @@ pub(super) async fn token(cluster: &Cluster, controller: usize, router: &str) ->
         ttl_ms: 3_600_000,
         prefix: String::new(),
         uses: 0,
-        invite: None,
+        ..Default::default()
     };
     let made = cluster.admin_of(controller).await.create_token(request).await.unwrap();
     made.token.parse().unwrap()

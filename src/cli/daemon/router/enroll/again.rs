@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use super::settings::with_seeds;
 use super::{refused, token};
 use crate::daemon::enrolment_arguments::RouterEnroll;
 use crate::shell::authority_dir::in_use::share_an_issuer;
@@ -80,7 +81,9 @@ pub(super) async fn try_briefly(
         if principal(&token).map_err(Failure::of)? != *owner {
             return Err(Failure::new("it is for another router"));
         }
-        replace(&token, tls_dir, false, BRIEFLY, console).await.map(drop)
+        replace(&with_seeds(&token, &asked.seeds), tls_dir, false, BRIEFLY, console)
+            .await
+            .map(drop)
     };
     match tokio::time::timeout(BRIEFLY, trying).await {
         Ok(result) => result,

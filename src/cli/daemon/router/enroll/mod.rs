@@ -21,6 +21,7 @@ use self::first_cluster::FirstCluster;
 use self::locations::{RouterPaths, places};
 use self::report::report;
 use self::second::Attempt;
+use self::settings::with_seeds;
 pub(crate) use self::settings::{before_run, foreign_token};
 use crate::daemon::arguments::RouterFlags;
 use crate::daemon::enrolment_arguments::{RouterEnroll, SecretText};
@@ -140,7 +141,8 @@ async fn write_files(
             seeds
         }
         Enrolment::Complete if asked.again || certificate_expiry(&identity::certificate(&places.tls_dir))? <= now() => {
-            let enrolled = again::replace(&token, &places.tls_dir, asked.again, within, console).await?;
+            let seeded = with_seeds(&token, &asked.seeds);
+            let enrolled = again::replace(&seeded, &places.tls_dir, asked.again, within, console).await?;
             first_cluster.save(enrolled.cluster, console);
             enrolled.credentials.controllers
         }
@@ -275,9 +277,9 @@ async fn get_certificate(
 ) -> Result<Vec<Endpoint>, Failure> {
     let within = Duration::from_secs(asked.timeout.get().into());
     let made = make_request_with_key(&principal(token).map_err(Failure::of)?, key).map_err(Failure::of)?;
-    let enrolled = enroll_in_cluster(token, &made.request_der, within, rand::random)
-        .await
-        .map_err(|error| attempt_of(asked).explain(error, token))?;
+    let seeded = with_seeds(token, &asked.seeds);
+    let enrolled = enroll_in_cluster(&seeded, &made.request_der, within, rand::random).await;
+    let enrolled = enrolled.map_err(|error| attempt_of(asked).explain(error, token))?;
     // This comes first, because a router with a certificate does not enroll again.
     first_cluster.save(enrolled.cluster, console);
     let granted = enrolled.credentials;
@@ -452,6 +454,7 @@ mod tests {
             id: TokenId::from_u128(1),
             secret: Secret::new([1; 32]),
             is_prefix: false,
+            lasting: None,
         };
         let more: Vec<Endpoint> = (1..200)
             .map(|n| format!("https://c{n}.example:7002").parse().unwrap())

@@ -9,16 +9,18 @@ use crate::cluster::setup::arguments::RouterPurpose;
 use crate::daemon::arguments::RouterFlags;
 use crate::daemon::enrolment_arguments::{RouterEnroll, STEP_SECONDS};
 use crate::shell::config_layers::{FlagValue, Layers, load};
-use crate::shell::configured::validated;
+use crate::shell::configured::{layered, validated};
 use crate::shell::flags::{Output, OutputFlag};
 use crate::shell::homes;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
+use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_ops::config::SOCKET_PATH_BYTES_MAX;
 use pilothouse_ops::events::Event;
 use pilothouse_router::config::RouterFile;
+use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_tls::identity::certificate_owner;
 
 /// The keys that the enrollment writes itself, or that have a flag for their whole table.
@@ -45,6 +47,7 @@ pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<
         purpose: RouterPurpose::default(),
         http: flags.http.clone(),
         set: Vec::new(),
+        seeds: configured_seeds(flags),
         timeout: STEP_SECONDS,
         output: OutputFlag {
             output: Output::Table,
@@ -57,6 +60,22 @@ pub(crate) async fn before_run(flags: &RouterFlags, console: Console) -> Result<
         write_files(&asked, Start::Daemon(flags), console).await?;
     }
     Ok(ExitStatus::Done)
+}
+
+/// The seeds from the flags or the environment. A mistake in them is reported where the configuration is validated.
+fn configured_seeds(flags: &RouterFlags) -> Vec<Endpoint> {
+    let settings = layered::<RouterFile>(None, flags.values());
+    let seeds = settings.map(|loaded| loaded.written.seeds).unwrap_or_default();
+    seeds.iter().filter_map(|seed| seed.parse().ok()).collect()
+}
+
+/// The token with the configured seeds before its addresses, which may be those of controllers that are long gone. The
+/// token's pins still decide which server gets the secret.
+pub(super) fn with_seeds(token: &JoinToken, seeds: &[Endpoint]) -> JoinToken {
+    let is_new = |seed: &&Endpoint| seed.scheme() == Scheme::Tls && !token.controllers.contains(seed);
+    let mut dialed = token.clone();
+    dialed.controllers.splice(..0, seeds.iter().filter(is_new).cloned());
+    dialed
 }
 
 /// The lasting warning for an enrolled router whose `--token-file` has another trust domain than its certificate.

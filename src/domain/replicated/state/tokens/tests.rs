@@ -21,6 +21,8 @@ fn token(n: u128) -> Token {
         subject,
         ttl_ms: 5 * MINUTE,
         uses: None,
+        lasting: None,
+        ca_sha256: Vec::new(),
     }
 }
 
