@@ -2,8 +2,8 @@
 //! can travel with the next entry.
 //!
 //! openraft announces each commit in a message of its own, unless another entry is waiting. That doubles the messages
-//! for a client that writes one registration after the other. The delay is harmless, because no client waits until a
-//! follower applies a registration.
+//! for a client that writes one registration after the other. A registration after a quiet moment is announced at
+//! once, because consumers of `WatchRouters` wait until a follower applies it.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use futures::{Stream, StreamExt as _, stream};
 use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::types::{Entry, LogId, TypeConfig};
 use pilothouse_domain::command::Change;
@@ -25,19 +26,36 @@ pub(super) fn delayed(
     appended: watch::Receiver<Option<LogId>>,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> {
     stream::unfold(
-        (requests, appended, None),
-        async |(mut requests, mut appended, pause_at)| {
-            // `pause_at` is the last entry of the previous request, if that request had only registrations.
-            if let Some(sent) = pause_at {
+        (requests, appended, Pace::default()),
+        async |(mut requests, mut appended, mut pace)| {
+            if let Some(sent) = pace.pause_at {
                 let _ = tokio::time::timeout(COMMIT_DELAY, appended.wait_for(|last| *last != Some(sent))).await;
             }
             let request = requests.next().await?;
-            let has_only_registrations = request.entries.iter().all(is_registration);
-            let last_entry = request.entries.last().map(|last| last.log_id);
-            let pause_at = if has_only_registrations { last_entry } else { None };
-            Some((request, (requests, appended, pause_at)))
+            pace.note(&request.entries, Instant::now());
+            Some((request, (requests, appended, pace)))
         },
     )
+}
+
+#[derive(Default)]
+struct Pace {
+    /// When the last request with entries was sent.
+    written: Option<Instant>,
+    /// The last entry of the previous request, if a pause follows it.
+    pause_at: Option<LogId>,
+}
+
+impl Pace {
+    fn note(&mut self, entries: &[Entry], now: Instant) {
+        self.pause_at = None;
+        let Some(last) = entries.last() else { return };
+        let previous = self.written.replace(now);
+        let is_busy = previous.is_some_and(|previous| now - previous < COMMIT_DELAY);
+        if is_busy && entries.iter().all(is_registration) {
+            self.pause_at = Some(last.log_id);
+        }
+    }
 }
 
 fn is_registration(entry: &Entry) -> bool {
@@ -54,8 +72,8 @@ mod tests {
     use crate::types::Vote;
     use pilothouse_domain::command::Command;
 
-    #[tokio::test]
-    async fn pauses_only_after_registrations_and_until_the_log_grows() {
+    #[tokio::test(start_paused = true)]
+    async fn pauses_only_in_a_series_of_registrations_and_until_the_log_grows() {
         let log_id = LogId::new_term_index(1, 1);
         let request = |change| AppendEntriesRequest {
             vote: Vote::new(1, 1),
@@ -74,6 +92,7 @@ mod tests {
             [true, true, false]
         );
         assert!(requests.next().await.is_some(), "the pause ends by itself");
+        assert!(requests.next().now_or_never().is_some(), "it was quiet before");
         log.send_replace(Some(LogId::new_term_index(1, 2)));
         assert!(requests.next().now_or_never().is_some());
     }
