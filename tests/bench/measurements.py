@@ -58,6 +58,11 @@ def own_records(cluster, operation, members, clients, records, seconds):
     return Client(cluster, "own-records", *arguments).read(seconds + RESULT_S_MAX)
 
 
+def wait_until_idle(cluster):
+    busy = lambda member: processor_percent(cluster.processes[member].pid, SETTLE_S) > IDLE_PERCENT_MAX
+    wait_until(lambda: not any(map(busy, cluster.MEMBERS)), "idle members", SNAPSHOT_S_MAX)
+
+
 def writes(cluster, to, clients, records, seconds):
     leader = cluster.launch()
     members = [leader] if to == "the leader" else cluster.MEMBERS
@@ -166,8 +171,7 @@ def snapshots(cluster, records, seconds):
     def launch_until_idle(settings):
         """Members of Pilothouse hash their state after a start, which would disturb the writes to compare with."""
         leader = cluster.launch(settings)
-        busy = lambda member: processor_percent(cluster.processes[member].pid, SETTLE_S) > IDLE_PERCENT_MAX
-        wait_until(lambda: not any(map(busy, cluster.MEMBERS)), "idle members", SNAPSHOT_S_MAX)
+        wait_until_idle(cluster)
         return leader
 
     leader = launch_until_idle(cluster.FREQUENT_SNAPSHOTS)

@@ -38,6 +38,12 @@ def memory_kib(pid, kind="VmRSS"):
     raise ChildProcessError(f"process {pid} has ended")
 
 
+def reset_peak_memory(pid):
+    """Lowers `VmHWM` to the memory that the process has now."""
+    with open(f"/proc/{pid}/clear_refs", "w") as file:
+        file.write("5")
+
+
 def processor_s(pid):
     """Reads the clock that clock_getcpuclockid(3) returns on Linux. /proc only counts in steps of 10 ms."""
     return time.clock_gettime(~pid << 3 | 2)

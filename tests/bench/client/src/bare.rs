@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ pub(crate) async fn serve(followers: SocketAddr, admin: SocketAddr) -> io::Resul
 
 pub(crate) async fn change(admin: SocketAddr) -> io::Result<Instant> {
     let began = Instant::now();
-    TcpStream::connect(admin).await.map(|_| began)
+    TcpSocket::new_v4()?.connect(admin).await.map(|_| began)
 }
 
 /// Waits for the next value and returns its version.

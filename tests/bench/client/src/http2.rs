@@ -34,6 +34,11 @@ pub(crate) enum Event {
     End(u32),
 }
 
+/// Takes a stream and one of its messages, or none at its end.
+pub(crate) trait Receive: FnMut(u32, Option<&[u8]>) -> io::Result<()> {}
+
+impl<F: FnMut(u32, Option<&[u8]>) -> io::Result<()>> Receive for F {}
+
 /// A connection for calls of one method.
 pub(crate) struct Connection<S = TcpStream> {
     socket: S,
@@ -110,24 +115,40 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
         self.socket.flush().await
     }
 
+    /// Lets one read take this many bytes. Otherwise, the buffer only grows to the size of a frame.
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.input.reserve(bytes);
+    }
+
     /// Waits for bytes and returns what they complete, which may be nothing. May be cancelled.
     pub(crate) async fn read(&mut self) -> io::Result<Vec<Event>> {
+        let mut events = Vec::new();
+        self.read_each(|stream, message| {
+            events.push(message.map_or(Event::End(stream), |bytes| Event::Message(stream, bytes.to_vec())));
+            Ok(())
+        })
+        .await?;
+        Ok(events)
+    }
+
+    /// Like `read`, but it lends each message to `receive`.
+    pub(crate) async fn read_each(&mut self, mut receive: impl Receive) -> io::Result<()> {
         if self.socket.read_buf(&mut self.input).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let mut input = std::mem::take(&mut self.input);
-        let (mut events, mut used) = (Vec::new(), 0);
+        let mut used = 0;
         while let Some((header, rest)) = input[used..].split_first_chunk::<FRAME_HEADER_BYTES>() {
             let [a, b, c, kind, flags, stream @ ..] = *header;
             let Some(payload) = rest.get(..u32::from_be_bytes([0, a, b, c]) as usize) else {
                 break;
             };
             used += FRAME_HEADER_BYTES + payload.len();
-            self.accept(kind, flags, u32::from_be_bytes(stream), payload, &mut events)?;
+            self.accept(kind, flags, u32::from_be_bytes(stream), payload, &mut receive)?;
         }
         input.drain(..used);
         self.input = input;
-        Ok(events)
+        Ok(())
     }
 
     /// Makes one call, and returns the last message of the response.
@@ -145,22 +166,28 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
         }
     }
 
-    fn accept(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8], events: &mut Vec<Event>) -> io::Result<()> {
+    fn accept(
+        &mut self,
+        kind: u8,
+        flags: u8,
+        stream: u32,
+        payload: &[u8],
+        receive: &mut impl Receive,
+    ) -> io::Result<()> {
         match kind {
             DATA => {
-                let bytes = self.partial.entry(stream).or_default();
-                bytes.extend_from_slice(payload);
-                while let Some((header, rest)) = bytes.split_first_chunk::<MESSAGE_HEADER_BYTES>() {
-                    let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
-                    let Some(message) = rest.get(..length) else { break };
-                    events.push(Event::Message(stream, message.to_vec()));
-                    bytes.drain(..MESSAGE_HEADER_BYTES + length);
-                }
+                let mut bytes = self.partial.remove(&stream).unwrap_or_default();
                 if bytes.is_empty() {
-                    self.partial.remove(&stream);
+                    bytes.extend_from_slice(&payload[deliver(stream, payload, receive)?..]);
+                } else {
+                    bytes.extend_from_slice(payload);
+                    bytes.drain(..deliver(stream, &bytes, receive)?);
+                }
+                if !bytes.is_empty() {
+                    self.partial.insert(stream, bytes);
                 }
             }
-            HEADERS if flags & END_STREAM != 0 => events.push(Event::End(stream)),
+            HEADERS if flags & END_STREAM != 0 => receive(stream, None)?,
             SETTINGS | PING if flags & ACK == 0 => {
                 let echoed = if kind == PING { payload } else { &[] };
                 frame(&mut self.output, kind, ACK, 0, echoed);
@@ -176,6 +203,18 @@ impl<S: AsyncReadExt + AsyncWriteExt + Unpin> Connection<S> {
         }
         Ok(())
     }
+}
+
+/// Passes on the complete messages, and returns how many bytes they took.
+fn deliver(stream: u32, bytes: &[u8], receive: &mut impl Receive) -> io::Result<usize> {
+    let mut used = 0;
+    while let Some((header, rest)) = bytes[used..].split_first_chunk::<MESSAGE_HEADER_BYTES>() {
+        let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]) as usize;
+        let Some(message) = rest.get(..length) else { break };
+        receive(stream, Some(message))?;
+        used += MESSAGE_HEADER_BYTES + length;
+    }
+    Ok(used)
 }
 
 fn frame(output: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {

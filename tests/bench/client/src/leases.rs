@@ -10,7 +10,7 @@ use tokio::time::{Duration, Instant, interval_at, timeout};
 
 use crate::call::name;
 use crate::http2::{Event, headers};
-use crate::messages::{RangeRequest, WatchRequest};
+use crate::messages::{GrantRequest, RangeRequest, WatchRequest};
 use crate::script;
 use crate::transport::{Link, Transport};
 
@@ -19,12 +19,6 @@ const CLIENTS_PER_ROUND: usize = 200;
 /// etcd's own client renews a lease after a third of its lifetime.
 const RENEWALS_PER_LIFETIME: u64 = 3;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-
-#[derive(Message)]
-struct GrantRequest {
-    #[prost(uint64, tag = "1")]
-    ttl_s: u64,
-}
 
 #[derive(Message)]
 struct KeepAliveRequest {
@@ -73,7 +67,7 @@ async fn connect(member: SocketAddr, transport: Transport, interval: Duration) -
     link.call(&WatchRequest { create_request }.encode_to_vec(), false);
     link.headers = headers(&member.to_string(), "/etcdserverpb.Lease/LeaseGrant");
     let ttl_s = interval.as_secs() * RENEWALS_PER_LIFETIME;
-    let grant = link.call(&GrantRequest { ttl_s }.encode_to_vec(), true);
+    let grant = link.call(&GrantRequest { ttl_s, id: 0 }.encode_to_vec(), true);
     let lease = response(&mut link, grant).await?;
     link.headers = headers(&member.to_string(), "/etcdserverpb.Lease/LeaseKeepAlive");
     Ok((link, lease))

@@ -6,6 +6,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
@@ -25,8 +26,8 @@ const CALLS_PER_CONNECTION: u32 = 1500;
 struct Load {
     call: Call,
     clients: u64,
-    /// For writes: the load ends when there are this many records. Rewrites use this many.
-    records: u64,
+    /// For writes: the load ends when these records exist. Rewrites use all before the end of the range.
+    records: Range<u64>,
     /// Calls that began earlier are not counted.
     begin: Instant,
     end: Instant,
@@ -46,7 +47,7 @@ pub(crate) async fn run(
     call: Call,
     members: &[SocketAddr],
     clients: u64,
-    records: u64,
+    records: Range<u64>,
     warm_up: Duration,
     duration: Duration,
 ) -> io::Result<String> {
@@ -108,9 +109,11 @@ impl Load {
     fn record(&self, number: u64) -> Option<u64> {
         match self.call.operation {
             _ if self.is_stopped.load(Relaxed) => None,
-            Operation::Write => (number < self.records).then_some(number),
+            Operation::Write | Operation::Register | Operation::Grant => {
+                Some(self.records.start + number).filter(|record| *record < self.records.end)
+            }
             // Each client keeps to its own records, so that two changes of one record cannot overtake each other.
-            Operation::Rewrite => Some(number % (self.records - self.records % self.clients)),
+            Operation::Rewrite => Some(number % (self.records.end - self.records.end % self.clients)),
             _ => Some(0),
         }
     }

@@ -6,6 +6,7 @@
 mod admin;
 mod bare;
 mod call;
+mod consumer;
 mod echo;
 mod first;
 mod fleet;
@@ -16,6 +17,7 @@ mod load;
 mod messages;
 mod own_records;
 mod probe;
+mod registry;
 mod script;
 mod session;
 mod streams;
@@ -39,13 +41,17 @@ const USAGE: &str = "usage:
   bench-client leases MEMBER COUNT AUTHORITY INTERVAL_S
   bench-client storm KIND MEMBERS COUNT AUTHORITY
   bench-client fleet MEMBERS RECORD COUNT AUTHORITY
+  bench-client registry SYSTEM prepare MEMBER
+  bench-client registry SYSTEM latency MEMBER CONSUMERS RECORD COUNT
+  bench-client registry SYSTEM load MEMBER CONSUMERS RECORD COUNT WRITERS
+  bench-client registry SYSTEM list MEMBER COUNT PAGE
   bench-client readdress ADMIN MEMBER ID TURN AUTHORITY
   bench-client transfer SYSTEM ADMIN MEMBER ID
   bench-client add-learner SYSTEM ADMIN PEER
   bench-client floor ECHO FOLLOWERS ADMIN
 SYSTEM is etcd, pilothouse or floor. CALL is SYSTEM-write, -rewrite, -read, -local-read or -status.
 KIND is SYSTEM-watch or -session; in a system without sessions, both are watches.
-MEMBERS are addresses with commas.
+MEMBERS are addresses with commas. CONSUMERS has the address of a member for each consumer, and may be empty.
 AUTHORITY is the folder of `pilothouse pki init` with an identity in admin/, or `plain`.";
 
 #[tokio::main]
@@ -64,7 +70,7 @@ async fn run(arguments: &[&str]) -> Result<(), Box<dyn Error>> {
     match *arguments {
         ["load", call, members, clients, records, warm_up_s, seconds] => {
             let (call, members) = (call.parse()?, addresses(members)?);
-            let (clients, records) = (clients.parse()?, records.parse()?);
+            let (clients, records) = (clients.parse()?, 0..records.parse()?);
             let measured = load::run(call, &members, clients, records, time(warm_up_s)?, time(seconds)?).await?;
             println!("{measured}");
         }
@@ -111,6 +117,7 @@ async fn run(arguments: &[&str]) -> Result<(), Box<dyn Error>> {
             let routers = authority.parse::<Authority>()?.routers(first..first + count)?;
             fleet::run(&addresses(seeds)?, first as usize, routers).await?;
         }
+        ["registry", system, ref command @ ..] => println!("{}", registry::run(system.parse()?, command).await?),
         ["readdress", admin, member, id, turn, authority] => {
             let (system, transport) = (call::System::Pilothouse, authority.parse::<Authority>()?.admin());
             let (admin, member) = (admin.parse()?, member.parse()?);
@@ -136,7 +143,7 @@ async fn run(arguments: &[&str]) -> Result<(), Box<dyn Error>> {
 }
 
 fn addresses(members: &str) -> Result<Vec<SocketAddr>, std::net::AddrParseError> {
-    members.split(',').map(str::parse).collect()
+    members.split_terminator(',').map(str::parse).collect()
 }
 
 fn time(seconds: &str) -> Result<Duration, std::num::ParseFloatError> {

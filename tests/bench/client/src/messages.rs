@@ -8,6 +8,17 @@ pub(crate) struct PutRequest {
     pub(crate) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) value: Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    pub(crate) lease: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct GrantRequest {
+    #[prost(uint64, tag = "1")]
+    pub(crate) ttl_s: u64,
+    /// 0: etcd chooses it.
+    #[prost(uint64, tag = "2")]
+    pub(crate) id: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -80,7 +80,7 @@ async fn call_all(call: Call, links: &mut [(u64, Link)], end: Instant) -> io::Re
     Ok(latencies_us)
 }
 
-async fn call_one(call: Call, record: u64, link: &mut Link) -> io::Result<()> {
+pub(crate) async fn call_one(call: Call, record: u64, link: &mut Link) -> io::Result<()> {
     let stream = link.call(&call.request(record), true);
     loop {
         link.flush().await?;

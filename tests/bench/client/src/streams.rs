@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::str::FromStr;
 
 use prost::Message;
-use tokio::net::TcpStream;
+use tokio::net::TcpSocket;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Duration, Instant, sleep, timeout, timeout_at};
 
@@ -172,7 +172,7 @@ impl Streams {
 
     async fn follow(&mut self, member: SocketAddr) -> io::Result<()> {
         if self.kind == Kind::Watch(System::Floor) {
-            let mut socket = TcpStream::connect(member).await?;
+            let mut socket = TcpSocket::new_v4()?.connect(member).await?;
             loop {
                 self.followers[0].held = bare::receive(&mut socket).await?;
                 self.report(0, member).await;
