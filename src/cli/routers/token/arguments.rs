@@ -53,7 +53,7 @@ pub struct TokenCreate {
     /// With --ttl never: forget each of the token's routers after this time without a session, as in 6h
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub forget_after: Option<Duration>,
-    /// After a recovery, make the token with a prefix in this file valid again
+    /// After a recovery, make the prefix token in this file valid again, even a revoked one; other flags replace its rules
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seeds", "out"])]
     pub from: Option<PathBuf>,
     /// Router address under a name that will outlast the present controllers; it becomes a seed (repeatable)

@@ -92,5 +92,5 @@ impl Printer {
 
 fn line(kind: &str, details: &str) -> String {
     let now = rfc3339(millis(since_1970()));
-    format!("{now}  {kind:12}  {}\n", details.replace(is_unprintable, " "))
+    format!("{now:24}  {kind:12}  {}\n", details.replace(is_unprintable, " "))
 }
