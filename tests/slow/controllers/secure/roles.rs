@@ -98,6 +98,7 @@ fn allowed_roles(path: &str) -> [bool; 5] {
         "Events",
         "ListTokens",
         "Inspect",
+        "WatchRouters",
     ];
     let viewer = admin && (!service.ends_with("Admin") || reads.contains(&method));
     [controller, router, admin, viewer, anonymous]

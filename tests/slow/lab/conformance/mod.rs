@@ -90,7 +90,7 @@ async fn our_own_router_passes_every_case() {
     let Answer { code, out, err } = run(port, &["--insecure", "--case", "all", "--restart-command", &restart]).await;
     assert_eq!(code, 0, "{out}\n{err}\n{}", router.log());
     assert!(
-        out.contains("27 pass, 0 fail, 0 skipped, 6 not applicable") && out.contains("kept the service until"),
+        out.contains("28 pass, 0 fail, 0 skipped, 6 not applicable") && out.contains("kept the service until"),
         "{out}\n{err}"
     );
 }
@@ -113,7 +113,7 @@ async fn our_own_router_passes_every_case_over_tls() {
     let Answer { code, out, err } = run(port, &arguments).await;
     assert_eq!(code, 0, "{out}\n{err}\n{}", router.log());
     assert!(
-        out.contains("33 pass, 0 fail, 0 skipped, 0 not applicable"),
+        out.contains("34 pass, 0 fail, 0 skipped, 0 not applicable"),
         "{out}\n{err}"
     );
 }
