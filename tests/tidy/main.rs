@@ -9,6 +9,7 @@ mod circles;
 mod exceptions;
 mod guards;
 mod limits;
+mod log_fields;
 mod manifests;
 mod pages;
 mod rules;

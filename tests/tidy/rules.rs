@@ -1,5 +1,6 @@
 //! The rules for single source files. Each returns its findings, including those in [`super::exceptions`].
 
+use super::log_fields::log_fields;
 use super::source::Source;
 
 /// Longest file, in lines.
@@ -18,6 +19,7 @@ pub(crate) const RULES: &[(&str, Rule)] = &[
     ("domain-purity", domain_purity),
     ("unfinished", unfinished),
     ("timed-test", timed_test),
+    ("log-fields", log_fields),
 ];
 
 /// Names that must not occur in the domain, which is free of side effects.

@@ -28,6 +28,22 @@ const LITERAL_SAMPLES: &[Sample<'_>] = &[
         &[],
     ),
     ("domain-purity", "src/router/a.rs", "use std::time::Instant;\n", &[]),
+    ("log-fields", "src/a.rs", "tracing::info!(%id, %level, \"a\");", &[1]),
+    (
+        "log-fields",
+        "src/a.rs",
+        "select! { a => tracing::warn!(message = b, \"c\") }",
+        &[1],
+    ),
+    ("log-fields", "src/a.rs", "tracing::debug!(id = 1, ?id, \"a\");", &[1]),
+    ("log-fields", "src/a.rs", "tracing::debug_span!(\"a\", %name);", &[1]),
+    ("log-fields", "src/a.rs", "tracing::debug_span!(\"a\", a, level);", &[]),
+    (
+        "log-fields",
+        "src/a.rs",
+        "tracing::info!(target: T, a = level, \"{}\", level);",
+        &[],
+    ),
     ("unfinished", "tests/it/a.rs", "\n#[ignore]\nfn f() {}\n", &[2]),
     ("unfinished", "tests/it/a.rs", "#[ignore = \"slow\"]\nfn f() {}\n", &[1]),
     (

@@ -156,7 +156,7 @@ async fn write_identity(node: &Node, term: &mut Term) {
         recovery: None,
     };
     match node.propose(Change::Found { identity, level }).await {
-        Ok(_) => tracing::info!(%cluster, %epoch, %level, "wrote the identity of the new cluster"),
+        Ok(_) => tracing::info!(%cluster, %epoch, feature_level = %level, "wrote the identity of the new cluster"),
         Err(error) => tracing::warn!(%error, "cannot write the identity of the new cluster yet; retrying"),
     }
 }

@@ -21,13 +21,8 @@ fn log(info: &PanicHookInfo<'_>) {
     let at = info.location().map(ToString::to_string).unwrap_or_default();
     let thread = std::thread::current();
     let thread = thread.name().unwrap_or("unnamed");
-    let message = info.payload_as_str().unwrap_or("no message");
-    tracing::error!(
-        at,
-        thread,
-        message,
-        "panicked: report this bug with the log lines above"
-    );
+    let reason = info.payload_as_str().unwrap_or("no message");
+    tracing::error!(at, thread, reason, "panicked: report this bug with the log lines above");
 }
 
 #[cfg(test)]

@@ -206,7 +206,11 @@ impl Upgrade {
         }
         match self.leader.propose(Change::Raise(level)).await? {
             (position, Outcome::Raised(level)) => {
-                tracing::info!(level = level.get(), index = position.index, "raised the feature level");
+                tracing::info!(
+                    feature_level = level.get(),
+                    index = position.index,
+                    "raised the feature level"
+                );
                 Ok(level)
             }
             (_, Outcome::Refused(refusal)) => Err(refusal.into()),

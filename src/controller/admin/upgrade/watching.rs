@@ -212,7 +212,7 @@ impl Upgrade {
             return checks.raising.left.clone();
         }
         tracing::info!(
-            level = level.get(),
+            feature_level = level.get(),
             "the upgrade has soaked for the configured time; finalizing it"
         );
         let Err(error) = self.raise_level(level).await else {
