@@ -28,9 +28,12 @@ pub enum PkiCommand {
     Issue(PkiIssue),
     /// Create a CA and all certificates of a small cluster
     ///
-    /// For containers and trials. Existing files stay unchanged, so it can run at every start. Controllers are named
-    /// `controller-1` to `controller-N`, also in DNS, and can enroll further routers. Routers are named `router-1` to
-    /// `router-N`.
+    /// For containers and trials. Controllers are named `controller-1` to `controller-N`, also in DNS, and can enroll
+    /// further routers. Routers are named `router-1` to `router-N`, and renew their own certificates. All other
+    /// certificates last as long as the CA, which is ten years.
+    ///
+    /// It can run at every start. It keeps all keys, adds missing certificates, and renews those that have expired or
+    /// should last longer. It refuses to create a CA if OUT already has certificates.
     Cluster(PkiCluster),
     /// Renew a certificate, or replace an issuer in three steps
     ///
@@ -173,6 +176,12 @@ pub struct PkiCluster {
     /// Number of routers
     #[arg(long, value_name = "COUNT", default_value_t = CLUSTER_OF, value_parser = count())]
     pub routers: u64,
+    /// For Compose: the volume in which 0.12 kept all keys; an identity that OUT lacks is copied from there
+    #[arg(long, value_name = "DIR", hide = true)]
+    pub shared_volume: Option<PathBuf>,
+    /// For Compose: a volume of the project name of 0.12; no CA is created if it has data
+    #[arg(long, value_name = "DIR", hide = true)]
+    pub former_project: Option<PathBuf>,
 }
 
 /// `pki renew`

@@ -5,4 +5,5 @@ mod first_messages;
 pub(crate) mod health;
 pub(crate) mod operator_commands;
 pub(crate) mod pki;
+mod pki_cluster;
 pub(crate) mod service_manager;

@@ -1,112 +1,94 @@
-//! `pki cluster`: creates an authority and all certificates of a small cluster; skips existing ones.
-//!
-//! The *authority* is the cluster's CA. It has one *issuer*, a CA certificate with its key, for each of controllers,
-//! routers and admins.
+//! `pki cluster`: creates a CA and all certificates of a small cluster, and keeps them valid at later runs.
 
-use std::net::{IpAddr, Ipv4Addr};
+mod identity;
+mod shared_volume;
+
+use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
+use self::identity::Identity;
 use super::arguments::PkiCluster;
-use super::identities::report;
-use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate};
-use crate::shell::lifetimes::{issuer_lifetime, leaf_lifetime};
+use crate::shell::authority_dir::AuthorityDir;
+use crate::shell::lifetimes::issuer_lifetime;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use pilothouse_domain::principal::{Principal, Role, RoleKind};
-use pilothouse_tls::authority::{LeafSpec, ValidityPeriod};
+use pilothouse_domain::principal::RoleKind;
+use pilothouse_tls::authority::ValidityPeriod;
 use pilothouse_tls::config::file_names::CERTIFICATE;
 
-/// The owner of a certificate, and the name of its directory.
-struct Identity {
-    role: &'static str,
-    id: String,
-    name: String,
-}
-
 pub(super) fn cluster(asked: &PkiCluster, console: Console) -> Result<ExitStatus, Failure> {
-    let authority = AuthorityDir(&asked.dir);
-    if !authority.certificate(RoleKind::Controller).exists() {
-        let valid = ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(None));
-        // `found` creates the three issuers.
-        authority.found(&asked.trust_domain, valid)?;
-        console.data(&format!(
-            "created an authority for {} in {}\n",
-            asked.trust_domain,
-            asked.dir.display()
-        ))?;
-    }
-    for identity in identities(asked.controllers, asked.routers) {
-        let out = asked.out.join(&identity.name);
-        // The certificate is written last, so the directory is complete if it exists.
-        if out.join(CERTIFICATE).exists() {
-            console.note(&format!("{} already exists and stays unchanged", out.display()));
-        } else {
-            issue(asked, &authority, &identity, &out, console)?;
+    let identities = Identity::all(asked)?;
+    if let Some(shared) = &asked.shared_volume {
+        for identity in &identities {
+            shared_volume::take_over(&shared.join(&identity.name), &identity.folder)?;
         }
     }
-    Ok(ExitStatus::Done)
-}
-
-fn identities(controllers: u64, routers: u64) -> Vec<Identity> {
-    let controller = |id| Identity {
-        role: "controller",
-        id: format!("{id}"),
-        name: format!("controller-{id}"),
-    };
-    let router = |id| Identity {
-        role: "router",
-        id: format!("router-{id}"),
-        name: format!("router-{id}"),
-    };
-    let operator = |role: &'static str| Identity {
-        role,
-        id: role.to_owned(),
-        name: role.to_owned(),
-    };
-    (1..=controllers)
-        .map(controller)
-        .chain((1..=routers).map(router))
-        .chain(["admin", "viewer"].map(operator))
-        .collect()
-}
-
-fn issue(
-    asked: &PkiCluster,
-    authority: &AuthorityDir<'_>,
-    identity: &Identity,
-    out: &Path,
-    console: Console,
-) -> Result<(), Failure> {
-    let role = Role::parse(identity.role, &identity.id).map_err(Failure::usage)?;
-    let kind = role.kind();
-    let issuer = authority.issuer(kind)?;
-    let domain = issuer.trust_domain().clone();
-    if domain != asked.trust_domain {
+    let authority = AuthorityDir(&asked.dir);
+    if !authority.certificate(RoleKind::Controller).exists() {
+        found(asked, &authority, console)?;
+    }
+    let issuer = authority.issuer(RoleKind::Controller)?;
+    let domain = issuer.trust_domain();
+    if *domain != asked.trust_domain {
         return Err(
             Failure::new(format!("the CA in {} belongs to {domain}", asked.dir.display()))
                 .hint("use that --trust-domain, or another --dir"),
         );
     }
-    let (dns, ips) = match kind {
-        RoleKind::Controller => (
-            vec![identity.name.clone(), "localhost".to_owned()],
-            vec![IpAddr::from(Ipv4Addr::LOCALHOST)],
-        ),
-        RoleKind::Router | RoleKind::Admin => (Vec::new(), Vec::new()),
-    };
-    let valid = ValidityPeriod::starting(SystemTime::now(), leaf_lifetime(None, kind));
-    let leaf = LeafSpec {
-        principal: Principal { domain, role },
-        dns,
-        ips,
-        valid,
-    };
-    let signed = IssuedCertificate::with_new_key(&issuer, &leaf)?;
-    // A controller also gets the issuer of routers, so that it can enroll routers.
-    authority.fill(out, kind, kind == RoleKind::Controller, &signed)?;
-    // The CA keeps a copy of an operator's certificate, so that a replacement of the issuer can name that operator.
-    authority.note_operator(&leaf.principal.role, &signed.chain);
-    report(&signed, &leaf.principal, out, console)
+    for identity in &identities {
+        if !is_filled(&identity.folder) {
+            identity.issue(&authority, console)?;
+        } else if let Err(failure) = identity.renew_if_due(&authority, console) {
+            // The cluster must still start with the certificates that it has.
+            let folder = identity.folder.display();
+            console.note(&format!("warning: {folder} is not kept valid: {}", failure.summary()));
+        }
+    }
+    Ok(ExitStatus::Done)
+}
+
+/// The certificate is written last, so a folder that has one is complete.
+fn is_filled(folder: &Path) -> bool {
+    folder.join(CERTIFICATE).exists()
+}
+
+/// Creates the CA, unless there are traces of a cluster that has another one.
+fn found(asked: &PkiCluster, authority: &AuthorityDir<'_>, console: Console) -> Result<(), Failure> {
+    let dir = asked.dir.display();
+    // `--out` may be missing.
+    let mut entries = fs::read_dir(&asked.out).into_iter().flatten().flatten();
+    if let Some(entry) = entries.find(|entry| is_filled(&entry.path())) {
+        let folder = entry.path();
+        return Err(
+            Failure::new(format!("{dir} has no CA, but {} has a certificate", folder.display())).hint(
+                "a second CA would not fit the existing certificates; put the CA back, or delete the certificates and \
+                 the cluster's data; with Compose, `down --volumes` deletes both",
+            ),
+        );
+    }
+    if let Some(volume) = &asked.former_project {
+        refuse_former_project(volume)?;
+    }
+    let valid = ValidityPeriod::starting(SystemTime::now(), issuer_lifetime(None));
+    authority.found(&asked.trust_domain, valid)?;
+    Ok(console.data(&format!("created an authority for {} in {dir}\n", asked.trust_domain))?)
+}
+
+/// Fails if the volume has data. Compose would otherwise start an empty cluster beside the user's real one.
+fn refuse_former_project(volume: &Path) -> Result<(), Failure> {
+    let mut entries =
+        fs::read_dir(volume).map_err(|why| Failure::from(why).doing(format!("cannot read {}", volume.display())))?;
+    if entries.next().is_none() {
+        return Ok(());
+    }
+    Err(
+        Failure::new("this host already has a cluster in the Compose project `docker`, so no new one was created")
+            .hint(
+                "to keep that cluster, delete the file docker/.env and repeat the command; to delete that cluster, run \
+                 `docker compose -f docker/compose.yaml -p docker down --volumes --remove-orphans`; to start a second \
+                 cluster, repeat the command with FORMER_PROJECT_VOLUME=none in front",
+            ),
+    )
 }
