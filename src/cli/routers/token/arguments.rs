@@ -62,6 +62,9 @@ pub struct TokenCreate {
     /// Write the token to this file, which only you can read, instead of stdout; it replaces only an earlier token
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
+    /// For Compose: keep the token in --out while it works, create one that never ends if possible, and never fail
+    #[arg(long, hide = true, requires_all = ["prefix", "out"], conflicts_with_all = ["ttl", "from"])]
+    pub standing: bool,
     /// How to reach the cluster.
     #[command(flatten)]
     pub reach: Reach,

@@ -6,6 +6,7 @@
 pub(crate) mod arguments;
 mod pins;
 mod request;
+mod standing;
 
 use std::fs::File;
 use std::io::Read as _;
@@ -46,6 +47,7 @@ const NO_SEED: &str = "note: the token names only the present controllers; to ou
 
 pub(crate) async fn dispatch(command: TokenCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
+        TokenCommand::Create(creation) if creation.standing => Ok(standing::provide(creation, console).await),
         TokenCommand::Create(creation) => create(creation, console).await,
         TokenCommand::List(reach) => {
             let found = request(&reach, async |mut client| {
