@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::serving::Serving;
+use super::serving::{Serving, Stage};
 use crate::transport::peers;
 use pilothouse_domain::command::{Change, Outcome};
 use pilothouse_domain::endpoint::Endpoint;
@@ -111,6 +111,11 @@ impl Leader {
 
     pub(crate) fn node(&self) -> &Node {
         &self.node
+    }
+
+    /// Whether this controller has caught up with a leader since its start.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.serving.stage() >= Stage::CaughtUp
     }
 
     pub(crate) fn locate(&self) -> Location {

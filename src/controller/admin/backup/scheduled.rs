@@ -140,8 +140,9 @@ pub(crate) async fn save_on_schedule(
         newest,
         contents: contents.unwrap_or_default(),
     };
-    // A cluster that is still forming has nothing to save, and no failure to report.
-    while backups.newest.is_none() && node.live_leader().is_none() {
+    // A controller that is still joining has nothing to save, and no failure to report. It hears from the leader before
+    // it has applied the membership with the leader's address.
+    while backups.newest.is_none() && !backups.snapshots.leader.has_caught_up() {
         sleep(LOOK_INTERVAL).await;
     }
     backups.run(&metrics).await;
