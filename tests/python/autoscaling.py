@@ -467,6 +467,23 @@ def departed_routers_are_not_lost(_network):
     assert set(routers("--state departed")) == {"auto-1"}
 
 
+def compose_keeps_its_token_while_it_works(_network):
+    def provide():
+        succeed("token create --standing --prefix edge- --uses 9 --forget-after 10m --out token --timeout 5")
+        return pathlib.Path("token").read_text()
+
+    site = Site()
+    first = provide()
+    assert provide() == first
+    [token] = report("token", "list")["tokens"]
+    assert token["expires_ms"] is None, token
+    succeed(f"token revoke {token['id']}")
+    second = provide()
+    assert second != first
+    site.kill_controller(1)
+    assert provide() == second
+
+
 def cases():
     # The slow ones come first.
     found = [forgets_nothing_while_a_member_is_down, departed_routers_are_not_lost] if "--long" in sys.argv else []
@@ -474,7 +491,7 @@ def cases():
     found += [a_token_returns_that_is_newer_than_the_snapshot, enrolls_through_a_seed_of_its_own_cluster]
     found += [only_a_prefix_token_can_last, uses_limit_the_routers_that_exist, check_warns_of_no_departed_router]
     found += [a_rotation_ends_the_token, flags_override_the_token_after_a_recovery]
-    found += [only_a_lost_prefix_token_of_this_cluster_returns]
+    found += [only_a_lost_prefix_token_of_this_cluster_returns, compose_keeps_its_token_while_it_works]
     if is_older_0_12():
         found.append(an_older_cluster_refuses_until_it_is_upgraded)
     return {case.__name__: case for case in found}

@@ -106,6 +106,24 @@ fn renews_nothing_that_is_not_plainly_its_own() {
 }
 
 #[test]
+fn links_of_a_router_cannot_reach_the_ca() {
+    let site = Site::founded();
+    let targets = [
+        ("key.pem", "ca/issuer-admins-key.pem"),
+        ("ca-controllers.pem", "ca/issuer-admins.pem"),
+    ];
+    let before = targets.map(|(_, target)| site.text(target));
+    fs::remove_dir_all(site.path("tls/router-1")).unwrap();
+    fs::create_dir(site.path("tls/router-1")).unwrap();
+    for (name, target) in targets {
+        symlink(site.path(target), site.path("tls/router-1").join(name)).unwrap();
+    }
+    site.cluster("").is(0, "router/router-1");
+    assert_eq!(targets.map(|(_, target)| site.text(target)), before);
+    assert_ne!(site.text("tls/router-1/key.pem"), before[0]);
+}
+
+#[test]
 fn creates_no_second_ca_beside_a_certificate() {
     let site = Site::founded();
     fs::remove_dir_all(site.path("ca")).unwrap();

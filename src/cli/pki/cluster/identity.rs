@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use super::folder;
 use crate::pki::arguments::PkiCluster;
 use crate::pki::identities::report;
 use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate};
@@ -73,8 +74,11 @@ impl Identity {
             leaf.ips = vec![IpAddr::from(Ipv4Addr::LOCALHOST)];
         }
         let signed = IssuedCertificate::with_new_key(&authority.issuer(kind)?, &leaf)?;
+        let draft = tempfile::tempdir_in(authority.0)
+            .map_err(|why| Failure::from(why).doing(format!("cannot write to {}", authority.0.display())))?;
         // A controller also gets the issuer of routers, so that it can enroll routers.
-        authority.fill(&self.folder, kind, is_controller, &signed)?;
+        authority.fill(draft.path(), kind, is_controller, &signed)?;
+        folder::fill_from(draft.path(), &self.folder)?;
         authority.note_operator(&self.principal.role, &signed.chain);
         report(&signed, &self.principal, &self.folder, console)
     }
@@ -119,7 +123,7 @@ impl Identity {
             key: None,
             chain: issuer.sign(&request, &leaf).map_err(Failure::of)?,
         };
-        signed.put(&self.folder)?;
+        folder::replace_certificate(&self.folder, &signed.chain)?;
         authority.note_operator(&self.principal.role, &signed.chain);
         report(&signed, &self.principal, &self.folder, console)
     }

@@ -1,12 +1,13 @@
 //! `pki cluster`: creates a CA and all certificates of a small cluster, and keeps them valid at later runs.
 
+mod folder;
 mod identity;
-mod shared_volume;
 
 use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
+use self::folder::is_filled;
 use self::identity::Identity;
 use super::arguments::PkiCluster;
 use crate::shell::authority_dir::AuthorityDir;
@@ -16,14 +17,11 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_tls::authority::ValidityPeriod;
-use pilothouse_tls::config::file_names::CERTIFICATE;
 
 pub(super) fn cluster(asked: &PkiCluster, console: Console) -> Result<ExitStatus, Failure> {
     let identities = Identity::all(asked)?;
     if let Some(shared) = &asked.shared_volume {
-        for identity in &identities {
-            shared_volume::take_over(&shared.join(&identity.name), &identity.folder)?;
-        }
+        take_over(shared, &identities)?;
     }
     let authority = AuthorityDir(&asked.dir);
     if !authority.certificate(RoleKind::Controller).exists() {
@@ -49,9 +47,16 @@ pub(super) fn cluster(asked: &PkiCluster, console: Console) -> Result<ExitStatus
     Ok(ExitStatus::Done)
 }
 
-/// The certificate is written last, so a folder that has one is complete.
-fn is_filled(folder: &Path) -> bool {
-    folder.join(CERTIFICATE).exists()
+/// Migrates a Compose cluster of 0.12 or older, which kept all keys in one volume. The originals stay, because during a
+/// rolling upgrade the older containers still read them.
+fn take_over(shared_volume: &Path, identities: &[Identity]) -> Result<(), Failure> {
+    for identity in identities {
+        let former = shared_volume.join(&identity.name);
+        if is_filled(&former) && !is_filled(&identity.folder) {
+            folder::fill_from(&former, &identity.folder)?;
+        }
+    }
+    Ok(())
 }
 
 /// Creates the CA, unless there are traces of a cluster that has another one.
@@ -86,9 +91,9 @@ fn refuse_former_project(volume: &Path) -> Result<(), Failure> {
     Err(
         Failure::new("this host already has a cluster in the Compose project `docker`, so no new one was created")
             .hint(
-                "to keep that cluster, delete the file docker/.env and repeat the command; to delete that cluster, run \
-                 `docker compose -f docker/compose.yaml -p docker down --volumes --remove-orphans`; to start a second \
-                 cluster, repeat the command with FORMER_PROJECT_VOLUME=none in front",
+                "to keep that cluster, delete the file docker/.env and repeat the command; to delete that cluster with \
+                 its data, run `docker compose -f docker/compose.yaml down`, and then \
+                 `docker compose -f docker/compose.yaml -p docker down --volumes`",
             ),
     )
 }
