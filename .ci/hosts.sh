@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# hosts.sh BINARY: makes the Debian package of this static binary, builds a Debian for four hosts, and runs
-# tests/python/machines.py on them. Needs root, a Docker daemon and the distribution's archive. The hosts have no route to
-# any other host.
+# hosts.sh BINARY SCRIPT: makes the Debian package of this static binary, builds a Debian for some hosts, and runs
+# machines.py or playbook.py of tests/python on them. Needs root, a Docker daemon and the distribution's archive. The hosts
+# have no route to any other host.
 
 source "$(dirname "$0")/stages.sh"
 
-(($# == 1)) || { echo "usage: .ci/hosts.sh BINARY" >&2; exit 2; }
+(($# == 2)) || { echo "usage: .ci/hosts.sh BINARY SCRIPT" >&2; exit 2; }
 binary=$1
 # It is kept, because it takes minutes to build. Delete it after a change of PACKAGES.
 ROOT=$PWD/target/hosts/root
@@ -13,7 +13,7 @@ PACKAGES=systemd,systemd-sysv,sudo,openssh-server,iproute2,python3,python3-apt,x
 ANSIBLE=$PWD/target/hosts/ansible
 
 need mmdebstrap mmdebstrap
-need qemu-system-x86_64 qemu-system-x86
+[[ $2 != machines.py ]] || need qemu-system-x86_64 qemu-system-x86
 need mke2fs e2fsprogs
 need ssh openssh-client
 need ip iproute2
@@ -54,4 +54,4 @@ for revision in 2 3; do
     packages+=("$work/$revision.deb")
     dpkg-deb --root-owner-group -Znone --build "$work/later" "${packages[-1]}" >/dev/null
 done
-TMPDIR=$work setpriv --pdeathsig KILL unshare --net --mount python3 -u tests/python/machines.py "$binary" "$ROOT" "${packages[@]}"
+TMPDIR=$work setpriv --pdeathsig KILL unshare --net --mount python3 -u "tests/python/$2" "$binary" "$ROOT" "${packages[@]}"

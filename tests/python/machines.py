@@ -136,10 +136,12 @@ def waiting_unit():
 
 
 class Site:
+    playbook = PLAYBOOK / "site.yml"
+
     def __init__(self):
         prepare_network()
         make_image(DEBIAN_ROOT, {"etc/systemd/system/application.service": waiting_unit()})
-        self.machines = [Host(number) for number in NUMBERS]
+        self.machines = [Host(number) for number in NUMBERS[:4]]
         *self.controllers, self.router = self.machines
         self.package = PACKAGE
         pathlib.Path("inventory.ini").write_text("[controllers]\nh[1:3]\n[routers]\nh4\n")
@@ -153,7 +155,7 @@ class Site:
 
     def play(self, *flags, inventory="inventory.ini", succeeds=True):
         """Runs the playbook with all the output that it can give. Returns that output."""
-        command = ["ansible-playbook", "-i", inventory, PLAYBOOK / "site.yml", "-e", f"pilothouse_package={self.package}"]
+        command = ["ansible-playbook", "-i", inventory, self.playbook, "-e", f"pilothouse_package={self.package}"]
         ended = subprocess.run(
             [*command, "--diff", "-vvv", *flags], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=PLAYBOOK_TIMEOUT_S, check=False
         )
@@ -256,7 +258,7 @@ def playbook_upgrades_one_controller_at_a_time(site):
         output = site.play()
     assert all(old != new for old, new in zip(before, site.processes()))
     restarted = [host for name, host in changed_tasks(output) if name == "Restart the controller"]
-    leader = re.search(r'^ok: \[(\w+)\] => \{\n\s*"add_group": "leader"', output, re.MULTILINE)[1]
+    leader = re.search(r'^ok: \[(\w+)\] => \{\n\s*"add_group": "pilothouse_leader"', output, re.MULTILINE)[1]
     assert sorted(restarted) == ["h1", "h2", "h3"] and restarted[-1] == leader, (restarted, leader)
     steps = re.findall(r"^TASK \[(Restart the controller|Wait until all controllers are healthy again)\]", output, re.MULTILINE)
     assert [step.split()[0] for step in steps] == ["Restart", "Wait"] * 3
@@ -428,19 +430,19 @@ def show_journals(site):
         print(f"--- {machine.name}", machine.attempt("sudo journalctl --lines 40 --output cat --unit 'pilothouse-*'").stdout, sep="\n")
 
 
-def run_steps(site):
+def run_steps(site, steps):
     began = time.monotonic()
-    for step in STEPS:
+    for step in steps:
         step(site)
         print(f"{time.monotonic() - began:5.0f} s  {step.__name__.replace('_', ' ')}")
 
 
-def main():
+def main(make_site, steps):
     with tempfile.TemporaryDirectory() as folder:
         prepare_operator(folder)
-        site = Site()
+        site = make_site()
         try:
-            run_steps(site)
+            run_steps(site, steps)
         except BaseException:
             show_journals(site)
             raise
@@ -449,4 +451,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    main(Site, STEPS)

@@ -14,7 +14,7 @@ import subprocess
 from harness import wait_for
 
 BRIDGE = "10.0.0.254"
-NUMBERS = (1, 2, 3, 4)
+NUMBERS = range(1, 8)
 # Some clouds offer a /dev/kvm that works without the processor's help. Debian's kernel stops there before it prints a line.
 PROCESSOR_VIRTUALIZES = not {"vmx", "svm"}.isdisjoint(pathlib.Path("/proc/cpuinfo").read_text().split())
 HAS_KVM = PROCESSOR_VIRTUALIZES and os.access("/dev/kvm", os.R_OK | os.W_OK)
