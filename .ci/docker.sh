@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
-# docker.sh DEMOS...: builds an image with a static binary, checks its size, and runs the README's gRPC commands,
-# its `docker run` lines and these demos of docker/demos with it. Pulls no image, and removes its own images and Compose
-# projects.
-# PILOTHOUSE_BUILD=quick tests the image that Compose builds.
+# docker.sh BINARY DEMOS...: builds an image with a static binary, checks its size, and runs the README's gRPC commands,
+# its `docker run` lines, these demos of docker/demos and tests/python/compose.py with it. BINARY is a dynamically linked
+# one, for a faked clock. Pulls no image, and removes its own images and Compose projects.
+# COMPOSE_COMMAND names the command of Compose. PILOTHOUSE_BUILD=quick tests the image that Compose builds.
 
-set -euo pipefail
-cd "$(dirname "$0")/.."
+source "$(dirname "$0")/stages.sh"
 
 # Largest image size, small enough for edge hosts.
 IMAGE_BYTES_MAX=40000000
@@ -13,15 +12,41 @@ IMAGE_BYTES_MAX=40000000
 image=pilothouse:dev-ci-$$
 older=pilothouse:older-ci-$$
 work=$(mktemp -d)
-export PILOTHOUSE_IMAGE=$image PILOTHOUSE_TARGET=given COMPOSE_PROJECT_NAME=pilothouse-ci-$$ PILOTHOUSE_PORT=''
+export PILOTHOUSE=$1 PILOTHOUSE_IMAGE=$image PILOTHOUSE_TARGET=given PILOTHOUSE_PORT=''
+export COMPOSE_PROJECT_NAME=pilothouse-ci-$$ FORMER_PROJECT_VOLUME=pilothouse-ci-$$_former
+export PYTHON_IMAGE=pilothouse:python-ci-$$ ROUTERS_IMAGE=pilothouse:routers-ci-$$
+shift
 
 fail() { echo "==> FAILED: $*" >&2; exit 1; }
-if ! docker compose version >/dev/null 2>&1; then
-    docker() { if [[ $1 == compose ]]; then docker-compose "${@:2}"; else command docker "$@"; fi; }
-fi
+read -r -a program <<<"${COMPOSE_COMMAND:?must name the command of Compose}"
+docker() { if [[ $1 == compose ]]; then command "${program[@]}" "${@:2}"; else command docker "$@"; fi; }
 compose() { docker compose -f docker/compose.yaml "$@"; }
-trap 'set +e; { compose down --volumes; docker image rm "$image" "$older"; } >/dev/null 2>&1; rm -rf "$work"' EXIT
+cleanup() {
+    set +e
+    compose down --volumes
+    docker image rm "$ROUTERS_IMAGE" "$PYTHON_IMAGE" "$image" "$older"
+    rm -rf "$work"
+}
+trap 'cleanup >/dev/null 2>&1' EXIT
 
+# Stands in for the image that the demo `own-router` would pull. It has the oldest gRPC that the example allows.
+import_python() {
+    local root=target/python-image oldest
+    if [[ ! -d $root ]]; then
+        need mmdebstrap mmdebstrap
+        [[ -f /usr/share/keyrings/debian-archive-keyring.gpg ]] || from_distribution "Debian's archive keys" debian-archive-keyring
+        rm -rf "$root.new"
+        mmdebstrap --quiet --variant=essential --include=python3-pip,libstdc++6 bookworm "$root.new"
+        mapfile -t oldest < <(sed 's/>=/==/; s/,.*//' proto/examples/python/requirements.txt)
+        python3 -m pip install --quiet --disable-pip-version-check --only-binary :all: --python-version 3.11 \
+            --target "$root.new/usr/local/lib/python3.11/dist-packages" "${oldest[@]}" 'setuptools<81'
+        rm "$root.new/usr/lib/python3.11/EXTERNALLY-MANAGED"
+        mv "$root.new" "$root"
+    fi
+    tar -C "$root" -c . | docker import - "$PYTHON_IMAGE" >/dev/null
+}
+
+need faketime faketime
 if ! command -v grpcurl >/dev/null; then
     micromamba create --yes --quiet --prefix "$work/tools" --override-channels --channel conda-forge grpcurl \
         || fail "grpcurl is not on PATH, and micromamba could not install it"
@@ -49,12 +74,13 @@ for expected in EFFECT_NEW 'protocol: *1' 'protocol: *2' https://controller-3:70
 done
 compose down --volumes
 
+if [[ -z ${PILOTHOUSE_OLDER_IMAGE:-} ]]; then
+    docker/older.sh "$older"
+    export PILOTHOUSE_OLDER_IMAGE=$older
+fi
+import_python
 for demo in "$@"; do
-    if [[ $demo == rolling-upgrade && -z ${PILOTHOUSE_OLDER_IMAGE:-} ]]; then
-        docker/older.sh "$older"
-        export PILOTHOUSE_OLDER_IMAGE=$older
-    fi
     "docker/demos/$demo"
 done
-python3 tests/python/docker_run.py "$image" "${PILOTHOUSE_OLDER_IMAGE:-$image}"
-python3 tests/python/compose.py 10
+python3 tests/python/docker_run.py "$image" "$PILOTHOUSE_OLDER_IMAGE"
+python3 tests/python/compose.py

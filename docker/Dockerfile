@@ -9,7 +9,19 @@
 # succeed without docker/bin.
 ARG BUILD_IMAGE=rust:1.95-bookworm
 
+# The mount points of the key volumes of compose.yaml. Without a shell, only WORKDIR can create a folder.
+FROM scratch AS keys
+WORKDIR /tls/admin
+WORKDIR /tls/viewer
+WORKDIR /tls/controller-1
+WORKDIR /tls/controller-2
+WORKDIR /tls/controller-3
+WORKDIR /tls/router-1
+WORKDIR /tls/router-2
+WORKDIR /tls/router-3
+
 FROM scratch AS base
+COPY --from=keys --chown=65532:65532 /tls /tls
 ARG VERSION=unknown
 ARG REVISION=unknown
 LABEL org.opencontainers.image.title="pilothouse" \

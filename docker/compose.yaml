@@ -11,9 +11,7 @@
 # PILOTHOUSE_GRPC_PORT       controller-1's router port on this host           [7002]
 # PILOTHOUSE_DASHBOARD_PORT  port of the dashboard on this host                [7005]
 #
-# `pki` writes all certificates to one volume, which most containers can read. That is acceptable on one host. On
-# several hosts, give each process only its own directory, and keep the volume `authority` on a host that runs none of
-# them.
+# Each identity has its key in a volume of its own. Only the service `pki` mounts all of them, and the CA.
 
 x-service: &service
   image: ${PILOTHOUSE_IMAGE:-pilothouse:dev}
@@ -64,7 +62,9 @@ x-controller-environment: &controller
   PILOTHOUSE_LISTEN__ROUTER: "0.0.0.0:7002"
   PILOTHOUSE_LISTEN__ADMIN: "0.0.0.0:7003"
   PILOTHOUSE_LISTEN__HTTP: "0.0.0.0:7004"
-  PILOTHOUSE_CHECKS__WEB: '{url = "https://{address}/readyz", ca = "/tls/admin/ca-controllers.pem"}'
+  PILOTHOUSE_CHECKS__WEB: '{url = "https://{address}/readyz", ca = "/keys/ca-controllers.pem"}'
+  PILOTHOUSE_TLS__DIR: /keys
+  PILOTHOUSE_BACKUP__DIR: /backup
   # Every user who can `exec` into this container is an operator.
   PILOTHOUSE_ADMIN_SOCKET: /run/pilothouse/admin.sock
 
@@ -72,9 +72,11 @@ x-router-environment: &router
   PILOTHOUSE_DATA_DIR: /data/router
   PILOTHOUSE_SEEDS: '["https://controller-1:7002", "https://controller-2:7002", "https://controller-3:7002"]'
   PILOTHOUSE_HTTP: "127.0.0.1:7080"
+  # The volume is writable, because a router renews its own certificate.
+  PILOTHOUSE_TLS__DIR: /keys
 
 services:
-  # Runs at every start and creates only missing certificates.
+  # Runs at every start. It creates the CA and missing certificates, and renews those that are due.
   pki:
     <<: *service
     pull_policy: if_not_present
@@ -83,11 +85,31 @@ services:
       dockerfile: docker/Dockerfile
       target: ${PILOTHOUSE_TARGET:-built}
       args: {PILOTHOUSE_BUILD: "${PILOTHOUSE_BUILD:-quick}"}
-    command: [pki, cluster, --dir, /authority, --out, /tls, --trust-domain, containers.pilothouse]
+    command:
+      - pki
+      - cluster
+      - --dir=/authority
+      - --out=/tls
+      - --trust-domain=containers.pilothouse
+      - --shared-volume=/shared
+      - --former-project=/former
     network_mode: none
     restart: "no"
     healthcheck: {disable: true}
-    volumes: ["authority:/authority", "tls:/tls"]
+    volumes:
+      - authority:/authority
+      - tls:/tls
+      - admin-keys:/tls/admin
+      - viewer-keys:/tls/viewer
+      - controller-1-keys:/tls/controller-1
+      - controller-2-keys:/tls/controller-2
+      - controller-3-keys:/tls/controller-3
+      - router-1-keys:/tls/router-1
+      - router-2-keys:/tls/router-2
+      - router-3-keys:/tls/router-3
+      # Up to 0.12, `tls` had all keys. The mounts above hide them, so `pki` copies them from here.
+      - tls:/shared:ro
+      - former-project:/former:ro
 
   controller-1:
     <<: *daemon
@@ -99,10 +121,9 @@ services:
       PILOTHOUSE_ADVERTISE__PEER: '["https://controller-1.cluster:7001"]'
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-1:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-1.cluster:7003"]'
-      PILOTHOUSE_TLS__DIR: /tls/controller-1
       PILOTHOUSE_SERVICES__WEB: '["controller-1:7004"]'
     ports: ["127.0.0.1:${PILOTHOUSE_GRPC_PORT-7002}:7002"]
-    volumes: ["controller-1:/data", "tls:/tls:ro"]
+    volumes: ["controller-1:/data", "controller-1-keys:/keys:ro", "backups:/backup"]
     tmpfs: ["/run/pilothouse:uid=65532,gid=65532,mode=0700"]
     networks: {cluster: {aliases: [controller-1.cluster]}, edge: {}}
 
@@ -116,9 +137,8 @@ services:
       PILOTHOUSE_ADVERTISE__PEER: '["https://controller-2.cluster:7001"]'
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-2:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-2.cluster:7003"]'
-      PILOTHOUSE_TLS__DIR: /tls/controller-2
       PILOTHOUSE_SERVICES__WEB: '["controller-2:7004"]'
-    volumes: ["controller-2:/data", "tls:/tls:ro"]
+    volumes: ["controller-2:/data", "controller-2-keys:/keys:ro", "backups:/backup"]
     tmpfs: ["/run/pilothouse:uid=65532,gid=65532,mode=0700"]
     networks: {cluster: {aliases: [controller-2.cluster]}, edge: {}}
 
@@ -132,9 +152,8 @@ services:
       PILOTHOUSE_ADVERTISE__PEER: '["https://controller-3.cluster:7001"]'
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-3:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-3.cluster:7003"]'
-      PILOTHOUSE_TLS__DIR: /tls/controller-3
       PILOTHOUSE_SERVICES__WEB: '["controller-3:7004"]'
-    volumes: ["controller-3:/data", "tls:/tls:ro"]
+    volumes: ["controller-3:/data", "controller-3-keys:/keys:ro", "backups:/backup"]
     tmpfs: ["/run/pilothouse:uid=65532,gid=65532,mode=0700"]
     networks: {cluster: {aliases: [controller-3.cluster]}, edge: {}}
 
@@ -145,33 +164,32 @@ services:
     environment:
       <<: *router
       PILOTHOUSE_ID: router-1
-      PILOTHOUSE_TLS__DIR: /tls/router-1
       PILOTHOUSE_OUTPUT__FORWARD: '[{service = "web", listen = "0.0.0.0:7000"}]'
     ports: ["127.0.0.1:${PILOTHOUSE_PORT-7000}:7000"]
-    volumes: ["router-1:/data", "tls:/tls:ro"]
+    volumes: ["router-1:/data", "router-1-keys:/keys"]
     networks: [edge]
 
   router-2:
     <<: *daemon
     command: [router, run]
     depends_on: *controllers
-    environment: {<<: *router, PILOTHOUSE_ID: router-2, PILOTHOUSE_TLS__DIR: /tls/router-2}
-    volumes: ["router-2:/data", "tls:/tls:ro"]
+    environment: {<<: *router, PILOTHOUSE_ID: router-2}
+    volumes: ["router-2:/data", "router-2-keys:/keys"]
     networks: [edge]
 
   router-3:
     <<: *daemon
     command: [router, run]
     depends_on: *controllers
-    environment: {<<: *router, PILOTHOUSE_ID: router-3, PILOTHOUSE_TLS__DIR: /tls/router-3}
-    volumes: ["router-3:/data", "tls:/tls:ro"]
+    environment: {<<: *router, PILOTHOUSE_ID: router-3}
+    volumes: ["router-3:/data", "router-3-keys:/keys"]
     networks: [edge]
 
   dashboard:
     <<: *daemon
     command:
       - dashboard
-      - --tls-dir=/tls/viewer
+      - --tls-dir=/keys
       - --listen=0.0.0.0
       - --port=${PILOTHOUSE_DASHBOARD_PORT:-7005}
       - |-
@@ -179,7 +197,7 @@ services:
           docker compose -f docker/compose.yaml exec controller-1 /pilothouse cluster status
           curl --insecure https://127.0.0.1:${PILOTHOUSE_PORT:-7000}/livez   # through a router
           docker compose -f docker/compose.yaml up --detach --scale router=20 router   # adds 20 routers
-          docker compose -f docker/compose.yaml --profile fleet down --volumes   # deletes everything
+          docker compose -f docker/compose.yaml down --volumes   # deletes everything
         Compose compiles without optimization. For real traffic, build with PILOTHOUSE_BUILD=optimized.
         The dashboard, read-only:
     depends_on:
@@ -188,13 +206,14 @@ services:
     environment: *operator
     healthcheck: {disable: true}
     ports: ["127.0.0.1:${PILOTHOUSE_DASHBOARD_PORT:-7005}:${PILOTHOUSE_DASHBOARD_PORT:-7005}"]
-    volumes: ["tls:/tls:ro"]
+    volumes: ["viewer-keys:/keys:ro"]
     networks: [cluster, edge]
 
   # `up --scale router=20 router`: routers that enroll with a shared token, as those of a real fleet do.
   router:
     <<: *daemon
-    profiles: [fleet]
+    # Not a profile, because `down` would leave the containers of a profile behind.
+    scale: 0
     command: [router, run, --token-file, /token/token, --forward, "web=0.0.0.0:7000"]
     depends_on:
       token: {condition: service_completed_successfully}
@@ -203,66 +222,32 @@ services:
     volumes: [/data, "token:/token:ro"]
     networks: [edge]
 
+  # Runs at every start. It keeps a token that still works, and also succeeds without a majority.
   token:
     <<: *service
-    profiles: [fleet]
-    command: [token, create, --prefix=edge-, --uses=300, --out=/data/token, --tls-dir=/tls/admin]
+    command: [token, create, --standing, --prefix=edge-, --uses=1000, --forget-after=10m, --out=/data/token, --tls-dir=/keys]
     # A new cluster has formed once a router has its list. A drained or removed controller is never healthy.
     depends_on:
       router-2: {condition: service_healthy}
     environment: *operator
     restart: "no"
     healthcheck: {disable: true}
-    volumes: ["token:/data", "tls:/tls:ro"]
+    volumes: ["token:/data", "admin-keys:/keys:ro"]
     networks: [cluster]
 
-  # `--profile upgrade`: finalizes an upgrade with the newer image. First replace the image of each controller and
-  # router, for example:
-  # PILOTHOUSE_IMAGE=NEWER docker compose up -d --no-deps --no-build controller-2
+  # `--profile upgrade`: finalizes an upgrade with the newer image. README.md has the steps before that.
   upgrade:
     <<: *service
     image: ${PILOTHOUSE_NEWER_IMAGE:-pilothouse:newer}
     pull_policy: if_not_present
     build: *build
     profiles: [upgrade]
-    command: [cluster, upgrade, finalize, --wait, --tls-dir, /tls/admin]
+    command: [cluster, upgrade, finalize, --wait, --tls-dir, /keys]
     environment: *operator
     restart: "no"
     healthcheck: {disable: true}
-    volumes: ["tls:/tls:ro"]
+    volumes: ["admin-keys:/keys:ro"]
     networks: [cluster]
-
-  # `--profile hostile`: a controller that violates the protocol, and a router that knows no other controller.
-  hostile:
-    <<: *service
-    profiles: [hostile]
-    command:
-      - conformance
-      - router
-      - --listen=0.0.0.0:7002
-      - --advertise=https://hostile:7002
-      - --tls-dir=/tls/hostile
-      - --case=empty-list
-      - --case=no-endpoints
-      - --case=older-version
-      - --case=foreign-cluster
-      - --case=truncated
-    restart: "no"
-    healthcheck: {disable: true}
-    volumes: ["tls:/tls:ro"]
-    networks: [edge]
-
-  hostile-target:
-    <<: *daemon
-    profiles: [hostile]
-    command: [router, run]
-    environment:
-      <<: *router
-      PILOTHOUSE_ID: router-1
-      PILOTHOUSE_TLS__DIR: /tls/router-1
-      PILOTHOUSE_SEEDS: '["https://hostile:7002"]'
-    volumes: ["hostile-target:/data", "tls:/tls:ro"]
-    networks: [edge]
 
   # `--profile observability`: Grafana at http://127.0.0.1:3000, with a dashboard and alert rules. Nothing is kept.
   prometheus:
@@ -273,7 +258,7 @@ services:
     user: "65532:65532"
     depends_on:
       pki: {condition: service_completed_successfully}
-    volumes: ["./observability:/etc/observability:ro", "tls:/tls:ro"]
+    volumes: ["./observability:/etc/observability:ro", "viewer-keys:/keys:ro"]
     tmpfs: [/tmp]
     ports: ["127.0.0.1:9090:9090"]
     networks: [edge]
@@ -303,12 +288,24 @@ networks:
 
 volumes:
   authority:
+  # For certificates that you issue by hand.
   tls:
   token:
+  backups:
   controller-1:
   controller-2:
   controller-3:
   router-1:
   router-2:
   router-3:
-  hostile-target:
+  admin-keys:
+  viewer-keys:
+  controller-1-keys:
+  controller-2-keys:
+  controller-3-keys:
+  router-1-keys:
+  router-2-keys:
+  router-3-keys:
+  # See .env.
+  former-project:
+    name: ${FORMER_PROJECT_VOLUME:-pilothouse_no-former-project}

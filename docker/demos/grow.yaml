@@ -1,4 +1,4 @@
-# Extends docker/compose.yaml for the demo `grow`: five more controllers that join. Their ids are in their certificates.
+# Extends docker/compose.yaml with five more controllers that join. Their ids are in their certificates.
 
 x-more: &more
   image: ${PILOTHOUSE_IMAGE:-pilothouse:dev}
@@ -16,6 +16,8 @@ x-more: &more
 x-environment: &environment
   PILOTHOUSE_JOIN: "true"
   PILOTHOUSE_DATA_DIR: /data/controller
+  PILOTHOUSE_TLS__DIR: /data/keys
+  PILOTHOUSE_BACKUP__DIR: /backup
   PILOTHOUSE_LISTEN__PEER: "0.0.0.0:7001"
   PILOTHOUSE_LISTEN__ROUTER: "0.0.0.0:7002"
   PILOTHOUSE_LISTEN__ADMIN: "0.0.0.0:7003"
@@ -31,8 +33,7 @@ services:
       PILOTHOUSE_ADVERTISE__PEER: '["https://controller-4.cluster:7001"]'
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-4:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-4.cluster:7003"]'
-      PILOTHOUSE_TLS__DIR: /tls/controller-4
-    volumes: ["controller-4:/data", "tls:/tls:ro"]
+    volumes: ["controller-4:/data", "backups:/backup"]
     networks: {cluster: {aliases: [controller-4.cluster]}, edge: {}}
 
   controller-5:
@@ -43,8 +44,7 @@ services:
       PILOTHOUSE_ADVERTISE__PEER: '["https://controller-5.cluster:7001"]'
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-5:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-5.cluster:7003"]'
-      PILOTHOUSE_TLS__DIR: /tls/controller-5
-    volumes: ["controller-5:/data", "tls:/tls:ro"]
+    volumes: ["controller-5:/data", "backups:/backup"]
     networks: {cluster: {aliases: [controller-5.cluster]}, edge: {}}
 
   controller-6:
@@ -55,8 +55,7 @@ services:
       PILOTHOUSE_ADVERTISE__PEER: '["https://controller-6.cluster:7001"]'
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-6:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-6.cluster:7003"]'
-      PILOTHOUSE_TLS__DIR: /tls/controller-6
-    volumes: ["controller-6:/data", "tls:/tls:ro"]
+    volumes: ["controller-6:/data", "backups:/backup"]
     networks: {cluster: {aliases: [controller-6.cluster]}, edge: {}}
 
   controller-7:
@@ -67,8 +66,7 @@ services:
       PILOTHOUSE_ADVERTISE__PEER: '["https://controller-7.cluster:7001"]'
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-7:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-7.cluster:7003"]'
-      PILOTHOUSE_TLS__DIR: /tls/controller-7
-    volumes: ["controller-7:/data", "tls:/tls:ro"]
+    volumes: ["controller-7:/data", "backups:/backup"]
     networks: {cluster: {aliases: [controller-7.cluster]}, edge: {}}
 
   controller-8:
@@ -79,8 +77,7 @@ services:
       PILOTHOUSE_ADVERTISE__PEER: '["https://controller-8.cluster:7001"]'
       PILOTHOUSE_ADVERTISE__ROUTER: '["https://controller-8:7002"]'
       PILOTHOUSE_ADVERTISE__ADMIN: '["https://controller-8.cluster:7003"]'
-      PILOTHOUSE_TLS__DIR: /tls/controller-8
-    volumes: ["controller-8:/data", "tls:/tls:ro"]
+    volumes: ["controller-8:/data", "backups:/backup"]
     networks: {cluster: {aliases: [controller-8.cluster]}, edge: {}}
 
 volumes:

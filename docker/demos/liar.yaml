@@ -11,13 +11,12 @@ services:
 
   liar:
     image: ${PILOTHOUSE_IMAGE:-pilothouse:dev}
-    profiles: [hostile]
     command:
       - conformance
       - liar
       - --listen=0.0.0.0:7002
       - --advertise=https://controller-3:7002
-      - --tls-dir=/tls/controller-3
+      - --tls-dir=/keys
       - --routers=3
       - --within=80
     read_only: true
@@ -25,5 +24,5 @@ services:
     security_opt: ["no-new-privileges:true"]
     restart: "no"
     healthcheck: {disable: true}
-    volumes: ["tls:/tls:ro"]
+    volumes: ["controller-3-keys:/keys:ro"]
     networks: {edge: {aliases: [controller-3]}}

@@ -7,4 +7,4 @@ services:
       # Variables without a value are not set.
       PILOTHOUSE_ID:
       PILOTHOUSE_INITIAL_MEMBERS:
-      PILOTHOUSE_TLS__DIR: /tls/controller-4
+      PILOTHOUSE_TLS__DIR: /data/keys

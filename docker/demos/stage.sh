@@ -2,6 +2,7 @@
 # Shared by the demos: a temporary Compose project, messages and waiting. Source this file; do not run it.
 #
 # PILOTHOUSE_IMAGE names the image. Without it, the demo uses pilothouse:dev, and builds it if it is missing.
+# COMPOSE_COMMAND names the command of Compose; the default is `docker compose`, or else `docker-compose`.
 # macOS has bash 3.2 and BSD tools, so the demos avoid associative arrays and GNU flags.
 
 set -euo pipefail
@@ -14,7 +15,9 @@ WAIT_S=90
 BEGAN=$SECONDS
 SCRATCH=$(mktemp -d)
 
-if docker compose version >/dev/null 2>&1; then
+if [[ -n ${COMPOSE_COMMAND:-} ]]; then
+    read -r -a COMPOSE <<<"$COMPOSE_COMMAND"
+elif docker compose version >/dev/null 2>&1; then
     COMPOSE=(docker compose)
 elif command -v docker-compose >/dev/null; then
     COMPOSE=(docker-compose)
@@ -29,6 +32,8 @@ with() { COMPOSE+=(--file "docker/demos/$1"); }
 [[ $NAME == three-node ]] || with no-service.yaml
 # Any free port, so that demos can run beside each other.
 export PILOTHOUSE_PORT='' PILOTHOUSE_GRPC_PORT=''
+# A demo must not look at a volume of your own cluster, or delete it.
+export FORMER_PROJECT_VOLUME=${PROJECT}_former
 
 compose() { "${COMPOSE[@]}" "$@"; }
 
@@ -75,16 +80,17 @@ asked=1
 # start SERVICES...: starts services without their dependencies.
 start() { quietly compose up -d --no-build --no-deps "$@"; }
 
-# certificates COUNT: creates missing certificates for COUNT controllers and for the other services of compose.yaml.
-certificates() {
-    quietly compose run --rm --no-deps -T pki pki cluster --dir /authority --out /tls --trust-domain containers.pilothouse \
-        --controllers "$1"
+# certificates: creates the CA, and the certificates for the services of compose.yaml.
+certificates() { quietly compose run --rm --no-deps -T pki; }
+
+# certificate SERVICE ROLE ID [FLAGS...]: issues a certificate into the folder /data/keys of this service.
+certificate() {
+    quietly compose run --rm --no-deps -T --volume "${PROJECT}_authority:/authority" "$1" \
+        pki issue --dir /authority --out /data/keys "${@:2}"
 }
 
-# certificate ROLE ID DIRECTORY: issues one certificate into this directory of the shared volume.
-certificate() {
-    quietly compose run --rm --no-deps -T pki pki issue --dir /authority "$1" "$2" --out "/tls/$3"
-}
+# controller_certificate NUMBER: issues the certificate of a controller of grow.yaml.
+controller_certificate() { certificate "controller-$1" controller "$1" --dns "controller-$1" --with-router-issuer; }
 
 status() { in_container "controller-$asked" cluster status; }
 field() { status | sed -n "s/^$1  *//p"; }
@@ -110,8 +116,9 @@ cluster() {
     output=$(in_container "controller-$asked" cluster "$@" 2>"$SCRATCH/why") || fail "cluster $*: $(cat "$SCRATCH/why")"
     say "    $(head -n 1 <<<"$output")"
 }
-# joins NUMBER: starts this controller and adds it, first as a learner, then as a voter.
+# joins NUMBER: starts this controller of grow.yaml and adds it, first as a learner, then as a voter.
 joins() {
+    controller_certificate "$1"
     start "controller-$1"
     until_so "controller-$1 is added" \
         in_container "controller-$asked" cluster add --peer "https://controller-$1.cluster:7001" --wait
@@ -142,7 +149,7 @@ cleanup() {
     trap - EXIT INT TERM
     # Interrupted runs need no logs.
     if ((status != 0 && status != 130 && status != 143)); then
-        compose --profile hostile logs --no-color --tail 15 >&2 2>&1 || true
+        compose logs --no-color --tail 15 >&2 2>&1 || true
     fi
     # This file ends the background loops, which start containers that Compose does not know.
     touch "$SCRATCH/end"
@@ -150,7 +157,7 @@ cleanup() {
     docker ps -aq --filter "label=pilothouse.demo=$PROJECT" | xargs docker rm --force >/dev/null 2>&1 || true
     # One at a time: Docker can miscount the endpoints of containers that stop together, and then keeps their network.
     docker ps -aq --filter "label=com.docker.compose.project=$PROJECT" | xargs -n 1 docker rm --force >/dev/null 2>&1 || true
-    compose --profile hostile down --volumes --remove-orphans >"$SCRATCH/down" 2>&1 || cat "$SCRATCH/down" >&2
+    compose down --volumes --remove-orphans >"$SCRATCH/down" 2>&1 || cat "$SCRATCH/down" >&2
     rm -rf "$SCRATCH"
     local left
     left=$(docker ps -aq --filter "label=com.docker.compose.project=$PROJECT"

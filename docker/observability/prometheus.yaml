@@ -7,5 +7,5 @@ scrape_configs:
   # The rules and the dashboard treat one job as one cluster, and expect a name that begins with `pilothouse`.
   - job_name: pilothouse
     scheme: https
-    tls_config: {ca_file: /tls/admin/ca-controllers.pem}
+    tls_config: {ca_file: /keys/ca-controllers.pem}
     static_configs: [{targets: ["controller-1:7004", "controller-2:7004", "controller-3:7004"]}]

@@ -41,7 +41,7 @@ def check_formats(url, context=None):
 
 
 def check_queries(folder, controllers, ca):
-    config = (SHIPPED / "prometheus.yaml").read_text().replace("/tls/admin/ca-controllers.pem", str(ca))
+    config = (SHIPPED / "prometheus.yaml").read_text().replace("/keys/ca-controllers.pem", str(ca))
     config = re.sub(r"controller-(\d):7004", lambda name: controllers[int(name[1]) - 1], config)
     (folder / "prometheus.yaml").write_text(config.replace(": 5s", ": 1s").replace("alertmanager:9093", "127.0.0.1:1"))
     shutil.copy(SHIPPED / "rules.yaml", folder)

@@ -23,7 +23,7 @@ class Suite(NamedTuple):
     is_beside: bool = False
 
 
-DEMOS = "three-node empty-list liar partition grow lost-volume disaster rolling-upgrade"
+DEMOS = "three-node own-router empty-list liar partition grow lost-volume disaster rolling-upgrade"
 SUITES = [
     # The gate starts its scripts in this order.
     Suite("gate", "forwarder", is_beside=True),
@@ -87,13 +87,14 @@ SUITES = [
     Suite("release", "window", "--long --older={older}"),
     Suite("release", "writers", "--older={older}", only=("any_leader",)),
     # This first builds the image, and runs the demos and docker_run.py with it.
-    Suite("weekly", "compose", DEMOS, is_one_test=True, launcher="docker.sh", takes_binary=False),
+    Suite("weekly", "compose", DEMOS, is_one_test=True, launcher="docker.sh"),
     Suite("weekly", "containers", is_one_test=True),
     Suite("weekly", "five_years", "{release_0_5}", is_one_test=True),
     Suite("weekly", "forwarder", "--long", only=("outlasts_silence", "outlasts_peers")),
     Suite("weekly", "left_alone", is_one_test=True),
-    Suite("weekly", "machines", is_one_test=True, launcher="hosts.sh"),
+    Suite("weekly", "machines", "machines.py", is_one_test=True, launcher="hosts.sh"),
     Suite("weekly", "platforms", "--target={target}"),
+    Suite("weekly", "playbook", "playbook.py", is_one_test=True, launcher="hosts.sh"),
     Suite("weekly", "poor_hosts", only=("traffic",)),
     Suite("weekly", "random_drains"),
     Suite("weekly", "soak", "1 2 3 4 5 6 --logs={target}/soak"),
