@@ -219,7 +219,10 @@ services:
       token: {condition: service_completed_successfully}
     environment: {XDG_STATE_HOME: /data}
     healthcheck: {<<: *health, interval: 15s}
-    volumes: [/data, "token:/token:ro"]
+    # The router's files are in its container, because Compose would leave a volume behind for each removed router. Its
+    # user can write only to the image's empty folders.
+    read_only: false
+    volumes: ["token:/token:ro"]
     networks: [edge]
 
   # Runs at every start. It keeps a token that still works, and also succeeds without a majority.

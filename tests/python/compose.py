@@ -63,7 +63,8 @@ class Clone:
         if commit:
             sh(f"git -C {ROOT} archive {commit}:docker | tar -xC {self.folder}")
             return
-        shutil.copy(ROOT / "docker/compose.yaml", self.folder)
+        text = (ROOT / "docker/compose.yaml").read_text()
+        (self.folder / "compose.yaml").write_text(text.replace("_VOLUME:-", f"_VOLUME:-{PREFIX}"))
         settings, count = re.subn(r"(?m)^(\w+=)", rf"\1{PREFIX}", (ROOT / "docker/.env").read_text())
         assert count == 2 and f"={PROJECT}\n" in settings and f"={FORMER_PROJECT}_" in settings
         (self.folder / ".env").write_text(settings)
@@ -72,6 +73,7 @@ class Clone:
         return f"PILOTHOUSE_IMAGE={self.image} {COMMAND} -f {self.folder}/compose.yaml {words}"
 
     def compose(self, words):
+        # The scaled routers of 0.12 have such volumes.
         for container in self.containers("router"):
             self.anonymous_volumes.update(mount["Name"] for mount in mounts(container) if mount["Destination"] == "/data")
         return sh(self.line(words))
@@ -210,7 +212,8 @@ def each_container_has_only_its_own_keys(clone):
     keys = {}
     for service in *CONTROLLERS, *ROUTERS, "dashboard", "token", "router", "pki":
         container = clone.containers(service)[0]
-        contents = [content for mount in mounts(container) for content in files(container, mount["Destination"]).values()]
+        folders = {"/data", *(mount["Destination"] for mount in mounts(container))}
+        contents = [content for folder in folders for content in files(container, folder).values()]
         keys[service] = {content for content in contents if b"PRIVATE KEY" in content}
     # The control: eight identities, and three issuers.
     assert len(keys.pop("pki")) == 11
@@ -254,18 +257,28 @@ def every_order_of_commands_works(clone):
         now = clone.report("cluster status")["cluster_id"], clone.tokens()
         assert len(now[1]) == 1 and known in (None, now), (known, now)
         known = now
+    assert not clone.anonymous_volumes
 
 
-def lost_ca_is_not_replaced(clone):
+def lost_ca_returns_only_from_its_copy(clone):
+    def follow_the_manual(words):
+        (line,) = [line for line in (ROOT / "docker/README.md").read_text().splitlines() if words in line]
+        sh(f"cd {clone.folder} && {line.replace('docker compose -f docker/compose.yaml', clone.line(''))}")
+
     clone.up()
+    clone.await_work()
+    before = clone.identities()
+    follow_the_manual("> authority.tar")
     clone.compose("down")
     sh(f"docker volume rm {PROJECT}_authority")
     assert attempt(clone.line("up --detach --no-build")).returncode
     assert "has no CA, but" in clone.logs("pki")
     assert files(clone.containers("pki")[0], "/authority") == {}
-    clone.compose("down --volumes")
+
+    follow_the_manual("< authority.tar")
     clone.up()
     clone.await_work()
+    assert clone.identities() == before and "warning" not in clone.logs("pki")
 
 
 def routers_start_in_a_damaged_cluster(clone):
@@ -287,6 +300,16 @@ def routers_start_in_a_damaged_cluster(clone):
         if damage:
             until("a new router", lambda: clone.routers("edge-"))
         clone.compose("down --volumes --timeout 0")
+
+
+def scaled_router_restarts_without_controllers(clone):
+    clone.up("--scale router=1")
+    clone.await_work(scaled=1)
+    (router,) = clone.routers("edge-")
+    clone.compose(f"stop {' '.join(CONTROLLERS)}")
+    sh(f"docker restart {clone.containers('router')[0]}")
+    status = until("its list", lambda: re.search(r"(?s).*list +1\.\d+ .*", clone.run("router", "status")))[0]
+    assert router in status
 
 
 def cluster_works_400_days_later(clone):
@@ -375,7 +398,9 @@ def hint_of_the_refusal_deletes_the_former_cluster(clone):
     assert attempt(clone.line("up --detach --no-build")).returncode
     for words in re.findall("`docker compose -f docker/compose.yaml (.*?)`", clone.logs("pki")):
         clone.compose(words.replace("-p docker", f"-p {FORMER_PROJECT}"))
-    assert sh(f"docker volume ls --quiet --filter name={FORMER_PROJECT}") == ""
+    left = set(sh(f"docker volume ls --quiet --filter name={FORMER_PROJECT}").split())
+    # Compose 1.29 has also created the empty volume of a profile that is gone.
+    assert left <= {f"{FORMER_PROJECT}_hostile-target"}, left
     clone.up()
     clone.await_work()
     assert clone.identities()[0] != before[0]
@@ -413,8 +438,9 @@ CASES = [
     each_container_has_only_its_own_keys,
     backups_outlive_the_data,
     every_order_of_commands_works,
-    lost_ca_is_not_replaced,
+    lost_ca_returns_only_from_its_copy,
     routers_start_in_a_damaged_cluster,
+    scaled_router_restarts_without_controllers,
     cluster_works_400_days_later,
     upgrade_never_starts_an_empty_cluster,
     hint_of_the_refusal_deletes_the_former_cluster,
