@@ -12,7 +12,8 @@ IMAGE_BYTES_MAX=40000000
 image=pilothouse:dev-ci-$$
 older=pilothouse:older-ci-$$
 work=$(mktemp -d)
-export PILOTHOUSE=$1 PILOTHOUSE_IMAGE=$image PILOTHOUSE_TARGET=given PILOTHOUSE_PORT=''
+dynamic=$1
+export PILOTHOUSE_IMAGE=$image PILOTHOUSE_TARGET=given PILOTHOUSE_PORT=''
 export COMPOSE_PROJECT_NAME=pilothouse-ci-$$ FORMER_PROJECT_VOLUME=pilothouse-ci-$$_former
 export PYTHON_IMAGE=pilothouse:python-ci-$$ ROUTERS_IMAGE=pilothouse:routers-ci-$$
 shift
@@ -83,4 +84,4 @@ for demo in "$@"; do
     "docker/demos/$demo"
 done
 python3 tests/python/docker_run.py "$image" "$PILOTHOUSE_OLDER_IMAGE"
-python3 tests/python/compose.py
+python3 tests/python/compose.py "$dynamic"

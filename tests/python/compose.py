@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""compose.py [WORDS]: tests docker/compose.yaml as a cluster that people keep. WORDS select the cases by their names.
+"""compose.py BINARY [WORDS]: tests docker/compose.yaml as a cluster that people keep. WORDS select cases by their names.
 
 PILOTHOUSE_IMAGE names the image, PILOTHOUSE_OLDER_IMAGE that of the last release, and COMPOSE_COMMAND the command of
-Compose. It needs Docker, openssl and chromedriver. PILOTHOUSE names a dynamically linked binary, for libfaketime.
+Compose. It needs Docker, openssl and chromedriver. BINARY must be dynamically linked, for libfaketime.
 
 Each case works on a copy of the folder `docker`. In that copy, the present and the former name of the project begin with
 a prefix, so that no test touches a real cluster.
@@ -23,7 +23,7 @@ import tempfile
 import time
 
 from dashboard import Browser
-from hosts import until
+from hosts import BINARY, until
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PREFIX = f"test-{os.getpid()}-"
@@ -162,9 +162,8 @@ def image_with_clock():
     def build(setting):
         with tempfile.TemporaryDirectory() as folder:
             (library,) = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
-            binary = os.environ["PILOTHOUSE"]
-            needed = " ".join({library, *re.findall(r"(/\S+) \(0x", sh(f"ldd {binary} {library}"))})
-            sh(f"cd {folder} && mkdir root && cp --dereference --parents {needed} root && install --strip {binary} root/pilothouse")
+            needed = " ".join({library, *re.findall(r"(/\S+) \(0x", sh(f"ldd {BINARY} {library}"))})
+            sh(f"cd {folder} && mkdir root && cp --dereference --parents {needed} root && install --strip {BINARY} root/pilothouse")
             variables = f'LD_PRELOAD={library} FAKETIME="{setting}" FAKETIME_DONT_FAKE_MONOTONIC=1'
             pathlib.Path(folder, "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY root /\nENV {variables}\n")
             made.append(f"pilothouse:{PREFIX}clock-{len(made)}")
@@ -469,5 +468,5 @@ if __name__ == "__main__":
         os.environ.pop(name, None)
     os.environ.update(PILOTHOUSE_PORT="", PILOTHOUSE_GRPC_PORT="")
     for selected in CASES:
-        if not sys.argv[1:] or any(word in selected.__name__ for word in sys.argv[1:]):
+        if not sys.argv[2:] or any(word in selected.__name__ for word in sys.argv[2:]):
             run(selected)
