@@ -73,6 +73,15 @@ ln -s "$PWD/docker" "$work/docker"
 for expected in EFFECT_NEW 'protocol: *1' 'protocol: *2' https://controller-3:7002; do
     grep -q "$expected" "$work/output" || fail "the gRPC commands did not print $expected"
 done
+example=$(awk '/^## / { here = /gRPC by hand/ } /^```/ { code = /text$/; next } here && code' docker/README.md)
+ln -s "$PWD/proto" "$work/proto"
+# The example runs until it is ended, and first installs gRPC.
+timeout 300 bash -ec "cd $work; $example" >"$work/example" 2>&1 &
+until grep -q 'chose protocol 2' "$work/example" && grep -q 'registered as by-hand' "$work/example"; do
+    kill -0 $! || fail "the Python example did not register: $(cat "$work/example")"
+    sleep 1
+done
+kill $!
 compose down --volumes
 
 if [[ -z ${PILOTHOUSE_OLDER_IMAGE:-} ]]; then

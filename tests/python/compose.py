@@ -78,6 +78,11 @@ class Clone:
             self.anonymous_volumes.update(mount["Name"] for mount in mounts(container) if mount["Destination"] == "/data")
         return sh(self.line(words))
 
+    def follow_the_manual(self, words):
+        """Runs the line of the manual that has these words."""
+        (line,) = [line for line in (ROOT / "docker/README.md").read_text().splitlines() if words in line]
+        sh(f"cd {self.folder} && {line.replace('docker compose -f docker/compose.yaml', self.line(''))}")
+
     def up(self, words=""):
         self.compose(f"up --detach --no-build {words}")
 
@@ -227,6 +232,8 @@ def backups_outlive_the_data(clone):
     clone.up()
     for controller in CONTROLLERS:
         until("a backup", lambda controller=controller: "saved a snapshot" in clone.logs(controller))
+    clone.follow_the_manual(":/backup")
+    assert len(list(clone.folder.glob("backup/*.snapshot"))) >= 3
     clone.compose("down")
     sh(f"docker volume rm {' '.join(f'{PROJECT}_{controller}' for controller in CONTROLLERS)}")
     clone.compose("up --no-start --no-build --no-deps controller-1")
@@ -260,21 +267,17 @@ def every_order_of_commands_works(clone):
 
 
 def lost_ca_returns_only_from_its_copy(clone):
-    def follow_the_manual(words):
-        (line,) = [line for line in (ROOT / "docker/README.md").read_text().splitlines() if words in line]
-        sh(f"cd {clone.folder} && {line.replace('docker compose -f docker/compose.yaml', clone.line(''))}")
-
     clone.up()
     clone.await_work()
     before = clone.identities()
-    follow_the_manual("> authority.tar")
+    clone.follow_the_manual("> authority.tar")
     clone.compose("down")
     sh(f"docker volume rm {PROJECT}_authority")
     assert attempt(clone.line("up --detach --no-build")).returncode
     assert "has no CA, but" in clone.logs("pki")
     assert files(clone.containers("pki")[0], "/authority") == {}
 
-    follow_the_manual("< authority.tar")
+    clone.follow_the_manual("< authority.tar")
     clone.up()
     clone.await_work()
     assert clone.identities() == before and "warning" not in clone.logs("pki")
