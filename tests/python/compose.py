@@ -33,7 +33,7 @@ COMMAND = os.environ["COMPOSE_COMMAND"]
 RELEASE_0_8, RELEASE_0_12 = "9d42d33", "26705d2b"
 CONTROLLERS = ["controller-1", "controller-2", "controller-3"]
 ROUTERS = ["router-1", "router-2", "router-3"]
-STARTS = 5
+STARTS = 10
 
 
 def attempt(line):
