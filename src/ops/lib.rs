@@ -8,7 +8,7 @@
 //! | `alerts`, `change` | sends events to webhooks; passes a reload or an upgrade to a daemon |
 //! | [`http`], [`config`] | a small server and client, and what the configurations share |
 //! | `health` | checks, liveness, and notifications for systemd |
-//! | `host` | files, commands, descriptors, and the metrics of the process |
+//! | `host` | files, commands, descriptors, tasks that restart after a panic, and the metrics of the process |
 //! | [`events`] | what has happened, and which conditions last |
 //! | `measuring`, `logging` | tables of metrics and latencies; filters, throttles and the queue of the log |
 
@@ -28,7 +28,7 @@ pub use health::liveness::Liveness;
 pub use health::service_manager::{ReadySignal, ServiceStatus};
 pub use health::{check, liveness, service_manager};
 pub use host::tasks::{blocking, join_all};
-pub use host::{command, descriptors, files, process};
+pub use host::{command, descriptors, files, process, side_tasks};
 #[cfg(feature = "http")]
 pub use http::{HttpService, Incoming, serve};
 pub use logging::log_throttle::{KeyedLogThrottle, LogThrottle};

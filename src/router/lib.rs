@@ -17,7 +17,7 @@
 //! | `certificates` | loads the certificate, and renews it |
 //! | [`sessions`] | the sessions with controllers: one active, one warm |
 //! | [`keeper`] | the only owner of the held list: decides, saves, publishes, responds |
-//! | [`session_registry`], `side_tasks` | which controllers are in use; tasks that restart after a panic |
+//! | [`session_registry`] | which controllers are in use |
 //! | `reporting` | status, events and metrics |
 //! | [`candidates`], `verdicts` | which controllers to try next; the verdicts and the primaries |
 //! | `client_dials` | lets clients wait for the first verdict after a start |
@@ -53,7 +53,6 @@ mod reporting;
 mod sequences;
 pub mod session_registry;
 pub mod sessions;
-mod side_tasks;
 mod verdicts;
 
 #[cfg(feature = "http")]

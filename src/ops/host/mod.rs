@@ -4,4 +4,5 @@ pub mod command;
 pub mod descriptors;
 pub mod files;
 pub mod process;
+pub mod side_tasks;
 pub(crate) mod tasks;

@@ -37,11 +37,11 @@ use crate::reporting::metrics::Metrics;
 use crate::reporting::status::AgentStatus;
 use crate::reporting::telemetry::Telemetry;
 use crate::reporting::{outage_alarm, status_line};
-use crate::side_tasks::SideTasks;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::Zone;
 use pilothouse_ops::events::Events;
 use pilothouse_ops::service_manager::with_first_problem;
+use pilothouse_ops::side_tasks::SideTasks;
 use pilothouse_ops::{Liveness, ServiceStatus};
 use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
 
@@ -161,7 +161,7 @@ impl Agent {
         let stop = CancellationToken::new();
         let side_tasks = SideTasks {
             events: events.clone(),
-            metrics: telemetry.metrics.clone(),
+            restarts: telemetry.metrics.task_restarts(),
             random: parts.random.clone(),
             stop: stop.clone(),
         };

@@ -14,11 +14,11 @@ use crate::session_registry::SessionRegistry;
 use crate::sessions::{
     Connector, Context, EventReporter, Registrar, description, second_opinions, slot, watch_listed_addresses,
 };
-use crate::side_tasks::{SideTasks, panic_message};
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_net::Resolver;
 use pilothouse_ops::KeyedLogThrottle;
 use pilothouse_ops::events::Event;
+use pilothouse_ops::side_tasks::{SideTasks, panic_message};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

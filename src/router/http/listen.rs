@@ -9,10 +9,10 @@ use tokio::net::TcpListener;
 
 use super::spare_socket;
 use crate::config::HttpListen;
-use crate::side_tasks::SideTasks;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 use pilothouse_ops::files::listen_on_socket;
+use pilothouse_ops::side_tasks::SideTasks;
 
 /// Allows the user and the group of the router to use the socket.
 const SOCKET_MODE: u32 = 0o660;
@@ -155,7 +155,7 @@ mod tests {
         let (metrics, random) = (Metrics::default(), Arc::new(|| 0));
         let tasks = SideTasks {
             events: events.clone(),
-            metrics,
+            restarts: metrics.task_restarts(),
             random,
             stop: stop.clone(),
         };

@@ -14,8 +14,8 @@ pub use self::listen::listen;
 pub use self::spare_socket::connect_to_socket;
 use crate::agent::Agent;
 use crate::config::HttpListen;
-use crate::side_tasks::SideTasks;
 use pilothouse_ops::HttpService;
+use pilothouse_ops::side_tasks::SideTasks;
 
 impl Agent {
     /// Metrics, checks and routes for an HTTP server.

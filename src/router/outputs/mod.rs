@@ -43,11 +43,11 @@ pub(crate) use self::view::primaries_tag;
 pub use self::view::{AddressView, ControllerView, ListView};
 use super::config::RouterConfig;
 use crate::reporting::telemetry::Telemetry;
-use crate::side_tasks::SideTasks;
 use crate::verdicts::Selection;
 use pilothouse_domain::ids::Zone;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::command;
+use pilothouse_ops::side_tasks::SideTasks;
 
 /// Longest run time of `output.on_change`, and of each command of a template.
 pub const COMMAND_MAX: Duration = Duration::from_secs(30);
@@ -165,7 +165,15 @@ pub(super) fn start(
     }
     primaries::start(outputs, &telemetry.verdicts, tasks);
     let metrics = ForwardMetrics::new(registry);
-    let forwarders = Forwarders::new(config, &telemetry.verdicts, &progress, metrics, tasks);
+    let forwarders = Forwarders::new(
+        &config.id,
+        config.zone.as_ref(),
+        &outputs.forward,
+        &telemetry.verdicts,
+        Arc::new(progress),
+        metrics,
+        tasks,
+    );
     (forwarders, applying)
 }
 
@@ -272,4 +280,39 @@ async fn write_json(path: PathBuf, before: Option<Written>, view: &ListView) -> 
         files::replace(&path, &bytes).map(|()| Written::new(&path, &bytes))
     };
     pilothouse_ops::blocking(write).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::forward::parked::{Connection, Parked, Socket};
+    use crate::config::RouterFile;
+    use crate::{Agent, AgentParts, TlsFile};
+
+    #[tokio::test]
+    async fn counts_a_connection_that_cannot_be_taken_over() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = RouterFile {
+            id: Some("edge".into()),
+            data_dir: Some(folder.path().into()),
+            seeds: vec!["http://127.0.0.1:1".into()],
+            tls: TlsFile::plain(),
+            ..RouterFile::default()
+        };
+        let mut agent = Agent::start(file.validate().unwrap(), AgentParts::default())
+            .await
+            .unwrap();
+        let malformed = Socket {
+            listen: "127.0.0.1:80".into(),
+            service: "api".into(),
+            connection: Some(Connection::default()),
+            ..Socket::default()
+        };
+        agent.forwarders.start(Parked {
+            sockets: vec![(malformed, Vec::new())],
+            verdicts: None,
+        });
+        let mut metrics = String::new();
+        prometheus_client::encoding::text::encode(&mut metrics, agent.registry()).unwrap();
+        assert!(metrics.contains(r#"reason="handover"} 1"#), "{metrics}");
+    }
 }

@@ -6,11 +6,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::config::Output;
-use crate::side_tasks::SideTasks;
 use crate::verdicts::{Routing, Verdicts};
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::services::steering::SUCCESSOR_TIMEOUT;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
+use pilothouse_ops::side_tasks::SideTasks;
 
 #[derive(Clone)]
 struct PrimaryWatch {
@@ -22,7 +22,7 @@ struct PrimaryWatch {
 
 pub(super) fn start(outputs: &Output, verdicts: &Verdicts, tasks: &SideTasks) {
     let passes_all_on = outputs.json_file.is_some() || outputs.on_change.is_some() || !outputs.template.is_empty();
-    let forwarded = outputs.forward.iter().map(|forward| forward.service.clone());
+    let forwarded = outputs.forward.iter().map(|forward| forward.service().clone());
     let watch = PrimaryWatch {
         used: (!passes_all_on).then(|| forwarded.collect()),
         routing: verdicts.routing.subscribe(),

@@ -6,8 +6,10 @@
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
+use super::forward::reports::{ForwarderReports, RouterReports};
 use crate::config::Forward;
 use crate::reporting::status::{AddressStatus, OutputStatus};
 use crate::reporting::telemetry::Telemetry;
@@ -52,22 +54,10 @@ impl Progress {
         }
     }
 
-    /// Reports the open connections of forwarders that have left the configuration. It replaces the previous such
-    /// report.
-    pub(super) fn report_removed(&self, addresses: Vec<ForwardedAddress>) {
-        let outputs = self.outputs.lock();
-        *self.removed.lock() = addresses;
-        self.report_connections(&outputs);
-    }
-
     /// Adds an output that has applied nothing yet. `output` is its configuration key, and `target` is its file, or
     /// empty if it has none.
     pub(super) fn add(&self, output: &'static str, target: String) -> Reporter {
         self.track(output, target, None)
-    }
-
-    pub(super) fn add_forwarder(&self, forward: &Forward) -> Reporter {
-        self.track("forward", forward.name(), Some(forward.service.clone()))
     }
 
     fn track(&self, output: &'static str, target: String, service: Option<ServiceName>) -> Reporter {
@@ -159,22 +149,23 @@ impl Progress {
     }
 }
 
+impl RouterReports for Progress {
+    fn add_forwarder(&self, forward: &Forward) -> Arc<dyn ForwarderReports> {
+        Arc::new(self.track("forward", forward.name(), Some(forward.service().clone())))
+    }
+
+    fn report_removed(&self, addresses: Vec<ForwardedAddress>) {
+        let outputs = self.outputs.lock();
+        *self.removed.lock() = addresses;
+        self.report_connections(&outputs);
+    }
+}
+
 fn is_first_list(list: &ControllerList) -> bool {
     list.predecessor().is_none() && list.services().is_empty()
 }
 
 impl Reporter {
-    /// Waits until the router no longer counts as starting, and then raises the condition if `awaits_services` has held
-    /// it back.
-    pub(super) async fn publish_after_start(&self) {
-        self.progress.telemetry.until_started().await;
-        self.progress.publish(&self.progress.outputs.lock());
-    }
-
-    pub(super) fn has_failed(&self) -> bool {
-        self.progress.outputs.lock()[self.index].status.error.is_some()
-    }
-
     /// Reports the list that the output now uses, or why it still uses an older one.
     pub(super) fn report(&self, outcome: Result<Arc<ControllerList>, String>) {
         self.record(outcome, None);
@@ -222,9 +213,29 @@ impl Reporter {
         }
         self.progress.publish(&outputs);
     }
+}
 
-    /// Reports the addresses of a forwarder.
-    pub(super) fn addresses(&self, addresses: Vec<AddressStatus>) {
+impl ForwarderReports for Reporter {
+    fn report_applied(&self, list: Arc<ControllerList>) {
+        self.report(Ok(list));
+    }
+
+    fn report_failure(&self, error: String, list: Option<Arc<ControllerList>>) {
+        Self::report_failure(self, error, list);
+    }
+
+    fn has_failed(&self) -> bool {
+        self.progress.outputs.lock()[self.index].status.error.is_some()
+    }
+
+    fn publish_after_start(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            self.progress.telemetry.until_started().await;
+            self.progress.publish(&self.progress.outputs.lock());
+        })
+    }
+
+    fn report_addresses(&self, addresses: Vec<AddressStatus>) {
         let mut outputs = self.progress.outputs.lock();
         if outputs[self.index].status.addresses != addresses {
             outputs[self.index].status.addresses.clone_from(&addresses);

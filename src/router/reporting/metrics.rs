@@ -3,6 +3,7 @@
 use strum::VariantArray as _;
 
 use crate::reporting::status::{AgentStatus, SessionState, Source};
+use pilothouse_ops::table::{Counter, Labelled};
 
 pilothouse_ops::metrics! {
     /// A router's metrics. Clones share their values.
@@ -65,8 +66,8 @@ impl Metrics {
         self.restarts.inc();
     }
 
-    pub(crate) fn task_restarted(&self, task: &'static str) {
-        self.task_restarts.of([task]).inc();
+    pub(crate) fn task_restarts(&self) -> Labelled<Counter, 1> {
+        self.task_restarts.clone()
     }
 
     pub(crate) fn renewal(&self, succeeded: bool) {

@@ -13,10 +13,9 @@ use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{ControllerList, ListVersion};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::{ClusterId, ControllerId, RouterId, Zone};
-use pilothouse_domain::services::Address;
-use pilothouse_domain::services::forwarding::{Health, Standing};
-use pilothouse_domain::services::verdicts::Verdict;
+use pilothouse_domain::ids::{ClusterId, ControllerId, RouterId};
+
+pub use crate::outputs::forward::reports::AddressStatus;
 
 /// Origin of the list in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, strum::IntoStaticStr, strum::VariantArray)]
@@ -100,31 +99,6 @@ impl OutputStatus {
             format!("{}: {error}", self.target)
         }
     }
-}
-
-/// An address to which a forwarder sends connections, or still has some.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct AddressStatus {
-    /// Where the application listens.
-    pub address: Address,
-    /// The member of the cluster under which the list has this address.
-    pub controller: ControllerId,
-    /// Zone of that member.
-    pub zone: Option<Zone>,
-    /// What the list says about it.
-    pub standing: Standing,
-    /// What the forwarder has observed.
-    pub health: Health,
-    /// Number of open connections.
-    pub connections: u64,
-    /// What the controllers' checks say; `None` without a check or a controller, and until two results agree.
-    pub verdict: Option<Verdict>,
-    /// Whether it is the only address that gets connections.
-    pub primary: bool,
-    /// Where its host name leads, in words. It is present only while the forwarder finds a fault.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub resolution: Option<String>,
 }
 
 /// Identity of the list in use, without the controllers' addresses.

@@ -224,6 +224,7 @@ impl Drop for SessionView {
 mod tests {
     use super::*;
     use pilothouse_domain::controller_list::Backend;
+    use pilothouse_domain::fixtures::{self, Draft};
     use pilothouse_domain::ids::ControllerId;
     use pilothouse_domain::services::steering::Mode;
 
@@ -233,7 +234,7 @@ mod tests {
 
     /// A router whose list gives `db` two servers and a primary.
     fn router() -> (Arc<Verdicts>, HeldList) {
-        let mut held = crate::fixtures::generation(5, &[1]).held;
+        let mut held = fixtures::held(&Draft::new(&[&[1]], &[]).list());
         let server = |address: &str| {
             Backend::new(
                 address.parse().unwrap(),

@@ -16,20 +16,20 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::client_address::ClientAddress;
+use super::config::Forward;
 use super::refusals::Refusal;
 use super::relay::Relay;
+use super::reports::{ForwarderReports, RouterReports};
 use super::{ForwardMetrics, Forwarder, PAUSE_TIMEOUT, Shared, preflight, sockets};
-use crate::config::{Forward, RouterConfig};
 use crate::outputs::forward::parked::{Connection, Listener, Parked, Socket};
-use crate::outputs::progress::{Progress, Reporter};
-use crate::side_tasks::SideTasks;
 use crate::verdicts::{Selection, Verdicts};
 use pilothouse_domain::controller_list::Backend;
-use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::ids::{ControllerId, RouterId, Zone};
 use pilothouse_domain::services::steering::ResetReason;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::descriptors;
 use pilothouse_ops::join_all;
+use pilothouse_ops::side_tasks::SideTasks;
 use pilothouse_proto::router::ForwardedAddress;
 
 /// Descriptors that clients cannot take, so that the router can still reach controllers and save its list. At most half
@@ -48,8 +48,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The forwarders of one agent. Dropping them resets all connections.
 pub(crate) struct Forwarders {
     shared: Shared,
-    progress: Progress,
-    configured: Vec<(Arc<Forwarder>, Reporter)>,
+    progress: Arc<dyn RouterReports>,
+    configured: Vec<(Arc<Forwarder>, Arc<dyn ForwarderReports>)>,
     /// Forwarders that have left the configuration, each with the end of its grace.
     removed: Vec<(Arc<Forwarder>, Instant)>,
     _stop: DropGuard,
@@ -63,22 +63,24 @@ impl std::fmt::Debug for Forwarders {
 
 impl Forwarders {
     pub(in crate::outputs) fn new(
-        router: &RouterConfig,
+        router: &RouterId,
+        zone: Option<&Zone>,
+        configs: &[Forward],
         verdicts: &Arc<Verdicts>,
-        progress: &Progress,
+        progress: Arc<dyn RouterReports>,
         metrics: ForwardMetrics,
         tasks: &SideTasks,
     ) -> Self {
         let limit = descriptors::limit();
         // Each connection takes two descriptors.
         let room = usize::try_from((limit - RESERVED_DESCRIPTORS.min(limit / 2)) / 2).unwrap_or(usize::MAX);
-        if router.output.forward.iter().any(|config| config.connections_max > room) {
+        if configs.iter().any(|config| config.connections_max > room) {
             tracing::info!(places = room, "the limit of open files lowers connections_max");
         }
         let stop = CancellationToken::new();
         let shared = Shared {
-            router: router.id.clone(),
-            zone: router.zone.clone(),
+            router: router.clone(),
+            zone: zone.cloned(),
             limit: Arc::new(Semaphore::new(room.min(Semaphore::MAX_PERMITS))),
             metrics,
             verdicts: verdicts.clone(),
@@ -89,9 +91,9 @@ impl Forwarders {
         };
         let prepare = |config| (Forwarder::new(config, &shared), progress.add_forwarder(config));
         Self {
-            configured: router.output.forward.iter().map(prepare).collect(),
+            configured: configs.iter().map(prepare).collect(),
             removed: Vec::new(),
-            progress: progress.clone(),
+            progress,
             shared,
             _stop: stop.drop_guard(),
         }
@@ -251,7 +253,7 @@ impl Forwarders {
 
 /// Reports the open connections of removed forwarders until none is left, because draining a server has to count them
 /// too.
-async fn report_removed(forwarders: Vec<Arc<Forwarder>>, progress: Progress) {
+async fn report_removed(forwarders: Vec<Arc<Forwarder>>, progress: Arc<dyn RouterReports>) {
     loop {
         let mut open = Vec::new();
         for forwarder in &forwarders {
@@ -367,37 +369,5 @@ impl Forwarder {
             link,
             parked,
         ))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::RouterFile;
-    use crate::{Agent, AgentParts, TlsFile};
-
-    #[tokio::test]
-    async fn counts_a_connection_that_cannot_be_taken_over() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = RouterFile {
-            id: Some("edge".into()),
-            data_dir: Some(folder.path().into()),
-            seeds: vec!["http://127.0.0.1:1".into()],
-            tls: TlsFile::plain(),
-            ..RouterFile::default()
-        };
-        let mut agent = Agent::start(file.validate().unwrap(), AgentParts::default())
-            .await
-            .unwrap();
-        let malformed = Socket {
-            listen: "127.0.0.1:80".into(),
-            service: "api".into(),
-            connection: Some(Connection::default()),
-            ..Socket::default()
-        };
-        agent.forwarders.inherit(vec![(malformed, Vec::new())]);
-        let mut metrics = String::new();
-        prometheus_client::encoding::text::encode(&mut metrics, agent.registry()).unwrap();
-        assert!(metrics.contains(r#"reason="handover"} 1"#), "{metrics}");
     }
 }

@@ -2,8 +2,8 @@
 
 use strum::VariantArray as _;
 
+use super::config::Forward;
 use super::resets::Resets;
-use crate::config::Forward;
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::steering::ResetReason;
 use pilothouse_ops::table::{Counter, Gauge, Registry};

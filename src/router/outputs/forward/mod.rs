@@ -24,6 +24,7 @@
 
 mod affinity;
 mod client_address;
+pub(crate) mod config;
 mod connections;
 mod dead_host;
 mod dialing;
@@ -35,6 +36,7 @@ mod port;
 mod preflight;
 mod refusals;
 mod relay;
+pub(crate) mod reports;
 mod resets;
 mod sockets;
 mod strays;
@@ -57,6 +59,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Instrument as _;
 
 use self::client_address::ClientAddress;
+use self::config::Forward;
 use self::connections::{Connections, Permit};
 use self::dialing::Dialed;
 pub(crate) use self::forwarders::Forwarders;
@@ -64,11 +67,9 @@ pub(super) use self::metrics::ForwardMetrics;
 use self::port::Port;
 use self::refusals::{Refusal, Refusals};
 use self::relay::Relay;
+use self::reports::ForwarderReports;
 use self::target::Target;
 use self::targets::Targets;
-use super::progress::Reporter;
-use crate::config::Forward;
-use crate::side_tasks::SideTasks;
 use crate::verdicts::Verdicts;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::{RouterId, Zone};
@@ -76,6 +77,7 @@ use pilothouse_domain::retry;
 use pilothouse_domain::services::silence::{Keepalive, Path};
 use pilothouse_domain::services::steering::{Mode, ResetReason, SUCCESSOR_TIMEOUT};
 use pilothouse_ops::descriptors;
+use pilothouse_ops::side_tasks::SideTasks;
 
 /// Shortest time between two checks of the addresses. Up to a quarter is added, so that routers do not probe together.
 const CHECK_INTERVAL: Duration = Duration::from_millis(900);
@@ -166,7 +168,7 @@ impl Forwarder {
 
     /// Starts the forwarder's tasks, and returns the outcome of the first attempt to listen. After a failure, the task
     /// tries again and reports it.
-    fn start(self: &Arc<Self>, reporter: &Reporter) -> Result<(), String> {
+    fn start(self: &Arc<Self>, reporter: &Arc<dyn ForwarderReports>) -> Result<(), String> {
         let saved = self.steer();
         let listening = self.port.try_lock().map_or(Ok(()), |mut port| self.listen(&mut port));
         let running = self.clone();
@@ -179,7 +181,7 @@ impl Forwarder {
     }
 
     /// Follows the list and accepts clients. The task outlasts the keeper, until a successor takes over.
-    async fn run(self: Arc<Self>, reporter: Reporter) {
+    async fn run(self: Arc<Self>, reporter: Arc<dyn ForwarderReports>) {
         let mut port = self.port.lock().await;
         let mut list = None;
         let mut reported = None;
@@ -212,10 +214,10 @@ impl Forwarder {
                 list.as_deref()
                     .map_or(Ok(()), |list| self.check_service_is_listed(list)),
             );
-            reporter.addresses(self.targets.lock().status());
+            reporter.report_addresses(self.targets.lock().status());
             if reported.as_ref() != Some(&outcome) {
                 match (&outcome, list.clone()) {
-                    (Ok(()), Some(list)) => reporter.report(Ok(list)),
+                    (Ok(()), Some(list)) => reporter.report_applied(list),
                     (Ok(()), None) => {}
                     (Err(error), list) => reporter.report_failure(error.clone(), list),
                 }

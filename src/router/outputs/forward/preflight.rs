@@ -2,9 +2,9 @@
 
 use std::io::ErrorKind;
 
+use super::config::Forward;
 use super::port::covers;
 use super::sockets;
-use crate::config::Forward;
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 
 /// Returns a warning for each `working` forwarder that `next` removes. `running` are the forwarders of the current

@@ -13,10 +13,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::affinity;
+use super::config::Forward;
 use super::metrics::ForwardMetrics;
+use super::reports::AddressStatus;
 use super::target::Target;
-use crate::config::Forward;
-use crate::reporting::status::AddressStatus;
 use crate::verdicts::Routing;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{Backend, Catalog};

@@ -1,7 +1,7 @@
-//! Supervises the router's *side tasks*, such as outputs, alerts and the renewal of the certificate. A task that panics
-//! is restarted. Otherwise the router could look healthy while, for example, its certificate expires.
+//! Supervises *side tasks*, such as a router's outputs, its alerts and the renewal of its certificate. A task that
+//! panics is restarted. Otherwise the router could look healthy while, for example, its certificate expires.
 //!
-//! The sessions and the keeper, which owns the held list, are no side tasks: `agent` restarts them together.
+//! A router's sessions and its keeper are no side tasks, because its agent restarts them together.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::reporting::metrics::Metrics;
+use crate::events::{Event, Events};
+use crate::table::{Counter, Labelled};
 use pilothouse_domain::retry::{self, Backoff};
-use pilothouse_ops::events::{Event, Events};
 
 /// Delay between a panic and the restart, so that a panic that repeats at once does not cause a busy loop. A task that
 /// ran for longer than the longest delay starts with the shortest one again.
@@ -24,12 +24,13 @@ const START_AGAIN: Backoff = Backoff {
 
 /// Starts named tasks and restarts them after a panic.
 #[derive(Clone)]
-pub(crate) struct SideTasks {
-    pub(crate) events: Events,
-    pub(crate) metrics: Metrics,
+pub struct SideTasks {
+    pub events: Events,
+    /// Counts the restarts by the name of the task.
+    pub restarts: Labelled<Counter, 1>,
     /// Returns random numbers for jitter, uniform over all of `u32`.
-    pub(crate) random: Arc<dyn Fn() -> u32 + Send + Sync>,
-    pub(crate) stop: CancellationToken,
+    pub random: Arc<dyn Fn() -> u32 + Send + Sync>,
+    pub stop: CancellationToken,
 }
 
 impl fmt::Debug for SideTasks {
@@ -41,8 +42,8 @@ impl fmt::Debug for SideTasks {
 }
 
 impl SideTasks {
-    /// Runs the future that `make` returns until it ends or the router stops. After a panic, `make` is called again.
-    pub(crate) fn spawn<F>(&self, task: &'static str, make: impl Fn() -> F + Send + 'static)
+    /// Runs the future that `make` returns until it ends or `stop` is cancelled. After a panic, `make` is called again.
+    pub fn spawn<F>(&self, task: &'static str, make: impl Fn() -> F + Send + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -55,7 +56,7 @@ impl SideTasks {
     }
 
     /// Like [`Self::spawn`], for a task that ends by itself at a stop: it is not cancelled.
-    pub(crate) async fn supervise<F>(&self, task: &'static str, make: impl Fn() -> F)
+    pub async fn supervise<F>(&self, task: &'static str, make: impl Fn() -> F)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -71,7 +72,7 @@ impl SideTasks {
             if began.elapsed() >= START_AGAIN.cap {
                 attempt = 0;
             }
-            self.metrics.task_restarted(task);
+            self.restarts.of([task]).inc();
             self.events.raise(Event::TaskPanicked {
                 task,
                 message: panic_message(fault),
@@ -85,7 +86,9 @@ impl SideTasks {
     }
 }
 
-pub(crate) fn panic_message(fault: JoinError) -> String {
+/// The text with which a task has panicked.
+#[must_use]
+pub fn panic_message(fault: JoinError) -> String {
     let Ok(payload) = fault.try_into_panic() else {
         return "cancelled".to_owned();
     };
@@ -104,12 +107,17 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
+    use crate::table::Metric as _;
 
     fn side_tasks(registry: &mut Registry) -> SideTasks {
-        let (events, metrics) = (Events::default(), Metrics::new(registry));
+        let restarts = Labelled::with_labels(&["task"]);
+        restarts.register(
+            registry,
+            &crate::declared!(Counter "restarts_total", "Restarts by task"),
+        );
         SideTasks {
-            events,
-            metrics,
+            events: Events::default(),
+            restarts,
             random: Arc::new(|| 0),
             stop: CancellationToken::new(),
         }
@@ -131,10 +139,7 @@ mod tests {
         assert_eq!(end.recv().await, None, "a task that ended is not started again");
         let mut text = String::new();
         encode(&mut text, &registry).unwrap();
-        assert!(
-            text.contains("pilothouse_router_task_restarts_total{task=\"faulty\"} 2"),
-            "{text}"
-        );
+        assert!(text.contains("restarts_total{task=\"faulty\"} 2"), "{text}");
         let reported: Vec<_> = tasks.events.kept().into_iter().map(|kept| kept.event).collect();
         let panicked = |start| Event::TaskPanicked {
             task: "faulty",
