@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# mutants.sh [OPTION OF CARGO-MUTANTS...]: changes src/domain in one place at a time and runs its unit tests. Fails
-# unless the surviving mutants are those that tests/guards/equivalent-mutants.txt explains.
+# mutants.sh [OPTION OF CARGO-MUTANTS...]: changes src/domain or src/balancer/rules in one place at a time, and runs the
+# unit tests of that crate. Fails unless the surviving mutants are those that tests/guards/equivalent-mutants.txt explains.
 # Works on a copy of the tracked files. `--iterate` leaves out the mutants that the last run caught.
 
 set -euo pipefail
@@ -31,8 +31,8 @@ cat >>.cargo/config.toml <<END
 runner = "prlimit --as=$MEMORY_BYTES_MAX env RUSTC_BOOTSTRAP=1"
 END
 status=0
-cargo mutants --in-place --no-shuffle --package pilothouse-domain --exclude '**/fixtures/**' --cargo-arg=--lib \
-    --timeout "$SECONDS_MAX" --output "$WORK" "$@" \
+cargo mutants --in-place --no-shuffle --package pilothouse-domain --package pilothouse-balancer-rules \
+    --exclude '**/fixtures/**' --cargo-arg=--lib --timeout "$SECONDS_MAX" --output "$WORK" "$@" \
     -- -- -Zunstable-options --fail-fast --test-threads 1 --skip interleavings || status=$?
 # 2 means that mutants survived, 3 that the tests of a mutant hung.
 [[ $status == [023] ]] || exit "$status"

@@ -144,7 +144,7 @@ pub mod domain {
 
         /// What a forwarding router knows about a server.
         pub mod forwarding {
-            pub use pilothouse_domain::services::forwarding::{Health, Standing};
+            pub use pilothouse_balancer_rules::forwarding::{Health, Standing};
         }
     }
 }

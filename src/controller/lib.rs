@@ -8,7 +8,7 @@
 //! | [`list_publisher`] | publishes the list to sessions and watches |
 //! | [`config`] | the configuration as written, and as validated |
 //! | `transport` | ports, connections, HTTP/2, and who may call what how often |
-//! | `services` | checks the addresses of the list, and sums up what routers report about them |
+//! | `balancing` | connects the load balancer's health checks to the list, the sessions and the other members |
 //! | `cluster` | the leader; signs lists; drains; counts the sessions of all members |
 //! | `events` | events that survive a restart, and the audit trail |
 //! | `health` | conditions found by checking, readiness, gauges |
@@ -17,6 +17,7 @@
 //! | `daemon` | joins the services to their ports; stop and recovery |
 
 mod admin;
+mod balancing;
 mod cluster;
 pub mod config;
 #[cfg_attr(test, allow(unused, reason = "the unit tests lack `RunningController::start`"))]
@@ -27,16 +28,15 @@ mod health;
 pub mod list_publisher;
 pub mod metrics;
 pub mod routers;
-mod services;
 mod transport;
 
 pub use self::admin::upgrade;
 pub use self::daemon::{recovering, stopping};
 pub use self::health::findings;
 pub use self::routers::{enrolment, service as router_service};
-pub use self::services::checks::attempt::Attempts;
 pub use self::transport::dialer::Dialer;
 pub use self::transport::{accept, call_limits, listeners, rate_limits, tasks};
+pub use pilothouse_balancer_checks::running::attempt::Attempts;
 
 pub use self::daemon::{ControllerParts, RunningController};
 pub use self::error::ControllerError;

@@ -19,8 +19,7 @@
 //! | [`keeper`] | the only owner of the held list: decides, saves, publishes, responds |
 //! | [`session_registry`] | which controllers are in use |
 //! | `reporting` | status, events and metrics |
-//! | [`candidates`], `verdicts` | which controllers to try next; the verdicts and the primaries |
-//! | `client_dials` | lets clients wait for the first verdict after a start |
+//! | [`candidates`] | which controllers to try next |
 //! | [`list_store`], [`config`] | the data directory and the settings |
 //!
 //! The *held* list is the one that the router uses. The *data plane* is what uses that list on this host: the
@@ -33,7 +32,6 @@
 pub mod agent;
 pub mod candidates;
 mod certificates;
-mod client_dials;
 pub mod config;
 #[cfg(test)]
 mod effort;
@@ -53,7 +51,6 @@ mod reporting;
 mod sequences;
 pub mod session_registry;
 pub mod sessions;
-mod verdicts;
 
 #[cfg(feature = "http")]
 #[doc(hidden)]
@@ -63,9 +60,9 @@ pub use self::http::listen;
 pub use agent::{Agent, AgentError, AgentParts};
 pub use config::NO_CONTROLLER_AFTER;
 #[doc(inline)]
-pub use pilothouse_domain::acceptance::HeldList;
+pub use pilothouse_balancer_rules::verdicts::Verdict;
 #[doc(inline)]
-pub use pilothouse_domain::services::verdicts::Verdict;
+pub use pilothouse_domain::acceptance::HeldList;
 pub use pilothouse_tls::TlsFile;
 pub use reporting::{metrics, status, telemetry};
 pub use sessions::{ConnectError, Connected, Connector, TcpConnector, Timing};
@@ -78,7 +75,7 @@ pub const SOFTWARE_VERSION: &str = pilothouse_domain::release::SOFTWARE_VERSION;
 pub fn declared_metrics() -> Vec<pilothouse_ops::table::Declared> {
     [
         metrics::Metrics::DECLARED,
-        outputs::forward::metrics::Families::DECLARED,
+        pilothouse_balancer_forwarder::metrics::Families::DECLARED,
     ]
     .concat()
 }

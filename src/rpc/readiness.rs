@@ -1,4 +1,4 @@
-//! Decides whether a server is ready, by giving `domain::services::readiness` the facts in a status and in fresh
+//! Decides whether a server is ready, by giving `balancer/rules/readiness` the facts in a status and in fresh
 //! trials. Nothing here does I/O.
 //!
 //! A *trial* is one run of a server's health check, made for this question. A command that waits for a server, such as
@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use pilothouse_domain::services::guard::Shortfall;
-use pilothouse_domain::services::judgement::MajorityResult;
-use pilothouse_domain::services::readiness::{
+use pilothouse_balancer_rules::guard::Shortfall;
+use pilothouse_balancer_rules::judgement::MajorityResult;
+use pilothouse_balancer_rules::readiness::{
     CheckKind, Readiness, ReadinessPolicy, ServerReport, ServiceReport, readiness,
 };
 use pilothouse_proto::admin::{AddressStatus, AddressTrial, ServerReadiness, ServiceStatus};

@@ -83,10 +83,11 @@ impl<'ast> Visit<'ast> for Paths {
 
 /// The module of a file in a crate of `src`; `None` for tests.
 fn module(path: &str) -> Option<ModulePath> {
-    let (folder, file) = path.strip_prefix("src/")?.strip_suffix(".rs")?.rsplit_once('/')?;
-    let names = folder
-        .split('/')
-        .chain([file].into_iter().filter(|file| !["lib", "mod"].contains(file)));
+    let (folder, file) = source::split_at_crate(path)?;
+    let modules = file.strip_suffix(".rs")?.split('/');
+    let names = [folder]
+        .into_iter()
+        .chain(modules.filter(|name| !["lib", "mod"].contains(name)));
     let names: ModulePath = names.map(str::to_owned).collect();
     let for_tests = |name: &String| name == "tests" || name == "fixtures" || name.ends_with("_tests");
     (!names.iter().any(for_tests)).then_some(names)
@@ -167,7 +168,10 @@ fn no_files_import_each_other_in_a_circle() {
 
 #[test]
 fn imports_between_folders_run_one_way() {
-    let folder = |file: &String| Vec::from_iter(file.trim_end_matches(".rs").split('/').take(3)).join("/");
+    let folder = |file: &String| {
+        let (name, path) = source::split_at_crate(file).unwrap();
+        format!("{name}/{}", path.split(['/', '.']).next().unwrap())
+    };
     let mut folders = Imports::new();
     for (file, used) in imports(&source::all()) {
         let others = used.iter().map(folder).filter(|other| *other != folder(&file));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::source::document;
+use super::source::{document, split_at_crate, texts};
 
 /// Libraries that only one crate may use, so that the others do not depend on their types.
 const FENCES: &[(&str, &str)] = &[
@@ -54,16 +54,15 @@ fn dependencies(manifest: &str) -> (Vec<String>, Vec<String>) {
     (product, all)
 }
 
+/// The folder and the manifest of each crate in `src`.
 fn crates() -> Vec<(String, String)> {
-    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
-    let rooms = std::fs::read_dir(root).unwrap().map(|entry| entry.unwrap());
-    let rooms = rooms
-        .filter(|entry| entry.path().is_dir())
-        .map(|entry| entry.file_name().into_string().unwrap());
-    rooms
-        .map(|room| (document(&format!("src/{room}/Cargo.toml")), room))
-        .map(|(text, room)| (room, text))
-        .collect()
+    let mut crates = Vec::new();
+    for file in texts(&["src"], |text| text.starts_with("[package]")) {
+        if let Some((folder, "Cargo.toml")) = split_at_crate(&file.path) {
+            crates.push((folder.to_owned(), file.text));
+        }
+    }
+    crates
 }
 
 #[test]
@@ -84,7 +83,11 @@ fn libraries_stay_behind_their_fences() {
 }
 
 #[test]
-fn the_domain_uses_only_derive_macros() {
+fn the_decisions_use_only_derive_macros() {
+    assert_eq!(
+        dependencies(&document("src/balancer/rules/Cargo.toml")).0,
+        ["pilothouse-domain", "serde", "strum"]
+    );
     assert_eq!(
         dependencies(&document("src/domain/Cargo.toml")).0,
         ["serde", "strum", "thiserror"]

@@ -22,7 +22,10 @@ pub(crate) const RULES: &[(&str, Rule)] = &[
     ("log-fields", log_fields),
 ];
 
-/// Names that must not occur in the domain, which is free of side effects.
+/// The crates that have the decisions, and are free of side effects.
+const PURE_CRATES: [&str; 2] = ["src/domain/", "src/balancer/rules/"];
+
+/// Names that must not occur in those crates.
 const IMPURE: &[&str] = &[
     "async",
     "await",
@@ -61,7 +64,8 @@ fn file_length(source: &Source) -> Vec<Finding> {
 }
 
 fn domain_purity(source: &Source) -> Vec<Finding> {
-    if !source.path.starts_with("src/domain/") || !IMPURE.iter().any(|word| source.text.contains(word)) {
+    let is_pure = PURE_CRATES.iter().any(|folder| source.path.starts_with(folder));
+    if !is_pure || !IMPURE.iter().any(|word| source.text.contains(word)) {
         return Vec::new();
     }
     let code = source.code();
@@ -71,7 +75,7 @@ fn domain_purity(source: &Source) -> Vec<Finding> {
         .map(|(word, line)| {
             (
                 *line,
-                format!("the domain must not use `{word}`: pass its result as an argument"),
+                format!("a decision must not use `{word}`: pass its result as an argument"),
             )
         })
         .collect()

@@ -27,6 +27,18 @@ const LITERAL_SAMPLES: &[Sample<'_>] = &[
         "#[cfg(test)]\nmod tests { use proptest::prelude::*; }\n",
         &[],
     ),
+    (
+        "domain-purity",
+        "src/balancer/rules/a.rs",
+        "use std::time::Instant;\n",
+        &[1],
+    ),
+    (
+        "domain-purity",
+        "src/balancer/checks/a.rs",
+        "use std::time::Instant;\n",
+        &[],
+    ),
     ("domain-purity", "src/router/a.rs", "use std::time::Instant;\n", &[]),
     ("log-fields", "src/a.rs", "tracing::info!(%id, %level, \"a\");", &[1]),
     (

@@ -100,6 +100,14 @@ pub(crate) fn is_for_tests(module: &syn::ItemMod) -> bool {
     module.attrs.iter().any(for_tests)
 }
 
+/// The folder of the crate that a path belongs to, and the rest of the path. Both are below `src`.
+pub(crate) fn split_at_crate(path: &str) -> Option<(&str, &str)> {
+    let path = path.strip_prefix("src/")?;
+    let depth = usize::from(path.starts_with("balancer/"));
+    let (end, _) = path.match_indices('/').nth(depth)?;
+    Some((&path[..end], &path[end + 1..]))
+}
+
 /// The text of a file of the repository.
 pub(crate) fn document(path: &str) -> String {
     let whole = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);

@@ -16,11 +16,11 @@ use crate::events::render::rfc3339;
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::{Table, facts};
 use crate::shell::output::text::{known, listed, or_hyphen};
-use pilothouse_domain::services::forwarding::Health;
-use pilothouse_domain::services::judgement::{
+use pilothouse_balancer_rules::forwarding::Health;
+use pilothouse_balancer_rules::judgement::{
     Drain, MajorityResult, ServerFacts, ServerState, ServiceHealth, ServiceState, judge,
 };
-use pilothouse_domain::services::verdicts::Verdict;
+use pilothouse_balancer_rules::verdicts::Verdict;
 use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_proto::admin::Inspection;
 use pilothouse_rpc::convert::verdicts;

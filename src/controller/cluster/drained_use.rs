@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use pilothouse_domain::services::verdicts::Verdict;
+use pilothouse_balancer_rules::verdicts::Verdict;
 use pilothouse_proto::relay::DrainedUse;
 use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::session::LiveSession;

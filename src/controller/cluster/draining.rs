@@ -1,4 +1,4 @@
-//! Counts how far the routers have followed a drain. `domain::services::waiting` has the rule.
+//! Counts how far the routers have followed a drain. `balancer/rules/waiting.rs` has the rule.
 //!
 //! A *drain* takes servers out of service for maintenance. A router has *followed* the drain once it sends no new
 //! clients to those servers. A router that has not is *awaited*. It is *away* if it has been silent for so long that
@@ -9,11 +9,11 @@ use std::time::Instant;
 
 use super::all_sessions::Sessions;
 use super::presence::{ClusterSessions, RouterPresence, last_seen};
-use crate::services::usage::join;
+use pilothouse_balancer_checks::overview::usage::join;
+use pilothouse_balancer_rules::waiting::{LastReport, Progress, progress};
 use pilothouse_domain::absence::ContactWindow;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::controller_list::ListVersion;
-use pilothouse_domain::services::waiting::{LastReport, Progress, progress};
 use pilothouse_domain::state::RouterTable;
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{DrainProgress, DrainQuery};

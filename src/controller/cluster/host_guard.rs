@@ -1,4 +1,4 @@
-//! Asks the guard of `domain::services::guard` whether a member may be drained or removed, for each service on its
+//! Asks the guard of `balancer/rules/guard` whether a member may be drained or removed, for each service on its
 //! host.
 //!
 //! The *guard* refuses a planned change that could take a service down. It compares the service's *situation*, which is
@@ -7,14 +7,14 @@
 
 use super::all_sessions::Sessions;
 use super::trials::Survey;
-use crate::services::overview::Overview;
-use crate::services::service::{ListedServer, Service};
-use crate::services::situation::before_drain;
+use pilothouse_balancer_checks::overview::Overview;
+use pilothouse_balancer_checks::overview::service::{ListedServer, Service};
+use pilothouse_balancer_checks::overview::situation::before_drain;
+use pilothouse_balancer_rules::guard::Situation;
+use pilothouse_balancer_rules::guard::risk;
+use pilothouse_balancer_rules::judgement::Drain;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::Address;
-use pilothouse_domain::services::guard::Situation;
-use pilothouse_domain::services::guard::risk;
-use pilothouse_domain::services::judgement::Drain;
 use pilothouse_ops::join_all;
 use pilothouse_proto::admin::Recheck;
 use pilothouse_rpc::errors::AdminError;

@@ -1,19 +1,19 @@
 //! Tries the servers of a service on all controllers, for the guard of a planned change. The majority's result counts.
 //!
 //! A *trial* is a single attempt to connect to a server and to run its health check. The *guard*
-//! (`domain::services::guard`) uses the trials to refuse a change that could take a service down. A service's
+//! (`balancer/rules/guard`) uses the trials to refuse a change that could take a service down. A service's
 //! *definition* has its servers and its check, and is either stored in the cluster or follows from the controllers'
 //! configuration files. The leader calls this code, because the other controllers run trials for no one else.
 
 use std::time::Duration;
 
 use super::all_sessions::Sessions;
-use crate::services::checks::dial;
-use crate::services::overview::{Answers, Overview};
 use crate::transport::peers::{self, count_request};
+use pilothouse_balancer_checks::overview::{Answers, Overview};
+use pilothouse_balancer_checks::running::dial;
+use pilothouse_balancer_rules::guard::Situation;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::definitions::{Definition, is_tcp};
-use pilothouse_domain::services::guard::Situation;
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, ServiceName};
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::join_all;

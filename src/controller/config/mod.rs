@@ -17,19 +17,16 @@ use pilothouse_tls::{ControllerTlsFile, TlsConfig};
 
 mod backup;
 mod certificates;
-mod check_keys;
-pub(crate) mod checks;
 mod services;
-pub(crate) mod stored_checks;
 mod traces;
 mod validation;
 
 pub use backup::{BACKUP_EVERY_MAX, BACKUP_EVERY_MIN, BACKUPS_MAX, BackupConfig, BackupFile};
 pub use certificates::{CertificatesConfig, CertificatesFile};
-pub use check_keys::UnstorableCheck;
-pub use checks::{Check, CheckFile};
+pub use pilothouse_balancer_checks::config::check_keys::UnstorableCheck;
+pub use pilothouse_balancer_checks::config::stored_checks::STORED_CHECK_BYTES_MAX;
+pub use pilothouse_balancer_checks::config::{Check, CheckFile};
 pub use pilothouse_raft::InitialMember;
-pub use stored_checks::STORED_CHECK_BYTES_MAX;
 pub use traces::{TracesConfig, TracesFile};
 
 /// Default listen address of each service.

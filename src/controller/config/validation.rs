@@ -59,7 +59,7 @@ pub(super) fn validate(file: ControllerFile) -> Result<ControllerConfig, Invalid
     let zone = pilothouse_ops::config::zone(file.zone, &mut problems);
     let traces = file.traces.resolve(&mut problems);
     let services = super::services::resolve(&file.services, &mut problems);
-    let checks = super::checks::resolve(file.checks, &mut problems);
+    let checks = pilothouse_balancer_checks::config::resolve(file.checks, &mut problems);
     let certificates = file.certificates.resolve(&mut problems);
     let alerts = file.alerts.resolve(&mut problems);
     let log = file.log.resolve(&mut problems);

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::balancing::checker::saved::prepare_for_new_epoch;
 use crate::config::{Advertise, Bootstrap, ControllerConfig};
-use crate::services::checks::saved::prepare_for_new_epoch;
 use crate::transport::dialer::Dialer;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};

@@ -1,6 +1,5 @@
 //! Tests of the domain: transcripts that are readable without Rust, properties, and regression tests for known defects.
 
-pub(crate) mod effort;
 mod enumeration;
 mod interleavings;
 mod limits;

@@ -32,11 +32,11 @@ use super::outputs::{Applying, Forwarders, ListView};
 use super::sessions::{Connector, EventReporter, Timing};
 use crate::certificates::credentials::{Loader, PendingCredentials};
 use crate::outputs;
-use crate::outputs::forward::parked::Parked;
 use crate::reporting::metrics::Metrics;
 use crate::reporting::status::AgentStatus;
 use crate::reporting::telemetry::Telemetry;
 use crate::reporting::{outage_alarm, status_line};
+use pilothouse_balancer_forwarder::parked::Parked;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::Zone;
 use pilothouse_ops::events::Events;
@@ -103,7 +103,7 @@ impl fmt::Debug for AgentParts {
 pub struct Agent {
     lists: watch::Receiver<Option<HeldList>>,
     pub(super) zone: Option<Zone>,
-    pub(super) verdicts: Arc<crate::verdicts::Verdicts>,
+    pub(super) verdicts: Arc<pilothouse_balancer_forwarder::verdicts::Verdicts>,
     saved_primaries: SavedPrimaries,
     status: watch::Receiver<AgentStatus>,
     liveness: Liveness,

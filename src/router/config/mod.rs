@@ -21,8 +21,8 @@ use pilothouse_tls::{TlsConfig, TlsFile};
 mod outputs;
 mod validation;
 
-pub use crate::outputs::forward::config::{Forward, ForwardFile};
 pub use outputs::{Template, TemplateFile, TemplateSource};
+pub use pilothouse_balancer_forwarder::config::{Forward, ForwardFile};
 
 /// Most seeds of a router. More would not make it safer, and a search tries each of them.
 pub const SEEDS_MAX: usize = 64;

@@ -6,7 +6,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::outputs::forward::config::{self as forward, Forward, ForwardFile};
+use pilothouse_balancer_forwarder::config as forward;
+use pilothouse_balancer_forwarder::config::{Forward, ForwardFile};
 use pilothouse_ops::config::Problems;
 
 /// Most forwarders of a router, and most templates.

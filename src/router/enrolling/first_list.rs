@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::agent::{Agent, AgentError, AgentParts};
 use crate::config::RouterConfig;
 use crate::reporting::status::{AgentStatus, HeldStatus, SessionState, SessionStatus};
-use crate::verdicts::Routing;
-use pilothouse_domain::services::first_verdict::FIRST_VERDICT_TIMEOUT;
+use pilothouse_balancer_forwarder::verdicts::Routing;
+use pilothouse_balancer_rules::first_verdict::FIRST_VERDICT_TIMEOUT;
 use pilothouse_ops::events::Event;
 
 /// Why the router has no list yet.

@@ -16,7 +16,7 @@ use rustix::net::{
     SendFlags, recvmsg, sendmsg,
 };
 
-use crate::outputs::forward::parked::{Parked, Socket};
+use pilothouse_balancer_forwarder::parked::{Parked, Socket};
 use pilothouse_proto::router::Verdicts;
 
 /// Most sockets in a frame. Each has up to two descriptors, and Linux passes 253 at once.
@@ -182,7 +182,7 @@ impl Channel {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::outputs::forward::parked::{Connection, Direction, Listener};
+    use pilothouse_balancer_forwarder::parked::{Connection, Direction, Listener};
 
     #[test]
     fn the_format_never_changes() {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 
 use super::channel::{Channel, Frame, Step};
-use crate::outputs::forward::parked::Parked;
+use pilothouse_balancer_forwarder::parked::Parked;
 
 /// The format of a handover. It rises when an older release would harm the connections that this one hands over.
 const FORMAT: u32 = 1;

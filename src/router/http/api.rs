@@ -18,7 +18,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::outputs::{ListView, primaries_tag};
 use crate::reporting::status::AgentStatus;
-use crate::verdicts::{Routing, Selection};
+use pilothouse_balancer_forwarder::verdicts::{Routing, Selection};
 use pilothouse_domain::ids::Zone;
 use pilothouse_ops::Check;
 use pilothouse_ops::events::Events;

@@ -13,11 +13,11 @@ use super::{
     CURRENT, Disk, FLOOR, FileDefect, Generation, HostDisk, OpenError, PREVIOUS, RESERVE, ReserveController, Trust,
     quarantine, read_record, same_cluster, trust_of,
 };
-use crate::verdicts::addresses_of;
+use pilothouse_balancer_forwarder::verdicts::addresses_of;
+use pilothouse_balancer_rules::following::Primaries;
 use pilothouse_domain::controller_list::{ControllerList, ListVersion};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
-use pilothouse_domain::services::following::Primaries;
 use pilothouse_domain::services::{Address, ServiceName};
 
 /// The content of a data directory.

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use super::frame::{FileDefect, FileKind};
 use super::record::{Record, undecodable};
 use super::{Disk, HostDisk, TEMPORARY, read_record};
+use pilothouse_balancer_rules::following::{Known, Primaries};
+use pilothouse_balancer_rules::verdicts::Primary;
 use pilothouse_domain::controller_list::Epoch;
-use pilothouse_domain::services::following::{Known, Primaries};
-use pilothouse_domain::services::verdicts::Primary;
 use pilothouse_ops::blocking;
 
 pub(super) const FILE: &str = "primaries";

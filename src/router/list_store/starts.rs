@@ -73,8 +73,8 @@ mod tests {
 
     use super::super::record::Record as _;
     use super::*;
-    use pilothouse_domain::services::following::{Known, Primaries};
-    use pilothouse_domain::services::verdicts::Primary;
+    use pilothouse_balancer_rules::following::{Known, Primaries};
+    use pilothouse_balancer_rules::verdicts::Primary;
 
     #[test]
     fn only_data_that_has_missed_a_start_loses_its_primaries() {

@@ -8,14 +8,12 @@
 //! | module | content |
 //! |---|---|
 //! | `view` | the list as the data plane reads it |
-//! | `forward` | a TCP forwarder to the addresses of a service |
 //! | `template` | renders the files of a program, and has it check and reload them |
 //! | `files` | replaces a file that the data plane reads |
 //! | `primaries` | the conditions for a service whose primary is unknown or forgotten |
 //! | `progress` | which list each output has applied, for the status and for the cluster |
 
 mod files;
-pub(crate) mod forward;
 mod primaries;
 mod progress;
 #[cfg(feature = "templates")]
@@ -33,8 +31,6 @@ use tokio::time::sleep;
 
 use self::files::Written;
 pub use self::files::check_destination;
-use self::forward::ForwardMetrics;
-pub(crate) use self::forward::Forwarders;
 use self::progress::{Progress, Reporter};
 #[cfg(feature = "templates")]
 pub use self::template::{TemplateError, render, resolve_and_render};
@@ -43,7 +39,9 @@ pub(crate) use self::view::primaries_tag;
 pub use self::view::{AddressView, ControllerView, ListView};
 use super::config::RouterConfig;
 use crate::reporting::telemetry::Telemetry;
-use crate::verdicts::Selection;
+use pilothouse_balancer_forwarder::ForwardMetrics;
+pub(crate) use pilothouse_balancer_forwarder::Forwarders;
+use pilothouse_balancer_forwarder::verdicts::Selection;
 use pilothouse_domain::ids::Zone;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::command;
@@ -284,9 +282,9 @@ async fn write_json(path: PathBuf, before: Option<Written>, view: &ListView) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::forward::parked::{Connection, Parked, Socket};
     use crate::config::RouterFile;
     use crate::{Agent, AgentParts, TlsFile};
+    use pilothouse_balancer_forwarder::parked::{Connection, Parked, Socket};
 
     #[tokio::test]
     async fn counts_a_connection_that_cannot_be_taken_over() {

@@ -6,9 +6,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::config::Output;
-use crate::verdicts::{Routing, Verdicts};
+use pilothouse_balancer_forwarder::verdicts::{Routing, Verdicts};
+use pilothouse_balancer_rules::steering::SUCCESSOR_TIMEOUT;
 use pilothouse_domain::services::ServiceName;
-use pilothouse_domain::services::steering::SUCCESSOR_TIMEOUT;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
 use pilothouse_ops::side_tasks::SideTasks;
 

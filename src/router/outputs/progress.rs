@@ -9,10 +9,10 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
-use super::forward::reports::{ForwarderReports, RouterReports};
 use crate::config::Forward;
 use crate::reporting::status::{AddressStatus, OutputStatus};
 use crate::reporting::telemetry::Telemetry;
+use pilothouse_balancer_forwarder::reports::{ForwarderReports, RouterReports};
 use pilothouse_domain::controller_list::ControllerList;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_ops::events::{Event, Kind, Subject};

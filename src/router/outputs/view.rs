@@ -6,11 +6,11 @@ use std::net::IpAddr;
 
 use serde::Serialize;
 
-use crate::verdicts::{PrimaryAddresses, Routing, Selection};
+use pilothouse_balancer_forwarder::verdicts::{PrimaryAddresses, Routing, Selection};
+use pilothouse_balancer_rules::verdicts::Verdict;
 use pilothouse_domain::controller_list::{Backend, Catalog, ControllerList};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId, ControllerName, Zone};
-use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_domain::services::{Address, ServiceName};
 
 /// A list as the data plane reads it, in the JSON file, in templates and from `/api/v1/controllers`. New fields may

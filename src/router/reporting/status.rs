@@ -15,7 +15,7 @@ use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId, RouterId};
 
-pub use crate::outputs::forward::reports::AddressStatus;
+pub use pilothouse_balancer_forwarder::reports::AddressStatus;
 
 /// Origin of the list in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, strum::IntoStaticStr, strum::VariantArray)]

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::reporting::mailbox::Mailbox;
 use crate::reporting::metrics::Metrics;
 use crate::reporting::status::AgentStatus;
-use crate::verdicts::Verdicts;
+use pilothouse_balancer_forwarder::verdicts::Verdicts;
 use pilothouse_ops::events::Events;
 use pilothouse_proto::router::Outputs;
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use pilothouse_domain::services::forwarding::Health;
-use pilothouse_domain::services::verdicts::{Primary, RoutingVerdict, ServiceView, Verdict, View};
+use pilothouse_balancer_rules::forwarding::Health;
+use pilothouse_balancer_rules::verdicts::{Primary, RoutingVerdict, ServiceView, Verdict, View};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::router::{self as wire, ForwardedAddress, Forwarding};
 

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::{Findings, severity_of};
-use pilothouse_domain::services::judgement::ServiceState;
+use pilothouse_balancer_rules::judgement::ServiceState;
 use pilothouse_domain::text::{shell_word, time_span};
 use pilothouse_ops::events::{Kind, Severity, Subject};
 use pilothouse_proto::admin::{ServiceStatus, StatusResponse};

@@ -2,7 +2,7 @@
 //! with the servers on its host, out of service for maintenance. After the leader has accepted the drain, the command
 //! waits until routers have stopped using the drained servers, and then checks once more that it is safe to stop them.
 //!
-//! This file fetches the facts and words the results. `domain::services::drain_wait` decides.
+//! This file fetches the facts and words the results. `balancer/rules/drain_wait` decides.
 
 mod open;
 mod second_look;
@@ -23,8 +23,8 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::view::View;
 use crate::shell::reach::REPEAT_EVERY;
-use pilothouse_domain::services::drain_wait::{DrainWait, Observation, Obstacle, Purpose, Step};
-use pilothouse_domain::services::judgement::ServiceState;
+use pilothouse_balancer_rules::drain_wait::{DrainWait, Observation, Obstacle, Purpose, Step};
+use pilothouse_balancer_rules::judgement::ServiceState;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{AddressStatus, DrainQuery, DrainRequest, RouterFilter, StatusResponse};
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::routers::render_fleet::some_routers;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
-use pilothouse_domain::services::waiting::AWAY_AFTER_MS;
+use pilothouse_balancer_rules::waiting::AWAY_AFTER_MS;
 use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{AddressStatus, RouterGroup, RouterSummary, StatusResponse};

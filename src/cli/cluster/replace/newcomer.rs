@@ -8,7 +8,7 @@ use crate::cluster::membership;
 use crate::cluster::waiting::{Reply, Wait, in_turn};
 use crate::shell::output::failure::Failure;
 use crate::shell::reach::request;
-use pilothouse_domain::services::drain_wait::OPERATOR_TIMEOUT;
+use pilothouse_balancer_rules::drain_wait::OPERATOR_TIMEOUT;
 use pilothouse_proto::admin::change_request::Change;
 use pilothouse_proto::admin::{AddMember, ChangePlan, ChangeRequest, ListTokensRequest, MemberStatus, StatusResponse};
 use pilothouse_rpc::status::ALREADY_MEMBER;

@@ -16,7 +16,7 @@ use crate::shell::output::staleness;
 use crate::shell::output::table::{Table, fold};
 use crate::shell::output::text::{json, known, listed, or_hyphen};
 use crate::shell::output::view::View;
-use pilothouse_domain::services::judgement::{ServerState, ServiceState};
+use pilothouse_balancer_rules::judgement::{ServerState, ServiceState};
 use pilothouse_domain::text::{is_unprintable, time_span};
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{AddressStatus, MemberStatus, ServiceStatus, StatusResponse};

@@ -1,16 +1,17 @@
 //! Says which primaries a command will move. The primary is the one server of a service that gets all its connections.
 //!
-//! The `with…` functions apply a change to a copy of the status. `domain::services::checks::forecast` then predicts the
+//! The `with…` functions apply a change to a copy of the status. `balancer/rules/checks/primary/forecast.rs` then predicts the
 //! primary with and without the change. That runs in the command, so it does not depend on the leader's version.
 
 use std::fmt;
 
 use super::hosts::hosts;
 use crate::shell::output::console::Console;
+use pilothouse_balancer_rules::checks::forecast;
+use pilothouse_balancer_rules::checks::{Contender, PrimaryMove, RETURN_AFTER_MS, Rank};
+use pilothouse_balancer_rules::judgement::MajorityResult;
+use pilothouse_balancer_rules::verdicts::Verdict;
 use pilothouse_domain::services::Address;
-use pilothouse_domain::services::checks::{Contender, PrimaryMove, RETURN_AFTER_MS, Rank, forecast};
-use pilothouse_domain::services::judgement::MajorityResult;
-use pilothouse_domain::services::verdicts::Verdict;
 use pilothouse_proto::admin::{AddressStatus, DefineServiceResponse, ServiceStatus, StatusResponse};
 use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::readiness::result_of;

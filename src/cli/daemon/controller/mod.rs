@@ -39,6 +39,7 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::report::report;
 use crate::shell::process::runtime::wait_for;
 use crate::shell::process::{logging, panics};
+use pilothouse_balancer_rules::checks::CheckOutcome;
 use pilothouse_controller::config::{
     Bootstrap, ControllerConfig, ControllerFile, DEFAULT_LISTEN, Listen, ListenFile, RaftFile, RaftTimes,
 };
@@ -46,7 +47,6 @@ use pilothouse_controller::listeners::Listeners;
 use pilothouse_controller::{Attempts, ControllerError, ControllerParts, RunningController};
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
 use pilothouse_domain::release::TooOld;
-use pilothouse_domain::services::checks::CheckOutcome;
 use pilothouse_domain::timing::Profile;
 use pilothouse_ops::ReadySignal;
 use pilothouse_ops::config::InvalidConfig;

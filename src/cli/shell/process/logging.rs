@@ -33,7 +33,7 @@ const VERBOSE_LIBRARIES: [(&str, LevelFilter); 7] = [
 
 /// The subjects that an operator can name in a filter, each with a module that logs it. `troubleshooting.md` lists them.
 const SUBJECTS: [(&str, &str); 10] = [
-    ("forward", "router::outputs::forward"),
+    ("forward", "balancer_forwarder"),
     ("session", "router::sessions"),
     ("session", "controller::routers::session"),
     ("registration", "router::sessions::registrar"),
@@ -43,6 +43,12 @@ const SUBJECTS: [(&str, &str); 10] = [
     ("list", "controller::list_publisher"),
     ("list", "controller::cluster::endorsing"),
     ("membership", "controller::admin::membership"),
+];
+
+/// Each daemon's crate, with the part of the load balancer that runs in it. A filter for the daemon selects both.
+const DAEMON_PARTS: [(&str, &str); 2] = [
+    ("pilothouse_router", "pilothouse_balancer_forwarder"),
+    ("pilothouse_controller", "pilothouse_balancer_checks"),
 ];
 
 const KNOWN_SUBJECTS: &str = "the subjects are forward, session, registration, list and membership";
@@ -127,7 +133,8 @@ pub(crate) fn parse(filter: &str) -> Result<EnvFilter, Failure> {
     }
     // Operators name modules as in `pilothouse::raft`, but the targets of log lines are crates.
     let filter = filter.replace("pilothouse::", "pilothouse_");
-    EnvFilter::try_new(with_libraries_quiet(&with_subjects(&filter))).map_err(|why| invalid(why.to_string()))
+    let filter = with_subjects(&with_daemon_parts(&filter));
+    EnvFilter::try_new(with_libraries_quiet(&filter)).map_err(|why| invalid(why.to_string()))
 }
 
 /// A warning for each word of a valid filter that is probably a mistyped subject. Such a word selects nothing.
@@ -142,6 +149,20 @@ pub(crate) fn unknown_subjects(filter: &str) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Repeats each directive for a daemon's crate for its part of the load balancer. The copies come first, so that a
+/// directive for that part replaces them.
+fn with_daemon_parts(filter: &str) -> String {
+    let mut copies = String::new();
+    for directive in filter.split(',').map(str::trim) {
+        let target = directive.split(['=', '[']).next().unwrap_or_default();
+        for (daemon, part) in DAEMON_PARTS.iter().filter(|(daemon, _)| *daemon == target) {
+            copies += &directive.replacen(daemon, part, 1);
+            copies.push(',');
+        }
+    }
+    copies + filter
 }
 
 /// Repeats each directive for a subject, as in `forward=debug`, for the modules of that subject.
@@ -212,13 +233,37 @@ mod tests {
         let filter = parse("info,forward=debug").unwrap();
         tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
             use tracing::{Level, enabled};
-            assert!(enabled!(target: "pilothouse_router::outputs::forward::dialing", Level::DEBUG));
+            assert!(enabled!(target: "pilothouse_balancer_forwarder::dialing", Level::DEBUG));
             assert!(!enabled!(target: "pilothouse_router::sessions", Level::DEBUG));
         });
         for (subject, module) in SUBJECTS {
-            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(module.replace("::", "/"));
+            let folder = module.replace("::", "/").replace("balancer_", "balancer/");
+            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(folder);
             let exists = path.is_dir() || path.with_extension("rs").is_file();
             assert!(exists, "{module} of the subject {subject} has moved");
+        }
+    }
+
+    #[test]
+    fn a_filter_for_a_daemon_selects_its_part_of_the_load_balancer() {
+        for (filter, expected) in [
+            ("info,pilothouse::router=debug", [true, false]),
+            ("info,pilothouse::router", [true, false]),
+            ("info,pilothouse::controller=debug", [false, true]),
+            ("info,pilothouse::balancer=debug", [true, true]),
+            ("info,pilothouse::router::keeper=debug", [false, false]),
+            ("info,forward=warn,pilothouse::router=debug", [false, false]),
+            ("debug,pilothouse::router=info,forward=debug", [true, true]),
+        ] {
+            let subscriber = tracing_subscriber::registry().with(parse(filter).unwrap());
+            let selected = tracing::subscriber::with_default(subscriber, || {
+                use tracing::{Level, enabled};
+                [
+                    enabled!(target: "pilothouse_balancer_forwarder::dialing", Level::DEBUG),
+                    enabled!(target: "pilothouse_balancer_checks::running::monitor", Level::DEBUG),
+                ]
+            });
+            assert_eq!(selected, expected, "{filter}");
         }
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
+use crate::balancing::checker::Checker;
 use crate::cluster::leader::Leader;
-use crate::services::checks::Checker;
 use crate::transport::tasks::Tasks;
 use pilothouse_proto::admin::{SaveSnapshotRequest, SnapshotPiece};
 use pilothouse_raft::recovery::Copy;

@@ -4,8 +4,8 @@
 use sha2::{Digest as _, Sha256};
 
 use super::request::without_query;
-use crate::config::checks::{Check, Method};
-use crate::config::stored_checks::effective;
+use pilothouse_balancer_checks::config::stored_checks::effective;
+use pilothouse_balancer_checks::config::{Check, Method};
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::services::definitions::{Definition, Definitions};
 

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::str::FromStr;
 
-use crate::config::stored_checks;
 use crate::events::audit::Action;
-use crate::services::overview::Overview;
+use pilothouse_balancer_checks::config::stored_checks;
+use pilothouse_balancer_checks::overview::Overview;
+use pilothouse_balancer_rules::readiness::ReadinessPolicy;
 use pilothouse_domain::services::definitions::{Definition, Definitions, StoredCheck};
-use pilothouse_domain::services::readiness::ReadinessPolicy;
 use pilothouse_domain::services::{ADDRESSES_PER_CONTROLLER_MAX, Address, InvalidService, ServiceName};
 use pilothouse_domain::text::{excerpt, shell_word};
 use pilothouse_proto::admin::define_service_request::Change;

@@ -1,7 +1,7 @@
 //! Finds conditions by checking this controller's disk, its clock, its links, its leader and the other members.
 //!
 //! A *condition* is a problem that lasts, and is reported when it starts and when it ends. A `Finding` says that a
-//! condition is present now. These checks are not the health checks of servers, which are in `services::checks`.
+//! condition is present now. These checks are not the health checks of servers, which are in `balancer/checks`.
 //!
 //! Once a second, `Checks::run_regularly` calls the submodules, mostly through a method `look` that also updates the
 //! submodule's state. Their parameter `now` is the time since that loop began. A condition that is no longer found is

@@ -1,79 +1,5 @@
-//! Services: named groups of servers, to which routers forward their clients.
-//!
-//! A service either has a *primary*, which gets all clients, or is *balanced* over its servers. A *verdict* is the
-//! controllers' decision on a server's health. A controller is *heard* if it has reported its check results recently. A
-//! *mute* server accepts connections but sends nothing. A *sticky* forwarder sends all its clients to one server.
-//!
-//! # Why did this client go to that server?
-//!
-//! Ask these questions in order. Modules are those of this folder, and paths are below `src`.
-//!
-//! 1. **Which servers did the router have?** It had those in its list. A drained server leaves the list, unless its
-//!    service has a primary. A server on a drained host stays in the list, with a mark. See `definitions`.
-//! 2. **What did the health checks say?** A controller has a result when two attempts agree. A server fails if most of
-//!    the controllers that are heard say so. "Unreachable" stays unconfirmed until most voters say so. See `checks`,
-//!    with its modules `history`, `aggregator` and `votes`.
-//! 3. **Which server was the primary?** The controllers name it, and only they know which servers are backups. See
-//!    `checks::succession`.
-//! 4. **What was sent to the routers?** In a service with a primary, all other servers are sent as failing. In a
-//!    balanced service whose undrained servers all fail, a server is sent as passing if it responds, and works as the
-//!    primary of another service. See `checks::decision`.
-//! 5. **Which verdicts did the router use?** It takes the latest primary from a controller that is not outdated, and
-//!    for each server the verdict that changed last. Verdicts end with their session, except for a short time after a
-//!    reload. The primary stays, even across a restart, but clients then wait briefly for a first verdict. See
-//!    `following`, `verdicts::merged`, `first_verdict` and `router/verdicts`.
-//! 6. **What had the router seen itself?** A server is down after a failed or overtaken attempt to connect. It is mute
-//!    for round robin after one unanswered connection, and for sticky forwarders and operators after three. See
-//!    `forwarding::Observations` and `router/outputs/forward/target.rs`.
-//! 7. **Which server came first?** A service with a primary uses no other server. A balanced service tries all servers
-//!    in the order of `steering::Preference`, and the failing ones last. Equal servers take turns, unless the forwarder
-//!    is sticky. See `steering::Mode::order` and `router/outputs/forward/affinity.rs`.
-//! 8. **Why did the client not get that first server?** The attempt failed, or took over 250 ms and was overtaken by the
-//!    next server of the same round. If the primary fails, a client waits up to 5 s for a successor, and then tries the
-//!    failed primary. See `router/outputs/forward/dialing.rs`.
-//! 9. **Why was the connection reset later?** `steering::ResetReason` lists the reasons. See `reset_reason` in
-//!    `router/outputs/forward/targets.rs`, `steering::failure` and `silence`.
-//!
-//! # Who says that a server is healthy?
-//!
-//! Six enums do, each for another observer or reader. Routers get only the left column.
-//!
-//! ```text
-//!                     CheckOutcome: what one controller's check has found
-//!                           │
-//!                           │ each controller counts all outcomes (checks::decision)
-//!          ┌────────────────┴─────────────────────────────┐
-//!          ▼                                              ▼
-//! RoutingVerdict: what routers should do,        MajorityResult: what most controllers have
-//! and how soon open connections end              found, and whether the server responds
-//!          │                                              │
-//!          ▼                                              │
-//! Verdict: the same, as only passing or                   │
-//! failing; the public API has this form                   │
-//!          │                                              │
-//!          │ ◄──── Health: what one router's ───────────► │ ServerFacts, with the sums over
-//!          │       own connections show                   │ all routers (judgement)
-//!          ▼                                              ▼
-//! the order of the servers (steering)            ServerState: what operators are shown
-//! ```
-//!
-//! The columns differ on purpose. A healthy backup has the `MajorityResult` that it passes, and the `RoutingVerdict`
-//! that it fails. In step 4, it is the other way round for the primary that readers fall back to.
-//!
-//! No verdict is part of the list, or can take a balanced service away. That is P14 in `guide/promises.md`.
-//!
-//! # Is a planned change safe?
-//!
-//! | question | where |
-//! |---|---|
-//! | Could it take a service down? | `guard` |
-//! | Will it move a primary? | `checks::forecast` |
-//! | Which services can move to a new host, and in which order? | `definitions::moving` |
-//! | Is a new or restarted server ready? | `readiness` |
-//! | Does this router hold up a drain? | `waiting` |
-//! | Should the command go on, wait or fail? | `drain_wait` |
-//!
-//! # This file
+//! Services: named groups of servers, to which routers forward their clients. This folder has only what the list and
+//! the replicated state contain. The rules that decide on a server are in `balancer/rules`.
 //!
 //! [`Services`] has the servers as the membership and the list state them: filed under the members, which are the
 //! controllers. A service never becomes empty (P13), but an operator can *retire* it, which ends it. The *data plane*
@@ -85,23 +11,9 @@
 //! ```
 
 mod address;
-pub mod checks;
-#[cfg(test)]
-mod connection_tests;
 pub mod definitions;
-pub mod drain_wait;
-pub mod first_verdict;
-pub mod following;
-pub mod forwarding;
-pub mod guard;
-pub mod judgement;
-pub mod readiness;
-pub mod silence;
-pub mod steering;
 #[cfg(test)]
 mod tests;
-pub mod verdicts;
-pub mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -210,7 +210,7 @@ fn read(source: &TemplateSource) -> Result<String, TemplateError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::verdicts::Selection;
+    use pilothouse_balancer_forwarder::verdicts::Selection;
     use pilothouse_domain::controller_list::Backend;
     use pilothouse_domain::ids::ControllerId;
 

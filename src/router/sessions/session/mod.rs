@@ -30,7 +30,7 @@ use super::timing::patience;
 use super::{Context, TEXT_CHARS_MAX, acks};
 use crate::candidates::Tier;
 use crate::keeper::Answer;
-use crate::verdicts::SessionView;
+use pilothouse_balancer_forwarder::verdicts::SessionView;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::retry;
 use pilothouse_domain::session_pacing::ACK_AFTER_MS_MAX;

@@ -20,7 +20,7 @@ use crate::lab::demo::prober::Prober;
 use crate::lab::demo::view::ClusterView;
 use crate::lab::demo::wait::{STEP_DEADLINE, until};
 use crate::lab::demo::{credentials, negotiation, observe};
-use pilothouse_domain::services::checks::REPORT_LASTS_MS;
+use pilothouse_balancer_rules::checks::REPORT_LASTS_MS;
 
 /// The file that holds the newest list.
 const NEWEST_LIST: &str = "list.current";

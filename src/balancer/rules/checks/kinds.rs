@@ -1,0 +1,53 @@
+//! Remembers which services have a primary. A service from a file has that only in its health check, and a restart
+//! without one flag must not spread its writes over the standbys. So only a stored definition makes a service plain.
+
+use std::collections::BTreeMap;
+
+use super::{Report, Scope};
+use pilothouse_domain::services::ServiceName;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServiceKind {
+    /// Clients may reach every server.
+    Plain,
+    /// Clients may reach only the primary.
+    Primary,
+}
+
+/// A service from a file that has never had a primary or a definition has no entry.
+pub type Kinds = BTreeMap<ServiceName, ServiceKind>;
+
+/// Returns what a controller remembers next. `with_primary_check` are the services whose check asks for a primary.
+/// `reports` are the recent ones, the controller's own included.
+pub(super) fn remember(
+    before: &Kinds,
+    scope: &Scope,
+    with_primary_check: &[ServiceName],
+    reports: &[&Report],
+) -> Kinds {
+    let mut kinds = before.clone();
+    // A controller may be new, or may have been off while a definition existed.
+    for name in reports.iter().flat_map(|report| report.kinds.keys()) {
+        kinds.insert(name.clone(), most_common(name, reports));
+    }
+    for name in with_primary_check {
+        kinds.insert(name.clone(), ServiceKind::Primary);
+    }
+    kinds.extend(scope.defined.clone());
+    kinds.retain(|name, _| scope.services.contains_key(name) || before.contains_key(name));
+    kinds.retain(|name, _| !scope.retired.contains(name));
+    kinds
+}
+
+/// A tie keeps the primary.
+fn most_common(name: &ServiceName, reports: &[&Report]) -> ServiceKind {
+    let count = |kind| {
+        let kinds = reports.iter().filter_map(|report| report.kinds.get(name));
+        kinds.filter(|reported| **reported == kind).count()
+    };
+    if count(ServiceKind::Plain) > count(ServiceKind::Primary) {
+        ServiceKind::Plain
+    } else {
+        ServiceKind::Primary
+    }
+}
