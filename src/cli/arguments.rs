@@ -13,7 +13,7 @@ use crate::cluster::status::Status;
 use crate::daemon::arguments::{ControllerCommand, RouterCommand};
 use crate::daemon::config::arguments::ConfigCommand;
 use crate::daemon::health::arguments::Health;
-use crate::diagnose::arguments::{Check, Dashboard, DebugCommand};
+use crate::diagnose::arguments::{Check, DebugCommand};
 use crate::events::arguments::EventsArguments;
 #[cfg(feature = "lab")]
 use crate::lab::bench::arguments::BenchCommand;
@@ -22,6 +22,7 @@ use crate::lab::conformance::arguments::ConformanceCommand;
 use crate::pki::arguments::PkiCommand;
 use crate::routers::arguments::RoutersCommand;
 use crate::routers::token::arguments::TokenCommand;
+use crate::shell::dashboard::Dashboard;
 use crate::shell::flags::Reach;
 use crate::snapshot::arguments::SnapshotCommand;
 

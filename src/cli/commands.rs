@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use super::arguments::Command;
 use crate::cluster::arguments::ClusterCommand;
 use crate::cluster::{self, admins, status};
-use crate::daemon::{config, controller, health, router};
-use crate::diagnose::{self, check, dashboard, debug};
+use crate::daemon::commands::{for_controller, for_router};
+use crate::daemon::{config, health};
+use crate::diagnose::{self, check, debug};
 use crate::help::{self, man};
 #[cfg(feature = "lab")]
 use crate::lab::demo;
@@ -15,6 +16,7 @@ use crate::lab::{bench, conformance};
 use crate::pki::arguments::PkiCommand;
 use crate::routers::{self, token};
 use crate::shell::authority_dir::in_use::authority_for;
+use crate::shell::dashboard;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -44,8 +46,8 @@ pub(crate) fn execute(command: Command, console: Console) -> Result<ExitStatus, 
         Command::Members(reach) => wait_for(status::show_members(&reach, console)),
         Command::Check(asked) => wait_for(check::dispatch(asked, console)),
         Command::Debug(command) => wait_for(debug::dispatch(command, console)),
-        Command::Controller(command) => controller::dispatch(command, console),
-        Command::Router(command) => router::dispatch(command, console),
+        Command::Controller(command) => for_controller(command, console),
+        Command::Router(command) => for_router(command, console),
         Command::Cluster(command) => wait_for(cluster::dispatch(command, console)),
         Command::Routers(command) => wait_for(routers::dispatch(command, console)),
         Command::Admins(command) => wait_for(admins::dispatch(command, console)),

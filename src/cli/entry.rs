@@ -7,7 +7,7 @@ use clap::parser::ValueSource;
 use tracing::Level;
 
 use crate::arguments::{Arguments, Command};
-use crate::shell::host_daemons;
+use crate::shell::host::host_daemons;
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;

@@ -23,6 +23,8 @@ mod diagnose;
 #[cfg_attr(test, allow(dead_code, reason = "the unit tests lack `run`"))]
 mod entry;
 mod events;
+#[cfg(test)]
+mod golden;
 mod help;
 #[cfg(feature = "lab")]
 #[cfg_attr(

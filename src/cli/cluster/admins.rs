@@ -13,7 +13,7 @@ use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::json;
 use crate::shell::reach::{ANSWER_MAX, connect, resolve_destination, within};
-use crate::shell::restore_notes::{self, Fact};
+use crate::shell::restoring::notes::{self, Fact};
 use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::principal::{Role, RoleKind};
 
@@ -27,7 +27,7 @@ pub(crate) async fn dispatch(command: AdminsCommand, console: Console) -> Result
     };
     // An operator who has banned their own name can no longer ask where the log stands.
     let before = if is_the_caller(&id, &reach) {
-        restore_notes::position(&reach).await
+        notes::position(&reach).await
     } else {
         None
     };
@@ -38,8 +38,8 @@ pub(crate) async fn dispatch(command: AdminsCommand, console: Console) -> Result
     } else {
         Fact::Ban(vec![owner])
     };
-    let position = restore_notes::position(&reach).await.or(before);
-    restore_notes::note_change_at(position, fact, &reach, console);
+    let position = notes::position(&reach).await.or(before);
+    notes::note_change_at(position, fact, &reach, console);
     if !changed && is_unban {
         let refusal = Failure::new(format!("admin {id} is not banned")).hint("the certificate contains the name");
         return if_needed.end(refusal, &reach, console);

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use super::status::inspect_members;
 use crate::events;
+use crate::shell::files::private_file::PrivateFile;
+use crate::shell::files::set_aside::unused_name;
 use crate::shell::flags::Reach;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::json;
-use crate::shell::private_file::PrivateFile;
 use crate::shell::reach::connect;
-use crate::shell::restore_notes::RestoreNotes;
-use crate::shell::set_aside::unused_name;
+use crate::shell::restoring::notes::RestoreNotes;
 use pilothouse_ops::events::Severity;
 use pilothouse_proto::admin::{InspectRequest, Inspection, StatusResponse};
 use pilothouse_rpc::convert::status::MemberState;

@@ -10,21 +10,20 @@ use super::services::primaries;
 use super::{needed, render};
 use crate::routers::convergence::converge;
 use crate::routers::render_fleet::spread;
-use crate::shell::flags::{Output, Reach};
+use crate::shell::flags::Output;
 use crate::shell::if_needed::{IfNeeded, unchanged};
 use crate::shell::lifetimes::KEYS_LEFT_BEHIND;
+use crate::shell::membership_change::carry_out;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::{Console, Tone};
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::text::json;
-use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, connect, endpoints, request, resolve_destination, within};
+use crate::shell::reach::{CHANGE_MAX, WAIT_MAX, request, resolve_destination, within};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
-use pilothouse_proto::admin::{ChangePlan, ChangeProgress, ChangeRequest};
-use pilothouse_rpc::client::{AdminClient, ClientError};
-use pilothouse_rpc::status::LEADER_UNREACHABLE;
+use pilothouse_proto::admin::{ChangePlan, ChangeRequest};
 
 /// Makes one change of the membership, after a dry run or a question if the flags call for that. `name` is the change
 /// as the output calls it, and `change` has the flags of the command.
@@ -190,45 +189,6 @@ pub(super) async fn run(
         others: promoted.into_iter().filter(|id| *id != done.member).collect(),
         failure_tolerance: done.failure_tolerance,
     })
-}
-
-/// Makes a membership change, and returns its last message. The caller sets the deadline.
-pub(crate) async fn carry_out(
-    request: ChangeRequest,
-    reach: &Reach,
-    on_step: impl Fn(&str),
-) -> Result<ChangeProgress, Failure> {
-    let mut end = request_and_report(connect(reach).await?, request.clone(), &on_step).await;
-    // A departing leader hands over its leadership first, and may then be unable to forward the rest of the change. So
-    // the request is repeated on a new connection, which prefers the new leader. That leader refuses a change that has
-    // already happened. If the second attempt fails, the first error is reported, because it describes that case
-    // better.
-    if matches!(&end, Err(ClientError::Refused { reason, .. }) if reason == LEADER_UNREACHABLE)
-        && endpoints(reach)?.len() > 1
-        && let Ok(client) = connect(reach).await
-    {
-        end = request_and_report(client, request, &on_step).await.or(end);
-    }
-    end?.ok_or_else(|| {
-        Failure::new("the connection ended before the change was complete")
-            .hint("check `pilothouse cluster status` before you repeat it")
-    })
-}
-
-/// Sends a change, and reports its steps. Returns the last message, or `None` if the connection ends before it.
-async fn request_and_report(
-    mut client: AdminClient,
-    request: ChangeRequest,
-    on_step: &impl Fn(&str),
-) -> Result<Option<ChangeProgress>, ClientError> {
-    let mut steps = client.change(request).await?;
-    while let Some(step) = steps.next().await? {
-        if step.done {
-            return Ok(Some(step));
-        }
-        on_step(&step.message);
-    }
-    Ok(None)
 }
 
 pub(super) fn print(outcome: &MembershipChange, change: &Change, console: Console) -> Result<(), Failure> {

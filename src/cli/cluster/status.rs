@@ -31,7 +31,7 @@ const EACH_WITHIN: Duration = Duration::from_secs(6);
 
 /// `cluster status`
 #[derive(Debug, Args)]
-#[command(mut_arg("config", crate::shell::homes::or_home))]
+#[command(mut_arg("config", crate::shell::host::homes::or_home))]
 pub struct Status {
     /// Ask every member and every given endpoint for its own view; exit code 1 if they disagree
     #[arg(long)]
@@ -135,7 +135,7 @@ fn view_json((asked, response): &InspectionResult) -> serde_json::Value {
 /// The status from whichever controller responds. It may be outdated, unlike that of `of_leader`.
 pub(crate) async fn ask(reach: &Reach) -> Result<StatusResponse, Failure> {
     let status = request(reach, async |mut client| client.status().await).await?;
-    crate::shell::restore_notes::note_epoch(&status, reach);
+    crate::shell::restoring::notes::note_epoch(&status, reach);
     Ok(status)
 }
 

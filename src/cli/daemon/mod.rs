@@ -2,10 +2,12 @@
 
 pub(crate) mod arguments;
 pub(crate) mod change;
+pub(crate) mod commands;
 pub(crate) mod config;
 pub(crate) mod controller;
 mod defaults;
-pub(crate) mod enrolment_arguments;
+#[cfg(test)]
+mod example_tests;
 pub(crate) mod first_start;
 mod fleet_file;
 pub(crate) mod health;

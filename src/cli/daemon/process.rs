@@ -8,12 +8,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::change::listening::{self, Reloadable, Sources};
 use crate::shell::config_layers::variables;
-use crate::shell::configured::Daemon;
-use crate::shell::host_daemons::{self, SYSTEM_SETTINGS};
+use crate::shell::host::host_daemons::{self, SYSTEM_SETTINGS};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::process::{logging, parent, signals};
+use crate::shell::settings::configured::Daemon;
 use pilothouse_ops::change::Changes;
 use pilothouse_ops::config::Log;
 use pilothouse_ops::service_manager::ServiceManager;

@@ -1,4 +1,4 @@
-//! Arguments of `check`, `debug …` and `dashboard`.
+//! Arguments of `check` and `debug …`.
 
 use std::path::PathBuf;
 
@@ -10,7 +10,7 @@ use crate::shell::flags::Reach;
 /// `check`
 #[derive(Debug, Args)]
 #[command(mut_arg("output", |output| output.value_parser(["table", "json", "junit"]).help("Output format")))]
-#[command(mut_arg("config", crate::shell::homes::or_home))]
+#[command(mut_arg("config", crate::shell::host::homes::or_home))]
 pub struct Check {
     /// Check this host for the controller or router that --config describes: disk, clock, ports, names, files, limits
     #[arg(long, conflicts_with = "routers")]
@@ -52,24 +52,4 @@ pub enum DebugCommand {
         #[command(flatten)]
         reach: Reach,
     },
-}
-
-/// `dashboard`
-#[derive(Debug, Args)]
-pub struct Dashboard {
-    /// Port on 127.0.0.1 [default: any free one]
-    #[arg(long, default_value_t = 0, hide_default_value = true)]
-    pub port: u16,
-    /// Listen on this address instead, without TLS; with 0.0.0.0 in a container, publish the same port on 127.0.0.1
-    #[arg(long, value_name = "IP", default_value = "127.0.0.1", hide_default_value = true)]
-    pub listen: std::net::IpAddr,
-    /// Text to print before the address, for Compose, whose image has no `echo`
-    #[arg(long, hide = true)]
-    pub(crate) greeting: Option<String>,
-    /// Only print the address, and open no browser
-    #[arg(long)]
-    pub no_open: bool,
-    /// How to reach the cluster.
-    #[command(flatten)]
-    pub reach: Reach,
 }

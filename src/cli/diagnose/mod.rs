@@ -2,6 +2,5 @@
 
 pub(crate) mod arguments;
 pub(crate) mod check;
-pub(crate) mod dashboard;
 pub(crate) mod debug;
 pub(crate) mod status;

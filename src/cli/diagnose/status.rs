@@ -10,7 +10,7 @@ use crate::daemon::config::arguments::Role;
 use crate::daemon::config::detect_role;
 use crate::daemon::health::{has_router_variables, router_api};
 use crate::shell::flags::{ADMIN_SOCKET, Output, Reach};
-use crate::shell::homes::{self, OtherDaemon};
+use crate::shell::host::homes::{self, OtherDaemon};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;

@@ -221,7 +221,8 @@ pub(crate) fn rfc3339(at_ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::output::text::{golden, json, json_line};
+    use crate::golden::golden;
+    use crate::shell::output::text::{json, json_line};
     use pilothouse_proto::router::Fact;
 
     fn event(at_ms: u64, severity: &str, phase: &str, source: &str) -> admin::Event {

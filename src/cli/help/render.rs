@@ -145,7 +145,7 @@ fn has(command: &Command, flag: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::output::text::golden;
+    use crate::golden::golden;
 
     fn commands(of: &Command, found: &mut Vec<Command>) {
         found.push(of.clone());

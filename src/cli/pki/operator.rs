@@ -9,13 +9,14 @@ use std::path::Path;
 use super::arguments::PkiOperator;
 use super::identities::report;
 use crate::shell::authority_dir::{AuthorityDir, make_private, refuse_existing};
+use crate::shell::files::new_config::{absolute, beside};
 use crate::shell::flags::Reach;
-use crate::shell::new_config::{absolute, beside};
+use crate::shell::host::homes;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::reach::{endpoints, request};
-use crate::shell::{homes, operator_home};
+use crate::shell::settings::operator_home;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_proto::admin::InspectRequest;
 

@@ -104,7 +104,8 @@ pub(crate) fn show(certificates: &Certificates, style: Style) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::output::text::{golden, json};
+    use crate::golden::golden;
+    use crate::shell::output::text::json;
 
     fn certificates() -> Certificates {
         let at = |seconds: i64| OffsetDateTime::from_unix_timestamp(1_790_000_000 + seconds).unwrap();

@@ -14,7 +14,7 @@ use crate::shell::output::progress::Progress;
 use crate::shell::output::text::{json, listed};
 use crate::shell::output::view::View;
 use crate::shell::reach::request;
-use crate::shell::restore_notes::{self, Fact};
+use crate::shell::restoring::notes::{self, Fact};
 use pilothouse_domain::text::{counted, routers_that};
 use pilothouse_proto::admin::{ForgetRoutersRequest, ListRoutersResponse, RouterFilter, RouterStatus};
 use pilothouse_rpc::fleet::EXAMPLES;
@@ -163,7 +163,7 @@ async fn forget_in_batches(
             .map_err(|why| why.doing(format!("stopped when {so_far}")))?;
         if ban {
             let owners = batch.iter().map(|id| format!("router/{id}")).collect();
-            restore_notes::note_change(Fact::Ban(owners), reach, console).await;
+            notes::note_change(Fact::Ban(owners), reach, console).await;
         }
     }
     Ok(())

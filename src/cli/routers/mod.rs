@@ -28,7 +28,7 @@ use crate::shell::output::staleness;
 use crate::shell::output::text::json;
 use crate::shell::output::view::View;
 use crate::shell::reach::{ANSWER_MAX, connect, repeat, request, within};
-use crate::shell::restore_notes::{self, Fact};
+use crate::shell::restoring::notes::{self, Fact};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_proto::admin::{DiagnoseRouterRequest, RouterFilter};
 use pilothouse_proto::admin::{ListRoutersRequest, RouterStatus};
@@ -134,7 +134,7 @@ async fn diagnose(id: &RouterId, router: &RouterStatus, reach: &Reach) -> Result
 async fn ban(id: &RouterId, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let asking = async { Ok(connect(reach).await?.ban(id).await?) };
     let existed = within(reach.deadline_or(ANSWER_MAX), asking).await?;
-    restore_notes::note_change(Fact::Ban(vec![format!("router/{id}")]), reach, console).await;
+    notes::note_change(Fact::Ban(vec![format!("router/{id}")]), reach, console).await;
     if !existed {
         let label = console.err_paint(Tone::Doubtful, "note:");
         console.note(&format!(
@@ -157,7 +157,7 @@ async fn unban(id: &RouterId, if_needed: IfNeeded, reach: &Reach, console: Conso
     let asking = async { Ok(connect(reach).await?.allow(id).await?) };
     let was_banned = within(reach.deadline_or(ANSWER_MAX), asking).await?;
     // Another machine may have lifted the ban, which this machine's notes do not know yet.
-    restore_notes::note_change(Fact::Unban(format!("router/{id}")), reach, console).await;
+    notes::note_change(Fact::Unban(format!("router/{id}")), reach, console).await;
     if !was_banned {
         let refusal = Failure::new(format!("router {id} is not banned"))
             .hint("`pilothouse routers list` shows the banned routers");

@@ -14,7 +14,7 @@ use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::{Table, facts};
 use crate::shell::output::text::instant;
 use crate::shell::output::text::object;
-use crate::shell::output::text::{ago, known, listed, or_hyphen};
+use crate::shell::output::text::{ago, endorsement, known, listed, or_hyphen};
 use crate::shell::output::view::View;
 use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::text::time_span;
@@ -134,16 +134,6 @@ fn held(router: &RouterStatus) -> String {
             Some(applied) => format!("{held} (applied: {applied})"),
             None => format!("{held} (not current)"),
         },
-    }
-}
-
-/// Formats who has signed a list, as in `majority, signed by 1, 2`. `rank` is `unsigned`, `single` or `majority`.
-#[must_use]
-pub(crate) fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
-    if signers.is_empty() {
-        rank.to_owned()
-    } else {
-        format!("{rank}, signed by {}", listed(signers))
     }
 }
 
@@ -297,7 +287,8 @@ pub(crate) fn show(router: &RouterStatus, style: Style) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::output::text::{golden, json};
+    use crate::golden::golden;
+    use crate::shell::output::text::json;
     use pilothouse_proto::admin;
 
     fn answers() -> Vec<RouterStatus> {

@@ -15,11 +15,12 @@ use serde::{Deserialize, Serialize};
 
 use super::config_layers::{Layers, LoadError, RawConfig, load};
 use super::flags::{ADMIN_SOCKET, Reach};
+use super::host::homes;
 use super::output::console::Console;
 use super::output::exit::ExitStatus;
 use super::output::failure::Failure;
 use super::output::progress::Progress;
-use super::{homes, operator_home};
+use super::settings::operator_home;
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::principal::RoleKind;

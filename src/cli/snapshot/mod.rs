@@ -1,7 +1,6 @@
 //! `snapshot …`: downloads and checks snapshots of the cluster.
 
 pub(crate) mod arguments;
-pub(crate) mod render;
 mod target;
 
 use std::io::Write;
@@ -9,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use self::arguments::{SnapshotCommand, SnapshotSave};
-use self::render::{KEPT_BESIDE, as_json, summary, table};
 use crate::shell::flags::Output;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
@@ -17,6 +15,8 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::Progress;
 use crate::shell::output::text::json;
 use crate::shell::reach::{connect, within};
+use crate::shell::restoring::snapshots::source;
+use crate::shell::restoring::snapshots::{KEPT_BESIDE, as_json, summary, table};
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_proto::admin::SaveSnapshotRequest;
 use pilothouse_raft::recovery::{UnfinishedSnapshot, state_in};
@@ -153,15 +153,6 @@ async fn read_pieces(
 
 fn is_lost_connection(error: &ClientError) -> bool {
     matches!(error, ClientError::Broken { .. } | ClientError::Unreachable { .. })
-}
-
-/// The file from which a snapshot is read: `-` is the standard input.
-pub(crate) fn source(path: &Path) -> &Path {
-    if path.as_os_str() == "-" {
-        Path::new("/dev/stdin")
-    } else {
-        path
-    }
 }
 
 fn verify(files: &[PathBuf], console: Console) -> Result<ExitStatus, Failure> {

@@ -1,7 +1,8 @@
 //! Tests of the output of `cluster`.
 
 use super::*;
-use crate::shell::output::text::{golden, json};
+use crate::golden::golden;
+use crate::shell::output::text::json;
 use pilothouse_proto::admin::{View, VoterSet};
 
 fn member(id: u64, state: &str, contact: Option<u64>) -> MemberStatus {

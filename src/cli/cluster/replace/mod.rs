@@ -24,6 +24,7 @@ use super::services::hosts::{named, stored_on};
 use super::status;
 use super::waiting::{Reply, Wait, in_turn, patient};
 use crate::shell::flags::Reach;
+use crate::shell::membership_change::carry_out;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -334,7 +335,7 @@ impl Replacement {
             ..change_of(Wire::Promote(id))
         };
         let deadline = self.asked.change.reach.deadline_or(WAIT_MAX);
-        let promoting = within(deadline, membership::carry_out(promotion, &self.reach, |_| {}));
+        let promoting = within(deadline, carry_out(promotion, &self.reach, |_| {}));
         match announced(&format!("waiting for controller {id} to catch up"), promoting).await {
             Err(failure) if !votes(&member(&self.cluster().await?, id)?) => Err(failure),
             _ => Ok(()),

@@ -9,7 +9,6 @@ use tokio::time::{sleep, timeout};
 
 use super::{check_flag, primaries};
 use crate::cluster::arguments::{DefinitionFlags, SetService};
-use crate::cluster::setup::host::is_loopback;
 use crate::cluster::status;
 use crate::cluster::waiting::{Reply, in_turn};
 use crate::shell::flags::{Output, Reach};
@@ -17,6 +16,7 @@ use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::progress::announced;
 use crate::shell::output::text::json;
+use crate::shell::peer_address::is_loopback;
 use crate::shell::process::signals::explain_interruption;
 use crate::shell::reach::REPEAT_EVERY;
 use pilothouse_balancer_rules::drain_wait::PRIMARY_TIMEOUT;

@@ -20,22 +20,23 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 
 use super::arguments::{ClusterInit, ClusterInvite};
-use super::host::{self, Port};
 use crate::cluster::render::why_no_vote;
 use crate::cluster::status;
 use crate::routers::token::unwritten;
 use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate, make_private, refuse_existing};
+use crate::shell::files::new_config::absolute;
+use crate::shell::files::private_file::PrivateFile;
 use crate::shell::flags::Output;
+use crate::shell::host::homes;
 use crate::shell::lifetimes::{ISSUER_DAYS, check_clock, issuer_lifetime};
-use crate::shell::new_config::absolute;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::{self, instant};
-use crate::shell::private_file::PrivateFile;
+use crate::shell::peer_address::{self, Port};
 use crate::shell::reach::{REBUILD, request, resolve_destination};
-use crate::shell::{homes, operator_home};
+use crate::shell::settings::operator_home;
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::host_names::name_with_id;
@@ -52,7 +53,7 @@ use pilothouse_tls::store::unix_now;
 const ON_ONE_MACHINE: &str = "on one machine, run `pilothouse cluster init 127.0.0.1 127.0.0.2 127.0.0.3`";
 
 pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, Failure> {
-    let names: BTreeSet<_> = asked.hosts.iter().map(host::name).collect();
+    let names: BTreeSet<_> = asked.hosts.iter().map(peer_address::name).collect();
     if names.len() < asked.hosts.len() || names.len() > CONTROLLERS_MAX {
         return Err(Failure::usage(format!("name each host once, and at most {CONTROLLERS_MAX}")).hint(ON_ONE_MACHINE));
     }
@@ -70,7 +71,7 @@ pub(crate) fn init(asked: &ClusterInit, console: Console) -> Result<ExitStatus, 
     let files: Vec<_> = asked
         .hosts
         .iter()
-        .map(|peer| asked.out.join(host::name(peer) + ".invitation"))
+        .map(|peer| asked.out.join(peer_address::name(peer) + ".invitation"))
         .collect();
     refuse_existing(&own, &remedy_for_existing(&home, client))?;
     refuse_existing(&files, "move it away, or choose another directory with --out")?;
@@ -131,7 +132,7 @@ fn remedy_for_existing(home: &Path, client: &Path) -> String {
 fn how_to_start(hosts: &[Endpoint], files: &[PathBuf]) -> String {
     if !hosts
         .iter()
-        .all(|peer| host::listen(peer, Port::Peer).ip().is_loopback())
+        .all(|peer| peer_address::listen(peer, Port::Peer).ip().is_loopback())
     {
         return "each file is the key of a controller: copy it to its host, and delete it here; then run there\n  \
                 pilothouse controller run --invitation FILE"
@@ -181,7 +182,7 @@ fn write_cluster_files(
         write_invitation(&file, path, created)
             .map_err(|why| Failure::from(why).doing(format!("cannot write {}", path.display())))?;
     }
-    let endpoints = asked.hosts.iter().map(|peer| host::url(peer, Port::Admin));
+    let endpoints = asked.hosts.iter().map(|peer| peer_address::url(peer, Port::Admin));
     operator_home::write_settings(client, endpoints, tls)?;
     Ok(end)
 }
@@ -208,7 +209,7 @@ pub(crate) async fn invite(asked: &ClusterInvite, console: Console) -> Result<Ex
     let opener: [u8; 32] = rand::random();
     let creation = CreateTokenRequest {
         role: RoleKind::Controller.to_string(),
-        id: host::name(&asked.host),
+        id: peer_address::name(&asked.host),
         ttl_ms: millis(asked.ttl),
         invite: Some(Invite {
             peer: asked.host.to_string(),
@@ -282,7 +283,7 @@ async fn check_authority(asked: &ClusterInvite) -> Result<(), Failure> {
 /// Another name for the new controller, if a member already has the usual one. A controller that has moved keeps the
 /// name of its first address, and two members cannot share a name.
 fn other_name(peer: &Endpoint, id: u64, members: &[MemberStatus], console: Console) -> Option<String> {
-    let usual = host::name(peer);
+    let usual = peer_address::name(peer);
     let holder = members.iter().find(|member| member.name == usual)?;
     let name = name_with_id(peer, id);
     console.note(&format!(
@@ -300,7 +301,7 @@ fn confirm_if_out_of_reach(
     mut members: Vec<MemberStatus>,
     console: Console,
 ) -> Result<(), Failure> {
-    if host::is_loopback(&asked.host) {
+    if peer_address::is_loopback(&asked.host) {
         return Ok(());
     }
     members.retain(|member| {
@@ -308,7 +309,7 @@ fn confirm_if_out_of_reach(
             .peer
             .iter()
             .flat_map(|peer| peer.parse())
-            .all(|peer| host::is_loopback(&peer))
+            .all(|peer| peer_address::is_loopback(&peer))
     });
     for member in &members {
         console.note(&format!(
@@ -372,7 +373,7 @@ fn remember_endpoint(asked: &ClusterInvite, console: Console) {
     if !asked.reach.endpoints.is_empty() || !settings.with_file_name("ca").is_dir() {
         return;
     }
-    let endpoint = host::url(&asked.host, Port::Admin);
+    let endpoint = peer_address::url(&asked.host, Port::Admin);
     if let Err(why) = operator_home::add_endpoint(&settings, &endpoint) {
         console.note(&format!(
             "warning: add {endpoint} to the endpoints in {} ({why})",

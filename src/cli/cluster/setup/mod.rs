@@ -3,7 +3,6 @@
 //! `pki`. `daemon/controller/unpack.rs` reads them on a controller's host.
 
 pub(crate) mod arguments;
-pub(crate) mod host;
 mod invite;
 pub(crate) mod restore;
 

@@ -225,7 +225,8 @@ fn planned(plan: &UpgradePlan, level: u32, style: Style) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::output::text::{golden, json};
+    use crate::golden::golden;
+    use crate::shell::output::text::json;
     use pilothouse_proto::admin;
 
     fn build(id: u64, version: &str, level_max: u32, state: &str) -> admin::Build {

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::shell::flags::{Output, OutputFlag};
-use crate::shell::homes;
+use crate::shell::host::homes;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;

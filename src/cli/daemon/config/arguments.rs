@@ -16,7 +16,7 @@ pub enum ConfigCommand {
 
 /// `config show`
 #[derive(Debug, Args)]
-#[command(mut_arg("config", crate::shell::homes::or_home))]
+#[command(mut_arg("config", crate::shell::host::homes::or_home))]
 pub struct ConfigShow {
     /// Configuration file
     #[arg(long, value_name = "FILE")]

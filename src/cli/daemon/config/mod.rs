@@ -10,13 +10,13 @@ use serde_json::{Map, Value};
 use self::arguments::{ConfigCommand, Role};
 use self::render::{EffectiveConfig, plain, with_origins};
 use crate::shell::config_layers::{MergedConfig, RawConfig, Setting};
-use crate::shell::configured::layered;
 use crate::shell::flags::Output;
+use crate::shell::host::{homes, host_daemons};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::json;
-use crate::shell::{homes, host_daemons};
+use crate::shell::settings::configured::layered;
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_router::config::RouterFile;
 

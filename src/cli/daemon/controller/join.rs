@@ -5,9 +5,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::daemon::enrolment_arguments::ControllerJoin;
+use crate::daemon::arguments::enrolment::ControllerJoin;
 use crate::shell::config_layers::quoted;
-use crate::shell::new_config::{absolute, beside, refuse_existing, write_new};
+use crate::shell::files::new_config::{absolute, beside, refuse_existing, write_new};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;

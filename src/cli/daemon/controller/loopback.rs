@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use crate::cluster::setup::host::is_loopback;
 use crate::shell::output::checks::{Findings, Grade};
+use crate::shell::peer_address::is_loopback;
 use pilothouse_controller::config::{Bootstrap, ControllerConfig};
 use pilothouse_domain::endpoint::Endpoint;
 

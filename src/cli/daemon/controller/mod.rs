@@ -4,15 +4,13 @@
 //! from an invitation. A *founder* is one of the controllers that form a new cluster. `history` keeps a record in the
 //! home, so that a founder that has lost its data does not form a second cluster.
 
-pub(crate) mod accept;
 pub(super) mod history;
-mod installing;
+mod invitation;
 pub(crate) mod join;
 mod loopback;
 pub(crate) mod recovering;
 pub(crate) mod restoring;
 mod storage_place;
-mod unpack;
 mod window;
 
 use std::path::{Path, PathBuf};
@@ -23,22 +21,20 @@ use nix::sys::stat::{Mode, umask};
 use tokio_util::sync::CancellationToken;
 
 use self::history::Home;
-use self::join::join;
-use super::arguments::{ControllerCommand, ControllerRun};
+use super::arguments::ControllerRun;
 use super::change::listening::{Reloadable, Sources};
-use super::{change, process, reset};
+use super::process;
 use crate::daemon::defaults;
 use crate::shell::config_layers::{FlagValue, RawConfig};
-use crate::shell::configured::{Daemon, configured, moved_home};
-use crate::shell::homes;
-use crate::shell::moved_home::MovedHome;
+use crate::shell::host::homes;
 use crate::shell::output::checks::{Findings, Grade};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::report::report;
 use crate::shell::process::runtime::wait_for;
 use crate::shell::process::{logging, panics};
+use crate::shell::settings::configured::{Daemon, configured, moved_home};
+use crate::shell::settings::moved_home::MovedHome;
 use pilothouse_balancer_rules::checks::CheckOutcome;
 use pilothouse_controller::config::{
     Bootstrap, ControllerConfig, ControllerFile, DEFAULT_LISTEN, Listen, ListenFile, RaftFile, RaftTimes,
@@ -59,37 +55,23 @@ const PANIC_NAMED_WITHIN: Duration = Duration::from_secs(1);
 /// Output of `controller example-config`.
 pub(crate) const EXAMPLE: &str = include_str!("example-controller.toml");
 
-pub(crate) fn dispatch(command: ControllerCommand, console: Console) -> Result<ExitStatus, Failure> {
-    match command {
-        ControllerCommand::Run(asked) => run(&asked, console),
-        ControllerCommand::Check(flags) => {
-            wait_for(async { report(&check(flags.file(), flags.values()).await?, None, console) })
-        }
-        ControllerCommand::Reload(asked) => change::ask(homes::CONTROLLER, change::RELOAD, asked, console),
-        ControllerCommand::Reset(asked) => reset::controller(&asked, console),
-        ControllerCommand::Join(asked) => join(&asked, console),
-        ControllerCommand::Recover(asked) => wait_for(recovering::recover(*asked, console)),
-        ControllerCommand::Restore(asked) => wait_for(recovering::restore(*asked, console)),
-        ControllerCommand::ExampleConfig => {
-            console.data(EXAMPLE)?;
-            Ok(ExitStatus::Done)
-        }
-    }
-}
-
 /// Makes new files readable only by the user of the controller. This also covers files that the log engine creates.
 /// Certificates, which others may read, get their mode explicitly.
 fn restrict_file_modes() {
     umask(Mode::from_bits_truncate(0o077));
 }
 
-fn run(asked: &ControllerRun, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) fn run(asked: &ControllerRun, console: Console) -> Result<ExitStatus, Failure> {
     let flags = &asked.flags;
     restrict_file_modes();
     // This must be decided before `unpack`, which writes the configuration file.
     let is_first_start = !flags.file().is_some_and(|file| file.exists());
     if let Some(path) = &flags.invitation {
-        wait_for(async { unpack::unpack(path, asked, console).await.map(|()| ExitStatus::Done) })?;
+        wait_for(async {
+            invitation::unpack(path, asked, console)
+                .await
+                .map(|()| ExitStatus::Done)
+        })?;
     }
     let sources = Sources {
         file: flags.file(),
@@ -421,7 +403,7 @@ impl Reloadable for ControllerFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::configured::tests::assert_example_is_complete;
+    use crate::daemon::example_tests::assert_example_is_complete;
 
     #[test]
     fn example_configuration_has_every_key() {

@@ -8,12 +8,12 @@
 use std::path::{Path, PathBuf};
 
 use crate::daemon::arguments::{ControllerFlags, ControllerRecover, ControllerRestore};
-use crate::shell::configured::{configured, layered, moved_home};
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::snapshot::render;
+use crate::shell::restoring::snapshots;
+use crate::shell::settings::configured::{configured, layered, moved_home};
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_controller::recovering::{
     Accepted, Plan, RecoveryError, RecoveryOutcome, plan_recovery, plan_restore, survey,
@@ -35,7 +35,7 @@ pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Resul
             let (id, state) = survey(&data_in(named), accepted).map_err(Failure::of)?;
             found.push((named.as_path(), id, state));
         }
-        console.data(&render::survey(found, console.style()))?;
+        console.data(&snapshots::survey(found, console.style()))?;
         console
             .note("survey every host, and recover the controller with the most complete state; here it is the first");
         return Ok(ExitStatus::Done);
@@ -79,7 +79,7 @@ fn to_repeat(plan: &Plan, source: &str) -> String {
          repeat the bans and the `routers forget` commands that you have run since then\n  \
          create new tokens, because all join tokens are dropped ({})\n  \
          give new controllers ids from {next} on, because routers reject the id of a removed controller",
-        render::age(&plan.from),
+        snapshots::age(&plan.from),
         counted(plan.from.tokens.len(), "token"),
     );
     // The old state does not know this id, but a lost change may have used it, because a higher id is in use.
@@ -95,7 +95,7 @@ fn to_repeat(plan: &Plan, source: &str) -> String {
 
 pub(crate) async fn restore(asked: ControllerRestore, console: Console) -> Result<ExitStatus, Failure> {
     let config = read_config(&asked.flags, console)?;
-    let plan = plan_restore(&config, crate::snapshot::source(&asked.from), asked.despite_answers).await;
+    let plan = plan_restore(&config, snapshots::source(&asked.from), asked.despite_answers).await;
     let plan = plan.map_err(refused)?;
     console.note(&to_repeat(&plan, "the snapshot"));
     let lacks_issuer = lacks_router_issuer(&plan, &config.tls);

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::history::is_in_a_home;
-use crate::shell::homes;
+use crate::shell::host::homes;
 use crate::shell::output::failure::Failure;
 use pilothouse_controller::config::ControllerConfig;
 

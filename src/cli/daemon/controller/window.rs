@@ -6,8 +6,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::cluster::setup::host;
 use crate::shell::output::failure::Failure;
+use crate::shell::peer_address;
 use pilothouse_controller::Dialer;
 use pilothouse_controller::config::ControllerConfig;
 use pilothouse_domain::endpoint::Endpoint;
@@ -46,7 +46,7 @@ pub(super) async fn old_member(config: &ControllerConfig) -> Result<Option<OldPe
 /// Fails if a controller of the cluster that has made the invitation is too old. The certificates must be installed.
 pub(super) async fn refuse_old_inviters(file: &InvitationFile, config: &ControllerConfig) -> Result<(), Failure> {
     let token: JoinToken = file.token.parse().map_err(Failure::of)?;
-    let addresses = Vec::from_iter(token.controllers.iter().filter_map(host::peer_of_router));
+    let addresses = Vec::from_iter(token.controllers.iter().filter_map(peer_address::peer_of_router));
     refuse(old_peer(config, &addresses, None).await?)
 }
 

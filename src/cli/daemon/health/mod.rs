@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use self::arguments::Health;
 use crate::shell::config_layers::{Layers, load, variables};
-use crate::shell::configured::{layered, validated};
-use crate::shell::homes::{self, OtherDaemon};
-use crate::shell::host_daemons;
+use crate::shell::host::homes::{self, OtherDaemon};
+use crate::shell::host::host_daemons;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
+use crate::shell::settings::configured::{layered, validated};
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_ops::http::{ByteStream, client};
@@ -120,7 +120,7 @@ async fn ask(asked: &Health, console: Console) -> Result<ExitStatus, Failure> {
 
 /// Whether variables alone configure a router, as in its container.
 pub(crate) fn has_router_variables() -> bool {
-    crate::shell::configured::configured::<RouterFile>(None, Vec::new()).is_ok()
+    crate::shell::settings::configured::configured::<RouterFile>(None, Vec::new()).is_ok()
 }
 
 /// A response of the HTTP API of the router with this configuration.

@@ -3,22 +3,21 @@
 //! The files are in the daemon's *home*, the directory that its first start has filled. An `Occupant` describes the
 //! daemon that was found there.
 
-pub(crate) mod arguments;
 mod moving;
 mod occupant;
 
 use std::path::PathBuf;
 
-use self::arguments::ResetFlags;
 use self::occupant::{Kind, Occupant};
+use super::arguments::reset::ResetFlags;
 use super::controller::history::record_reset;
 use super::first_start;
-use crate::shell::new_config::absolute;
+use crate::shell::files::new_config::absolute;
+use crate::shell::host::{homes, host_daemons};
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::{homes, host_daemons};
 use pilothouse_domain::text::shell_word;
 
 pub(crate) fn controller(asked: &ResetFlags, console: Console) -> Result<ExitStatus, Failure> {

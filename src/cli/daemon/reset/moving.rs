@@ -7,8 +7,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use crate::shell::files::set_aside::unused_folder;
 use crate::shell::output::failure::Failure;
-use crate::shell::set_aside::unused_folder;
 use pilothouse_ops::files::{create_durably, sync_parent};
 
 const LABEL: &str = "before-reset";

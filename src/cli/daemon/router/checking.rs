@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use super::enroll::locations::last_lock_holder;
 use crate::daemon::health::router_failures;
-use crate::routers::render::endorsement;
 use crate::shell::config_layers::FlagValue;
-use crate::shell::configured::{configured, moved_home};
 use crate::shell::output::checks::{Findings, Grade};
 use crate::shell::output::failure::Failure;
+use crate::shell::output::text::endorsement;
 use crate::shell::process::logging;
+use crate::shell::settings::configured::{configured, moved_home};
 use pilothouse_domain::text::counted;
 use pilothouse_router::config::{HttpListen, RouterConfig, RouterFile};
 use pilothouse_router::list_store::{FileState, Inspection, inspect};

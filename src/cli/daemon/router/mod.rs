@@ -9,7 +9,7 @@ pub(crate) mod enroll;
 pub(crate) mod prepare;
 pub(crate) mod render;
 mod starts;
-mod templates;
+pub(crate) mod templates;
 
 use std::path::Path;
 
@@ -18,24 +18,22 @@ use serde_json::Value;
 pub(crate) use self::checking::check;
 use self::checking::{check_destinations, check_host, try_templates};
 use self::enroll::second::Attempt;
-use self::enroll::{before_run, enroll, foreign_token};
-use self::prepare::prepare;
-use super::arguments::{RouterCommand, RouterFlags};
+use self::enroll::{before_run, foreign_token};
+use super::arguments::RouterFlags;
 use super::change::listening::{Reloadable, Sources};
-use super::{change, process, reset};
+use super::process;
 use crate::daemon::defaults;
 use crate::shell::config_layers::RawConfig;
-use crate::shell::configured::{Daemon, configured, moved_home};
 use crate::shell::flags::Output;
-use crate::shell::homes;
-use crate::shell::moved_home::StateCopy;
+use crate::shell::host::homes;
 use crate::shell::output::checks::{Findings, Grade, Line};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::output::report::report;
 use crate::shell::output::text::json;
 use crate::shell::process::runtime::wait_for;
+use crate::shell::settings::configured::{Daemon, configured, moved_home};
+use crate::shell::settings::moved_home::StateCopy;
 use pilothouse_domain::ids::{ClusterId, RouterId};
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::config::InvalidConfig;
@@ -49,47 +47,7 @@ use pilothouse_tls::TlsFile;
 /// Output of `router example-config`.
 pub(crate) const EXAMPLE: &str = include_str!("example-router.toml");
 
-pub(crate) fn dispatch(command: RouterCommand, console: Console) -> Result<ExitStatus, Failure> {
-    match command {
-        RouterCommand::Run(flags) if flags.take_over => take_over(&flags, console),
-        RouterCommand::Run(flags) => run(&flags, None, console),
-        RouterCommand::Reload(asked) => change::ask(homes::ROUTER, change::RELOAD, asked, console),
-        RouterCommand::Upgrade(asked) => change::ask(homes::ROUTER, change::UPGRADE, asked, console),
-        RouterCommand::Reset(asked) => reset::router(&asked, console),
-        RouterCommand::Check(flags) => {
-            wait_for(async { report(&check(flags.file(), flags.values()).await?, None, console) })
-        }
-        RouterCommand::Enroll(asked) => wait_for(enroll(*asked, console)),
-        RouterCommand::Prepare(asked) => prepare(&asked, console),
-        RouterCommand::List { flags, output } => show_saved_list(&flags, output.output, console),
-        RouterCommand::Trust {
-            cluster,
-            reset_floor,
-            flags,
-        } => {
-            let floors = if reset_floor {
-                FloorPolicy::Reset
-            } else {
-                FloorPolicy::Kept
-            };
-            trust_cluster(&flags, cluster, floors, console)?;
-            Ok(ExitStatus::Done)
-        }
-        RouterCommand::ExampleConfig => {
-            console.data(EXAMPLE)?;
-            Ok(ExitStatus::Done)
-        }
-        RouterCommand::Render { source, flags } => {
-            let config = configured_router(&flags)?;
-            wait_for(async {
-                templates::render(source, &config, console).await?;
-                Ok(ExitStatus::Done)
-            })
-        }
-    }
-}
-
-fn show_saved_list(flags: &RouterFlags, output: Output, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) fn show_saved_list(flags: &RouterFlags, output: Output, console: Console) -> Result<ExitStatus, Failure> {
     let config = configured_router(flags)?;
     if !config.data_dir.exists() {
         return Err(Failure::new(format!(
@@ -108,7 +66,7 @@ fn show_saved_list(flags: &RouterFlags, output: Output, console: Console) -> Res
 }
 
 /// Runs as the successor of an upgrade. After a failure, it tells the router that has started this process why.
-fn take_over(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) fn take_over(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failure> {
     run(flags, Some(Predecessor::at_standard_input()?), console).map_err(|failure| {
         let (reason, hint) = failure.into_texts();
         let _ = Predecessor::at_standard_input().map(|predecessor| predecessor.report(reason.clone()));
@@ -116,7 +74,11 @@ fn take_over(flags: &RouterFlags, console: Console) -> Result<ExitStatus, Failur
     })
 }
 
-fn run(flags: &RouterFlags, predecessor: Option<Predecessor>, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) fn run(
+    flags: &RouterFlags,
+    predecessor: Option<Predecessor>,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
     if flags.token_file.is_some() && predecessor.is_none() {
         // This enrolls the router if needed, and so writes the configuration that is read below.
         wait_for(before_run(flags, console))?;
@@ -207,13 +169,13 @@ fn log_checks(config: RouterConfig) {
     });
 }
 
-fn configured_router(flags: &RouterFlags) -> Result<RouterConfig, Failure> {
+pub(crate) fn configured_router(flags: &RouterFlags) -> Result<RouterConfig, Failure> {
     configured::<RouterFile>(flags.file(), flags.values())
 }
 
 /// `router trust`: assigns a stopped router to `cluster`. This also drops its floor, the record of the last accepted
 /// list, below whose version it refuses lists.
-fn trust_cluster(
+pub(crate) fn trust_cluster(
     flags: &RouterFlags,
     cluster: ClusterId,
     floors: FloorPolicy,
@@ -312,7 +274,7 @@ impl Reloadable for RouterFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shell::configured::tests::assert_example_is_complete;
+    use crate::daemon::example_tests::assert_example_is_complete;
 
     #[test]
     fn example_configuration_has_every_key() {

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
-use crate::daemon::enrolment_arguments::{Owner, RouterPrepare};
+use crate::daemon::arguments::enrolment::{Owner, RouterPrepare};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;

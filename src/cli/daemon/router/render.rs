@@ -8,9 +8,9 @@
 //! - *kept*: a service that the list lacks without having retired it, so the router keeps its last servers.
 //! - *reserve*: the file with former controllers that the router can fall back to.
 
-use crate::routers::render::endorsement;
 use crate::shell::output::console::{Style, Tone};
 use crate::shell::output::table::{Table, facts};
+use crate::shell::output::text::endorsement;
 use crate::shell::output::text::listed;
 use pilothouse_domain::controller_list::Catalog;
 use pilothouse_router::list_store::{FileState, FileView, Inspection};

@@ -4,8 +4,8 @@ use std::io;
 
 use super::enroll::FROM_AN_ENROLLMENT;
 use crate::daemon::arguments::RouterFlags;
-use crate::shell::configured::moved_home;
-use crate::shell::homes::{self, ROUTER};
+use crate::shell::host::homes::{self, ROUTER};
+use crate::shell::settings::configured::moved_home;
 use pilothouse_ops::files::{open_regular, text};
 use pilothouse_router::config::{RouterConfig, RouterFile};
 use pilothouse_router::list_store::{DataAge, count_start, has_list};

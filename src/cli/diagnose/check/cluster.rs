@@ -95,8 +95,8 @@ fn is_misplaced(member: &MemberStatus, status: &StatusResponse) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::golden::golden;
     use crate::shell::output::console::Style;
-    use crate::shell::output::text::golden;
     use pilothouse_proto::admin::{Build, Certificate, Inspection, Probe, RouterGroup, RouterSummary, UpgradeResponse};
     use pilothouse_rpc::problems;
     use pilothouse_rpc::problems::routers::Fleet;

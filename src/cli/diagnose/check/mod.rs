@@ -110,7 +110,7 @@ fn or_failed(check: &str, findings: Result<Findings, Failure>) -> Findings {
 }
 
 async fn of_host(reach: &Reach) -> Result<Findings, Failure> {
-    let file = reach.config.clone().or_else(crate::shell::homes::any_config);
+    let file = reach.config.clone().or_else(crate::shell::host::homes::any_config);
     // If the role is unclear, the errors of a controller's configuration say why.
     match detect_role(file.as_deref()).unwrap_or(Role::Controller) {
         Role::Controller => controller::check(file, Vec::new()).await,
@@ -187,7 +187,7 @@ pub(crate) async fn of_cluster(reach: &Reach) -> Findings {
     cluster::certificate_ends(&members, validity, unix_now(), &mut findings);
     cluster::addresses(&status, &members, &mut findings);
     second_cluster::look(&status, reach, client.security(), &mut findings).await;
-    crate::shell::restore_notes::note_epoch(&status, reach);
+    crate::shell::restoring::notes::note_epoch(&status, reach);
     anchors::compare(&members, own.as_ref().map_or(&[], |own| own.trusted()), &mut findings);
     findings
 }

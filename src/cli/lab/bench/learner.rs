@@ -7,8 +7,8 @@ use tokio::sync::{Barrier, oneshot};
 use tokio::time::sleep;
 
 use super::clients::Clients;
-use crate::cluster::membership::carry_out;
 use crate::shell::flags::Reach;
+use crate::shell::membership_change::carry_out;
 use crate::shell::output::failure::Failure;
 use crate::shell::reach::{CHANGE_MAX, within};
 use pilothouse_domain::endpoint::Endpoint;

@@ -42,8 +42,8 @@ use anyhow::Context as _;
 use clap::Args;
 use tokio::time::timeout;
 
-use crate::diagnose::arguments::Dashboard;
-use crate::diagnose::dashboard;
+use crate::shell::dashboard;
+use crate::shell::dashboard::Dashboard;
 use crate::shell::flags::Reach;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;

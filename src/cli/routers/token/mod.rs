@@ -14,6 +14,7 @@ use std::path::Path;
 
 use self::arguments::{TokenCommand, TokenCreate};
 use super::render_fleet::{expiry, tokens, tokens_json};
+use crate::shell::files::private_file::PrivateFile;
 use crate::shell::flags::{Output, Reach};
 use crate::shell::input::word;
 use crate::shell::output::console::{Console, Tone};
@@ -22,7 +23,6 @@ use crate::shell::output::failure::Failure;
 use crate::shell::output::staleness;
 use crate::shell::output::text::json;
 use crate::shell::output::view::View;
-use crate::shell::private_file::PrivateFile;
 use crate::shell::reach::{request, resolve_destination};
 use pilothouse_domain::clocks::FOLLOWED_MS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
@@ -175,7 +175,7 @@ async fn create(flags: TokenCreate, console: Console) -> Result<ExitStatus, Fail
     if asked.uses == 0 {
         // This is the cluster's time, by which the router's new certificate will be dated.
         let created_s = made.expires_ms.saturating_sub(asked.ttl_ms) / 1_000;
-        crate::shell::restore_notes::note_token(&asked.id, created_s, &reach, console).await;
+        crate::shell::restoring::notes::note_token(&asked.id, created_s, &reach, console).await;
     }
     let text = match reach.output.output {
         Output::Json => json(&serde_json::json!({

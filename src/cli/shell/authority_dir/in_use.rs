@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use super::AuthorityDir;
-use crate::shell::configured::configured;
+use crate::shell::host::homes;
 use crate::shell::output::failure::Failure;
-use crate::shell::{homes, reach};
+use crate::shell::reach;
+use crate::shell::settings::configured::configured;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_router::config::RouterFile;
 use pilothouse_tls::TlsConfig;

@@ -1,7 +1,6 @@
 //! Parses input as people type and save it: with quotes, white space or capitals.
 
 pub(crate) mod addresses;
-pub(crate) mod secret_files;
 pub(crate) mod selector;
 
 use std::time::Duration;

@@ -6,8 +6,8 @@ use tonic::Code;
 
 use super::exit::ExitStatus;
 use crate::shell::config_layers::LoadError;
-use crate::shell::homes;
-use crate::shell::host_daemons::{self, Advice};
+use crate::shell::host::homes;
+use crate::shell::host::host_daemons::{self, Advice};
 use pilothouse_domain::access::Denial;
 use pilothouse_rpc::client::ClientError;
 use pilothouse_rpc::status::message_and_hint;

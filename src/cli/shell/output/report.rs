@@ -6,7 +6,7 @@ use super::exit::ExitStatus;
 use super::failure::Failure;
 use super::text::json;
 use crate::shell::flags::{Output, OutputFlag};
-use crate::shell::host_daemons;
+use crate::shell::host::host_daemons;
 
 /// Prints the findings, as text if `format` is `None`. Then it fails if a check has failed. Warnings do not count.
 pub(crate) fn report(findings: &Findings, format: Option<OutputFlag>, console: Console) -> Result<ExitStatus, Failure> {

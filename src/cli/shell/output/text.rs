@@ -84,22 +84,14 @@ pub(crate) fn listed<T: ToString>(items: &[T]) -> String {
     items.iter().map(T::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Compares `shown` with the file `tests/data/cli/NAME`. `BLESS=1 cargo test` rewrites that file; review the
-/// difference.
-#[cfg(test)]
-pub(crate) fn golden(name: &str, shown: &str) {
-    let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../tests/data/cli")
-        .join(name);
-    if std::env::var_os("BLESS").is_some() {
-        std::fs::write(&path, shown).unwrap();
+/// Formats who has signed a list, as in `majority, signed by 1, 2`. `rank` is `unsigned`, `single` or `majority`.
+#[must_use]
+pub(crate) fn endorsement(rank: &str, signers: &[impl ToString]) -> String {
+    if signers.is_empty() {
+        rank.to_owned()
+    } else {
+        format!("{rank}, signed by {}", listed(signers))
     }
-    assert_eq!(
-        shown,
-        std::fs::read_to_string(&path).unwrap_or_default(),
-        "{}",
-        path.display()
-    );
 }
 
 #[cfg(test)]

@@ -4,9 +4,7 @@
 //! An invitation is the secret file with which a controller starts. The settings are the operator's `client.toml`,
 //! which says how commands reach the cluster.
 
-pub(crate) mod answers;
 mod carried;
-pub(crate) mod losses;
 mod settings;
 
 use std::collections::BTreeSet;
@@ -16,25 +14,25 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use self::answers::Answer;
 use self::carried::Carried;
 use self::settings::{FORMER, Settings};
 use super::arguments::ClusterRestore;
-use super::host::{self, Port};
 use super::invite::invitation;
 use crate::shell::authority_dir::AuthorityDir;
-use crate::shell::input::secret_files::read_invitation;
+use crate::shell::files::private_file::PrivateFile;
+use crate::shell::files::secret_files::read_invitation;
+use crate::shell::files::set_aside;
 use crate::shell::output::confirm::confirm;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
-use crate::shell::private_file::PrivateFile;
-use crate::shell::set_aside;
-use crate::snapshot::{self, render};
+use crate::shell::peer_address::{self, Port};
+use crate::shell::restoring::answers::{self, ANSWER_TIMEOUT, Answer};
+use crate::shell::restoring::losses;
+use crate::shell::restoring::snapshots::{cluster_of, source, summary};
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::principal::RoleKind;
-use pilothouse_domain::recovery::{NotRecoverable, id_for_restore};
+use pilothouse_domain::recovery::id_for_restore;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::text::shell_word;
 use pilothouse_proto::admin::InspectRequest;
@@ -44,13 +42,11 @@ use pilothouse_tls::Security;
 use pilothouse_tls::invitation::Restore;
 
 const INVITATION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
-/// All controllers are asked at once, so the lost hosts delay a restore by this time in total.
-pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// More addresses could make the invitation longer than a host reads.
 const LATER_PEERS_MAX: usize = 128;
 
 pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<ExitStatus, Failure> {
-    let (snapshot, state) = state_in(snapshot::source(&asked.snapshot)).map_err(|error| {
+    let (snapshot, state) = state_in(source(&asked.snapshot)).map_err(|error| {
         Failure::of(error)
             .hint("nothing was changed; `pilothouse snapshot verify FILE...` shows which of your snapshots are intact")
     })?;
@@ -66,11 +62,7 @@ pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<
     let new_file = PrivateFile::create(out.clone())
         .map_err(|failure| failure.hint("nothing was changed; give --out a file in a folder that you can write to"))?;
     let mut settings = Settings::open(asked)?;
-    console.note(&format!(
-        "{}: {}",
-        asked.snapshot.display(),
-        render::summary(&snapshot, &state)
-    ));
+    console.note(&format!("{}: {}", asked.snapshot.display(), summary(&snapshot, &state)));
 
     let carried = Carried::find(asked, &state, &settings)?;
     let answers = ask_all(&state, &settings, &asked.host).await;
@@ -90,7 +82,7 @@ pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<
     });
     let written = keep_former(&out, console).and_then(|()| new_file.write_new(&format!("{file}\n")));
     written.map_err(|why| Failure::from(why).doing(format!("cannot write {}", out.display())))?;
-    let pointed = settings.point_to(&host::url(&asked.host, Port::Admin), cluster, console);
+    let pointed = settings.point_to(&peer_address::url(&asked.host, Port::Admin), cluster, console);
     pointed.map_err(|failure| {
         _ = fs::remove_file(&out);
         failure.doing(format!("cannot change {}", settings.path.display()))
@@ -104,15 +96,10 @@ pub(crate) async fn restore(asked: &ClusterRestore, console: Console) -> Result<
     Ok(ExitStatus::Done)
 }
 
-pub(crate) fn cluster_of(state: &ClusterState) -> Result<ClusterId, Failure> {
-    let identity = state.identity.ok_or_else(|| Failure::of(NotRecoverable::NotFounded))?;
-    Ok(identity.cluster)
-}
-
 /// Where the invitation is written. The host's former invitation often still has this name, and may be replaced. Any
 /// other file must not be touched.
 fn invitation_path(asked: &ClusterRestore) -> Result<PathBuf, Failure> {
-    let usual = PathBuf::from(host::name(&asked.host) + ".invitation");
+    let usual = PathBuf::from(peer_address::name(&asked.host) + ".invitation");
     let path = asked.out.clone().unwrap_or(usual);
     let is_former = path.is_file() && read_invitation(&path).is_ok_and(|file| file.peer == asked.host.to_string());
     if path.symlink_metadata().is_ok() && !is_former {
@@ -140,7 +127,7 @@ async fn ask_all(state: &ClusterState, settings: &Settings, new_peer: &Endpoint)
     let members = state.membership.iter().flat_map(|applied| applied.membership.members());
     let mut endpoints = BTreeSet::from_iter(members.flat_map(|member| member.admin.clone()));
     endpoints.extend(settings.endpoints.iter().cloned());
-    endpoints.extend(host::url(new_peer, Port::Admin).parse::<Endpoint>());
+    endpoints.extend(peer_address::url(new_peer, Port::Admin).parse::<Endpoint>());
     let questions = endpoints.iter().map(|endpoint| ask(endpoint, &settings.security));
     join_all(questions).await.into_iter().flatten().collect()
 }

@@ -1,8 +1,8 @@
 //! What an operator can do about a controller that has no data, or was removed. Tests run these commands.
 
 use super::Home;
-use crate::cluster::setup::host;
-use crate::shell::homes::{self, CONTROLLER, HISTORY};
+use crate::shell::host::homes::{self, CONTROLLER, HISTORY};
+use crate::shell::peer_address;
 use pilothouse_domain::text::shell_word;
 
 pub(super) const MOVED_DATA: &str = "if its data was only moved or is not mounted, put it back";
@@ -46,11 +46,11 @@ impl Home {
     }
 
     fn steps_to_join(&self) -> Vec<String> {
-        let address = host::argument(&self.peer);
+        let address = peer_address::argument(&self.peer);
         let home = shell_word(self.path.display());
         let id = self.id;
         // The operator may still have the first invitation, under the name of the host.
-        let invitation = shell_word(format!("{}-after-{id}.invitation", host::name(&self.peer)));
+        let invitation = shell_word(format!("{}-after-{id}.invitation", peer_address::name(&self.peer)));
         let mut steps = vec![
             format!(
                 "on your machine, run `pilothouse cluster remove {id} --if-needed`, but keep this host's disk and address"

@@ -23,9 +23,9 @@ use tokio::net::TcpListener;
 
 use self::hints::{AFTER_A_RESET, MOVED_DATA, STARTING_OVER};
 use self::record::{History, LastStart, Stage};
-use super::accept::calling_member;
-use crate::shell::homes::{self, CONTROLLER, HISTORY};
-use crate::shell::new_config::absolute;
+use super::invitation::accept::calling_member;
+use crate::shell::files::new_config::absolute;
+use crate::shell::host::homes::{self, CONTROLLER, HISTORY};
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use pilothouse_controller::Dialer;

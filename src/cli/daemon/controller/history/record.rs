@@ -10,7 +10,7 @@ use std::path::Path;
 use serde::Deserialize;
 
 use crate::shell::config_layers::quoted;
-use crate::shell::homes::HISTORY;
+use crate::shell::host::homes::HISTORY;
 use pilothouse_ops::files::{NewFile, inherit_owner, open_regular, text};
 
 /// The file has about 300 bytes.

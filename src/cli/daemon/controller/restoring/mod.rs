@@ -19,18 +19,19 @@ use std::path::Path;
 use serde_json::json;
 
 use super::history::Home;
-use super::installing::{TrialInstallation, bind_all};
+use super::invitation::installing::{TrialInstallation, bind_all};
 use super::recovering;
-use crate::cluster::setup::host;
-use crate::cluster::setup::restore::{answers, cluster_of, losses};
 use crate::daemon::arguments::{ControllerFlags, ControllerRun};
 use crate::shell::config_layers::{FlagValue, quoted};
-use crate::shell::configured::layered;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::listed;
-use crate::shell::restore_notes::parse_owner;
-use crate::snapshot::{self, render::age};
+use crate::shell::peer_address;
+use crate::shell::restoring::notes::parse_owner;
+use crate::shell::restoring::snapshots::cluster_of;
+use crate::shell::restoring::snapshots::{age, source};
+use crate::shell::restoring::{answers, losses};
+use crate::shell::settings::configured::layered;
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_controller::recovering::plan_restore_of;
 use pilothouse_domain::controller_list::Epoch;
@@ -121,7 +122,7 @@ impl Restoring<'_> {
             return Err(Failure::usage("it restores a snapshot, which is not given")
                 .hint("copy the snapshot that you gave to `cluster restore` to this host, and add --snapshot FILE"));
         };
-        let (file, state) = state_in(snapshot::source(path)).map_err(|error| {
+        let (file, state) = state_in(source(path)).map_err(|error| {
             let user = nix::unistd::geteuid();
             Failure::of(error).hint(format!(
                 "copy the whole snapshot to this host, and let user {user} read it"
@@ -257,7 +258,7 @@ impl Restoring<'_> {
 
     fn how_to_go_on(&self) -> String {
         let peer = self.invitation.peer.parse();
-        let address = peer.map_or_else(|_| "HOST".to_owned(), |peer| host::argument(&peer));
+        let address = peer.map_or_else(|_| "HOST".to_owned(), |peer| peer_address::argument(&peer));
         let id = self.id;
         let invitation = format!("after-{id}.invitation");
         format!(

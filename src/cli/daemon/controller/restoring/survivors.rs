@@ -11,9 +11,9 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::cluster::setup::restore::ANSWER_TIMEOUT;
-use crate::cluster::setup::restore::answers::Answer;
-use crate::daemon::controller::accept::CALLED_WITHIN;
+use crate::daemon::controller::invitation::accept::CALLED_WITHIN;
+use crate::shell::restoring::answers::ANSWER_TIMEOUT;
+use crate::shell::restoring::answers::Answer;
 use pilothouse_controller::Dialer;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::endpoint::Endpoint;

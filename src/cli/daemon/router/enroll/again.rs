@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::settings::with_seeds;
 use super::{refused, token};
-use crate::daemon::enrolment_arguments::RouterEnroll;
+use crate::daemon::arguments::enrolment::RouterEnroll;
 use crate::shell::authority_dir::in_use::share_an_issuer;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;

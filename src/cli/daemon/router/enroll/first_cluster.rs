@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::shell::config_layers::FlagValue;
-use crate::shell::configured::layered;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
+use crate::shell::settings::configured::layered;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_router::config::RouterFile;
 use pilothouse_router::list_store::{OpenError, TrustError, trust_if_new};

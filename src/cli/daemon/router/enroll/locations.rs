@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::daemon::arguments::enrolment::RouterEnroll;
 use crate::daemon::change::socket;
-use crate::daemon::enrolment_arguments::RouterEnroll;
-use crate::shell::configured::configured;
-use crate::shell::homes::{self, ROUTER};
-use crate::shell::new_config::{absolute, beside};
+use crate::shell::files::new_config::{absolute, beside};
+use crate::shell::host::homes::{self, ROUTER};
 use crate::shell::output::failure::Failure;
+use crate::shell::settings::configured::configured;
 use pilothouse_domain::principal::Principal;
 use pilothouse_ops::files;
 use pilothouse_router::config::{RouterConfig, RouterFile};

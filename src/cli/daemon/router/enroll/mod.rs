@@ -24,10 +24,10 @@ use self::second::Attempt;
 use self::settings::with_seeds;
 pub(crate) use self::settings::{before_run, foreign_token};
 use crate::daemon::arguments::RouterFlags;
-use crate::daemon::enrolment_arguments::{RouterEnroll, SecretText};
+use crate::daemon::arguments::enrolment::{RouterEnroll, SecretText};
 use crate::daemon::{first_start, fleet_file};
 use crate::shell::config_layers::quoted;
-use crate::shell::new_config::{refuse_existing, toml_lines, write_new};
+use crate::shell::files::new_config::{refuse_existing, toml_lines, write_new};
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -328,7 +328,7 @@ fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, F
         (_, Some(path)) => {
             let file = File::open(path).and_then(read);
             file.map_err(|why| {
-                crate::shell::input::secret_files::unreadable(why)
+                crate::shell::files::secret_files::unreadable(why)
                     .doing(format!("cannot read the token in {}", path.display()))
             })?
         }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::{refused, token};
 use crate::daemon::change::socket;
-use crate::shell::homes::{self, ROUTER};
+use crate::shell::host::homes::{self, ROUTER};
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::text::shell_word;

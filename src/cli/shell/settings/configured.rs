@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use super::config_layers::{FlagValue, Layers, MergedConfig, Origin, Origins, RawConfig, load, variables};
-use super::host_daemons;
 use super::moved_home::MovedHome;
-use super::output::failure::Failure;
+use crate::shell::config_layers::{FlagValue, Layers, MergedConfig, Origin, Origins, RawConfig, load, variables};
+use crate::shell::host::host_daemons;
+use crate::shell::output::failure::Failure;
 use pilothouse_ops::config::{InvalidConfig, Problem};
 
 /// The raw configuration of a daemon, which can be validated.
@@ -79,38 +79,4 @@ fn refused(problems: &[Problem], origins: &Origins) -> Failure {
         message.push_str(&format!("\n  {key}{place}: {reason}\n    {remedy}"));
     }
     Failure::new(message).hint("`pilothouse config show --origin` prints all values with their sources")
-}
-
-#[cfg(test)]
-pub(crate) mod tests {
-    use serde::Serialize;
-
-    use super::*;
-    use crate::shell::config_layers::LoadError;
-
-    /// Checks that an example is valid, and that it names every key if its commented keys are included.
-    pub(crate) fn assert_example_is_complete<T: Daemon + Serialize>(example: &str) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("example.toml");
-        let read = |text: &str| -> Result<MergedConfig<T>, LoadError> {
-            std::fs::write(&path, text).unwrap();
-            load(&Layers {
-                file: Some(path.clone()),
-                ..Layers::default()
-            })
-        };
-        let resolved = read(example).unwrap().written.resolve();
-        assert!(resolved.is_ok(), "{:?}", resolved.err());
-
-        let is_key = |line: &&str| line.starts_with('#') && !line.starts_with("# ") && line.contains(" = ");
-        let every: Vec<_> = example
-            .lines()
-            .map(|line| if is_key(&line) { &line[1..] } else { line })
-            .collect();
-        let loaded = read(&every.join("\n")).unwrap();
-        for setting in &loaded.settings {
-            let written = loaded.origins.of(&setting.key).to_string();
-            assert!(written.contains("example.toml:"), "the example lacks {}", setting.key);
-        }
-    }
 }

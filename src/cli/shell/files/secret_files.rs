@@ -18,7 +18,7 @@ pub(crate) fn read_invitation(path: &Path) -> Result<InvitationFile, Failure> {
         Err(why) if why.kind() == ErrorKind::InvalidData => Err(InvalidInvitation::Other),
         read => Ok(read.map_err(unreadable)?),
     };
-    let invitation = text.and_then(|text| super::word(&text).parse());
+    let invitation = text.and_then(|text| crate::shell::input::word(&text).parse());
     invitation.map_err(|why| Failure::new(format!("it {why}")))
 }
 

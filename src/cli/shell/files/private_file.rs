@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use tempfile::NamedTempFile;
 
-use super::output::failure::Failure;
+use crate::shell::output::failure::Failure;
 
 /// A file that only its owner can read. It appears only when it is complete, so that a waiting router never reads half
 /// a token.

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-use super::config_layers::{FlagValue, quoted};
-use super::output::failure::Failure;
+use crate::shell::config_layers::{FlagValue, quoted};
+use crate::shell::output::failure::Failure;
 use pilothouse_ops::files::NewFile;
 
 /// Makes a path absolute, because a daemon may be started in any directory.

@@ -1,9 +1,14 @@
 //! Decides whether the controllers that still answer forbid a restore. `cluster restore` and the restoring host each
 //! ask in their own way, and share this decision.
 
+use std::time::Duration;
+
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::ids::ClusterId;
+
+/// All controllers are asked at once, so the lost hosts delay a restore by this time in total.
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 const INSTEAD_OF_A_RESTORE: &str = "a restore would discard all changes since the snapshot\n\
     if the cluster has a leader, replace only the lost controllers\n\

@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
+use clap::Args;
 use http::header::{self, HeaderValue};
 use http::{StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use sha2::{Digest as _, Sha256};
 use tokio::net::{TcpListener, UnixStream};
 
-use super::arguments::Dashboard;
+use crate::shell::flags::Reach;
 use crate::shell::output::console::Console;
 use crate::shell::output::exit::ExitStatus;
 use crate::shell::output::failure::Failure;
@@ -36,6 +37,26 @@ const CONTROLLERS: Schedule = Schedule {
     concurrent_max: 4,
 };
 const ANSWER_WITHIN: Duration = Duration::from_secs(40);
+
+/// `dashboard`
+#[derive(Debug, Args)]
+pub struct Dashboard {
+    /// Port on 127.0.0.1 [default: any free one]
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    pub port: u16,
+    /// Listen on this address instead, without TLS; with 0.0.0.0 in a container, publish the same port on 127.0.0.1
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1", hide_default_value = true)]
+    pub listen: std::net::IpAddr,
+    /// Text to print before the address, for Compose, whose image has no `echo`
+    #[arg(long, hide = true)]
+    pub(crate) greeting: Option<String>,
+    /// Only print the address, and open no browser
+    #[arg(long)]
+    pub no_open: bool,
+    /// How to reach the cluster.
+    #[command(flatten)]
+    pub reach: Reach,
+}
 
 struct Proxy {
     listen: SocketAddr,

@@ -12,10 +12,10 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::config_layers::{FlagValue, HOME_FALLBACK, Origin, Setting};
-use super::homes::{self, CONTROLLER, ROUTER};
-use super::output::checks::{Findings, Grade};
-use super::output::failure::Failure;
+use crate::shell::config_layers::{FlagValue, HOME_FALLBACK, Origin, Setting};
+use crate::shell::host::homes::{self, CONTROLLER, ROUTER};
+use crate::shell::output::checks::{Findings, Grade};
+use crate::shell::output::failure::Failure;
 use pilothouse_domain::principal::Role;
 use pilothouse_ops::events::Event;
 use pilothouse_router::list_store;

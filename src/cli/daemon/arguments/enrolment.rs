@@ -7,9 +7,9 @@ use std::str::FromStr;
 
 use clap::Args;
 
-use crate::cluster::setup::arguments::RouterPurpose;
+use super::settings::RouterPurpose;
 use crate::shell::flags::OutputFlag;
-use crate::shell::homes;
+use crate::shell::host::homes;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, ControllerName, RouterId};
 use pilothouse_domain::principal::TrustDomain;
@@ -83,7 +83,7 @@ pub struct RouterEnroll {
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub http: Option<String>,
     /// Write any other key into the configuration, as in output.json_file=/run/list.json (repeatable)
-    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = crate::cluster::setup::arguments::key_value)]
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = super::settings::key_value)]
     pub set: Vec<(String, serde_json::Value)>,
     /// The seeds of `router run`, which are dialed beside the token's addresses.
     #[arg(skip)]

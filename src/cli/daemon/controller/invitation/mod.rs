@@ -9,6 +9,9 @@
 //!   the *opener*, the secret that decrypts them.
 //! - That of `cluster restore` is for a controller that restores a snapshot.
 
+pub(super) mod accept;
+pub(super) mod installing;
+
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -16,22 +19,22 @@ use std::path::Path;
 use serde_json::{Value, json};
 use strum::VariantArray as _;
 
-use super::accept::{self, INVITE_AGAIN};
+use self::accept::INVITE_AGAIN;
+use self::installing::{TrialInstallation, bind_all, install};
 use super::history::{FROM_AN_INVITATION, Home};
-use super::installing::{TrialInstallation, bind_all, install};
 use super::restoring::{Restoring, supplied_settings};
-use crate::cluster::setup::host;
-use crate::cluster::setup::host::Port;
 use crate::daemon::arguments::ControllerRun;
 use crate::daemon::first_start;
 use crate::shell::config_layers::FlagValue;
-use crate::shell::configured::configured;
-use crate::shell::homes;
-use crate::shell::input::secret_files::read_invitation;
-use crate::shell::new_config::{absolute, refuse_existing, toml_lines, write_new};
+use crate::shell::files::new_config::{absolute, refuse_existing, toml_lines, write_new};
+use crate::shell::files::secret_files::read_invitation;
+use crate::shell::host::homes;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use crate::shell::output::text::instant;
+use crate::shell::peer_address;
+use crate::shell::peer_address::Port;
+use crate::shell::settings::configured::configured;
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::{Principal, Role};
@@ -218,7 +221,7 @@ fn settings(file: &InvitationFile, home: &Path) -> Result<Vec<FlagValue>, Failur
     let mut settings = Vec::new();
     let mut set = |key: &str, value: Value| settings.push(FlagValue::new(key, "--invitation", value));
     let name = if file.name.is_empty() {
-        host::name(&peer)
+        peer_address::name(&peer)
     } else {
         file.name.clone()
     };
@@ -233,10 +236,10 @@ fn settings(file: &InvitationFile, home: &Path) -> Result<Vec<FlagValue>, Failur
         None => set("join", json!(true)),
     }
     for port in Port::VARIANTS {
-        set(&format!("listen.{port}"), json!(host::listen(&peer, *port)));
+        set(&format!("listen.{port}"), json!(peer_address::listen(&peer, *port)));
     }
     for port in [Port::Peer, Port::Router, Port::Admin] {
-        set(&format!("advertise.{port}"), json!([host::url(&peer, port)]));
+        set(&format!("advertise.{port}"), json!([peer_address::url(&peer, port)]));
     }
     Ok(settings)
 }
@@ -244,7 +247,7 @@ fn settings(file: &InvitationFile, home: &Path) -> Result<Vec<FlagValue>, Failur
 fn initial_members(founders: &[String]) -> Result<Value, Failure> {
     let mut members = Vec::new();
     for (id, peer) in (1_u64..).zip(founders) {
-        members.push(json!({ "id": id, "name": host::name(&parse_endpoint(peer)?), "peer": peer }));
+        members.push(json!({ "id": id, "name": peer_address::name(&parse_endpoint(peer)?), "peer": peer }));
     }
     Ok(members.into())
 }

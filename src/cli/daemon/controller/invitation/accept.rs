@@ -11,7 +11,7 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::daemon::first_start::patiently;
-use crate::shell::homes;
+use crate::shell::host::homes;
 use crate::shell::output::console::Console;
 use crate::shell::output::failure::Failure;
 use pilothouse_domain::access::Caller;
@@ -34,7 +34,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Longest wait for an answer. A controller first dials this host, and then waits for a leader.
 const ANSWER_WITHIN: Duration = Duration::from_secs(18);
 /// Members dial a missing controller more often than this.
-pub(super) const CALLED_WITHIN: Duration = Duration::from_secs(4);
+pub(crate) const CALLED_WITHIN: Duration = Duration::from_secs(4);
 /// A controller that has just started gets about 6 s to catch up.
 const NOT_READY_RETRIES_MAX: u32 = 6;
 const MESSAGE_CHARS_MAX: usize = 300;
@@ -162,7 +162,7 @@ async fn ask(security: Security, at: &Endpoint, request: AcceptRequest) -> Resul
 
 /// Waits up to [`CALLED_WITHIN`] for a controller of the same CA to dial this host, which shows that its cluster still
 /// runs.
-pub(super) async fn calling_member(security: &Security, peer_port: TcpListener) -> Option<Caller> {
+pub(crate) async fn calling_member(security: &Security, peer_port: TcpListener) -> Option<Caller> {
     let deadline = Instant::now() + CALLED_WITHIN;
     let called = async {
         // On a slow host, a handshake that began in time ends after the deadline.

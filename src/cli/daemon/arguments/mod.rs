@@ -3,18 +3,22 @@
 //! A daemon's home is the directory with its configuration, certificates and data, which the first `run` fills from an
 //! invitation or a join token. The configuration is merged from layers, and the flags are the topmost layer.
 
+pub(crate) mod enrolment;
+pub(crate) mod reset;
+pub(crate) mod settings;
+
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
+use self::enrolment::{ControllerJoin, RouterEnroll, RouterPrepare};
+use self::reset::ResetFlags;
+use self::settings::{RouterPurpose, key_value, pair, services};
 use super::change::RunningDaemon;
-use super::enrolment_arguments::{ControllerJoin, RouterEnroll, RouterPrepare};
-use super::reset::arguments::ResetFlags;
-use crate::cluster::setup::arguments::{RouterPurpose, key_value, pair, services};
 use crate::shell::config_layers::FlagValue;
 use crate::shell::flags::OutputFlag;
-use crate::shell::homes;
+use crate::shell::host::homes;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_router::config::TemplateSource;
 

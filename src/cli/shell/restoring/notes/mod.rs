@@ -12,11 +12,11 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 pub(crate) use self::note::{Fact, Note, Position, carried_bans, epochs, owner_name, parse_owner};
-use super::flags::Reach;
-use super::homes;
-use super::output::console::Console;
-use super::output::text::json_line;
-use super::reach::{request, with_usual_file};
+use crate::shell::flags::Reach;
+use crate::shell::host::homes;
+use crate::shell::output::console::Console;
+use crate::shell::output::text::json_line;
+use crate::shell::reach::{request, with_usual_file};
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_ops::files::{create_durably, inherit_owner, open_regular, sync_parent, text};
 use pilothouse_proto::admin::StatusResponse;

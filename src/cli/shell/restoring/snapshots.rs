@@ -1,16 +1,32 @@
-//! Output of `snapshot …` and `controller recover --survey`.
+//! Describes snapshots and saved states, for `snapshot …` and for the commands that recover or restore a cluster.
 
 use std::path::Path;
 
 use serde_json::{Value, json};
 
 use crate::shell::output::console::{Style, Tone};
+use crate::shell::output::failure::Failure;
 use crate::shell::output::table::{Table, facts};
 use crate::shell::output::text::listed;
-use pilothouse_domain::ids::ControllerId;
+use pilothouse_domain::ids::{ClusterId, ControllerId};
+use pilothouse_domain::recovery::NotRecoverable;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::text::counted;
 use pilothouse_storage::SnapshotFile;
+
+/// The file from which a snapshot is read: `-` is the standard input.
+pub(crate) fn source(path: &Path) -> &Path {
+    if path.as_os_str() == "-" {
+        Path::new("/dev/stdin")
+    } else {
+        path
+    }
+}
+
+pub(crate) fn cluster_of(state: &ClusterState) -> Result<ClusterId, Failure> {
+    let identity = state.identity.ok_or_else(|| Failure::of(NotRecoverable::NotFounded))?;
+    Ok(identity.cluster)
+}
 
 fn members(state: &ClusterState) -> Vec<&pilothouse_domain::membership::Member> {
     state

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::snapshot::render::age;
+use super::snapshots::age;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_domain::text::counted;
 
-pub(super) fn lost_changes(state: &ClusterState) -> String {
+pub(crate) fn lost_changes(state: &ClusterState) -> String {
     let mut text = format!(
         "the last change in the snapshot is from {}; all later changes are lost, so after the restore:\n  \
          compare `pilothouse cluster services show` with what you expect, and repeat later changes and drains\n  \
@@ -39,7 +39,7 @@ pub(crate) fn without_stored_check(state: &ClusterState) -> BTreeSet<ServiceName
 }
 
 /// A warning that names the flags with which the restoring host supplies what these services lack.
-pub(super) fn missing_checks(state: &ClusterState, names: &BTreeSet<ServiceName>) -> String {
+pub(crate) fn missing_checks(state: &ClusterState, names: &BTreeSet<ServiceName>) -> String {
     let mut text = "warning: the snapshot has no health check for these services:\n".to_owned();
     for name in names {
         let consequence = match state.definitions.services.get(name) {

@@ -9,11 +9,11 @@ use clap::Args;
 pub struct ResetFlags {
     /// Directory of the daemon [default: below /var/lib/pilothouse; for users in ~/.local/state]
     #[arg(long, value_name = "DIR", conflicts_with = "config")]
-    pub(super) home: Option<PathBuf>,
+    pub(crate) home: Option<PathBuf>,
     /// Configuration file of the daemon
     #[arg(long, value_name = "FILE")]
-    pub(super) config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]
-    pub(super) yes: bool,
+    pub(crate) yes: bool,
 }

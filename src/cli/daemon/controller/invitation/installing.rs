@@ -15,7 +15,7 @@ use pilothouse_tls::invitation::{InvitationFile, Keys};
 
 /// Writes the invitation's certificates and `keys` into the directory `tls`. Fails if `keys` is `None`, which means
 /// that they could not be decrypted or decoded.
-pub(super) fn install(file: &InvitationFile, keys: Option<Keys>, tls: &Path) -> Result<(), Failure> {
+pub(crate) fn install(file: &InvitationFile, keys: Option<Keys>, tls: &Path) -> Result<(), Failure> {
     let keys = keys.ok_or_else(|| Failure::new("its keys cannot be opened").hint(INVITE_AGAIN))?;
     make_private(tls)?;
     for (name, anchors) in [
@@ -45,13 +45,13 @@ pub(super) fn install(file: &InvitationFile, keys: Option<Keys>, tls: &Path) -> 
 /// The certificates and keys of an invitation whose keys are not encrypted: that of a founder, or of a restore. They
 /// are installed before the start is checked, because other controllers respond only to a controller with a
 /// certificate. Dropping this value without `keep` removes them again, if `begin` has created their directory.
-pub(super) struct TrialInstallation {
+pub(crate) struct TrialInstallation {
     /// The directory to remove on drop; `None` if it existed before, or after `keep`.
     new_directory: Option<PathBuf>,
 }
 
 impl TrialInstallation {
-    pub(super) fn begin(file: &InvitationFile, home: &Path) -> Result<Self, Failure> {
+    pub(crate) fn begin(file: &InvitationFile, home: &Path) -> Result<Self, Failure> {
         let tls = home.join("tls");
         let trial = Self {
             new_directory: (!tls.exists()).then(|| tls.clone()),
@@ -61,7 +61,7 @@ impl TrialInstallation {
         Ok(trial)
     }
 
-    pub(super) fn keep(mut self) {
+    pub(crate) fn keep(mut self) {
         self.new_directory = None;
     }
 }
@@ -75,7 +75,7 @@ impl Drop for TrialInstallation {
 }
 
 /// Tests that all ports are free, and keeps the peer port.
-pub(super) async fn bind_all(config: &ControllerConfig) -> Result<TcpListener, Failure> {
+pub(crate) async fn bind_all(config: &ControllerConfig) -> Result<TcpListener, Failure> {
     let listen = config.listen;
     let peer_port = bind(listen.peer).await?;
     for other in [listen.router, listen.admin, listen.http] {

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use toml_edit::{Array, DocumentMut, Value, value};
 
-use super::config_layers::quoted;
-use super::homes;
-use super::new_config::write_new;
-use super::output::failure::Failure;
-use super::output::view::View;
+use crate::shell::config_layers::quoted;
+use crate::shell::files::new_config::write_new;
+use crate::shell::host::homes;
+use crate::shell::output::failure::Failure;
+use crate::shell::output::view::View;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_ops::files::{NewFile, open_regular, text};
 use pilothouse_rpc::client::AdminClient;
