@@ -34,7 +34,7 @@ if [[ $(readelf --program-headers "$BINARY") == *INTERP* ]]; then
 fi
 if readelf --symbols --wide "$BINARY" | grep -E " ($lookups)(_r)?\$" >&2; then
     echo "error: $BINARY looks up hosts or users through the libc" >&2
-    echo "hint: use src/net for hosts and src/cli/shell/host/user_home.rs for users; cargo tree finds a dependency that does not" >&2
+    echo "hint: use src/net for hosts and src/console/host/user_home.rs for users; cargo tree finds a dependency that does not" >&2
     exit 1
 fi
 realpath -e "$BINARY"

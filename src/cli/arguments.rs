@@ -6,25 +6,27 @@ use clap::{Parser, Subcommand};
 use time::OffsetDateTime;
 
 #[cfg(feature = "lab")]
-use crate::lab::demo::{DemoArguments, trials::TrialArguments};
+use pilothouse_lab::demo::DemoArguments;
+#[cfg(feature = "lab")]
+use pilothouse_lab::demo::trials::TrialArguments;
 
 use crate::cluster::arguments::{AdminsCommand, ClusterCommand};
 use crate::cluster::status::Status;
-use crate::daemon::arguments::{ControllerCommand, RouterCommand};
-use crate::daemon::config::arguments::ConfigCommand;
-use crate::daemon::health::arguments::Health;
 use crate::diagnose::arguments::{Check, DebugCommand};
 use crate::events::arguments::EventsArguments;
-#[cfg(feature = "lab")]
-use crate::lab::bench::arguments::BenchCommand;
-#[cfg(feature = "lab")]
-use crate::lab::conformance::arguments::ConformanceCommand;
 use crate::pki::arguments::PkiCommand;
 use crate::routers::arguments::RoutersCommand;
 use crate::routers::token::arguments::TokenCommand;
-use crate::shell::dashboard::Dashboard;
-use crate::shell::flags::Reach;
 use crate::snapshot::arguments::SnapshotCommand;
+use pilothouse_console::dashboard::Dashboard;
+use pilothouse_console::flags::Reach;
+use pilothouse_daemon::arguments::{ControllerCommand, RouterCommand};
+use pilothouse_daemon::config::arguments::ConfigCommand;
+use pilothouse_daemon::health::arguments::Health;
+#[cfg(feature = "lab")]
+use pilothouse_lab::bench::arguments::BenchCommand;
+#[cfg(feature = "lab")]
+use pilothouse_lab::conformance::arguments::ConformanceCommand;
 
 /// A Raft-backed controller cluster for fleets of routers, which register over gRPC and forward TCP to working servers.
 #[derive(Debug, Parser)]

@@ -5,23 +5,23 @@ use std::path::PathBuf;
 use super::arguments::Command;
 use crate::cluster::arguments::ClusterCommand;
 use crate::cluster::{self, admins, status};
-use crate::daemon::commands::{for_controller, for_router};
-use crate::daemon::{config, health};
 use crate::diagnose::{self, check, debug};
 use crate::help::{self, man};
-#[cfg(feature = "lab")]
-use crate::lab::demo;
-#[cfg(feature = "lab")]
-use crate::lab::{bench, conformance};
 use crate::pki::arguments::PkiCommand;
 use crate::routers::{self, token};
-use crate::shell::authority_dir::in_use::authority_for;
-use crate::shell::dashboard;
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::process::runtime::wait_for;
 use crate::{events, pki, snapshot};
+use pilothouse_console::authority_dir::in_use::authority_for;
+use pilothouse_console::dashboard;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::process::runtime::wait_for;
+use pilothouse_daemon::commands::{for_controller, for_router};
+use pilothouse_daemon::{config, health};
+#[cfg(feature = "lab")]
+use pilothouse_lab::demo;
+#[cfg(feature = "lab")]
+use pilothouse_lab::{bench, conformance};
 
 /// Replaces the default of a command's `--dir` with the CA that belongs to the configuration file in use.
 pub(crate) fn choose_authority(command: &mut Command) -> Result<(), Failure> {
@@ -59,13 +59,13 @@ pub(crate) fn execute(command: Command, console: Console) -> Result<ExitStatus, 
         Command::Health(asked) => wait_for(health::of_host(asked, console)),
         Command::Dashboard(asked) => wait_for(dashboard::serve(&asked, console)),
         #[cfg(feature = "lab")]
-        Command::Conformance(command) => wait_for(conformance::dispatch(command, console)),
+        Command::Conformance(command) => conformance::dispatch(command, console),
         #[cfg(feature = "lab")]
         Command::Bench(command) => bench::dispatch(command, console),
         #[cfg(feature = "lab")]
-        Command::Demo(arguments) => wait_for(demo::run(&arguments)),
+        Command::Demo(arguments) => demo::run(&arguments),
         #[cfg(feature = "lab")]
-        Command::DemoTrial(arguments) => wait_for(demo::trials::run(arguments, console)),
+        Command::DemoTrial(arguments) => demo::trials::run(arguments, console),
         Command::Help { topic } => help::print(&topic, console),
         Command::Completions { shell } => {
             console.data(&help::completions::script(shell))?;

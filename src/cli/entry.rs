@@ -7,11 +7,11 @@ use clap::parser::ValueSource;
 use tracing::Level;
 
 use crate::arguments::{Arguments, Command};
-use crate::shell::host::host_daemons;
-use crate::shell::output::console::{Console, Tone};
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
 use crate::{commands, help};
+use pilothouse_console::host::host_daemons;
+use pilothouse_console::output::console::{Console, Tone};
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
 
 pub(crate) fn run(words: Vec<OsString>) -> ExitStatus {
     let console = Console::detect();

@@ -4,7 +4,7 @@
 use prost::Message as _;
 
 use super::targets::Target;
-use pilothouse_cli::config_layers::{Layers, LoadError, load};
+use pilothouse_console::config_layers::{Layers, LoadError, load};
 use pilothouse_domain::command::{BANNED_ADMINS_MAX, LABELS_MAX, REGISTRATIONS_PER_ENTRY_MAX};
 use pilothouse_domain::controller_list::{CONTROLLERS_MAX, ENDPOINTS_PER_CONTROLLER_MAX, KEYS_PER_CONTROLLER_MAX};
 use pilothouse_proto::elements::{self, ELEMENTS_MAX};

@@ -3,17 +3,17 @@
 //! An admin is an operator, identified by the name in the operator's certificate.
 
 use super::arguments::AdminsCommand;
-use crate::shell::authority_dir::AuthorityDir;
-use crate::shell::authority_dir::in_use::authority_for;
-use crate::shell::flags::{Output, Reach};
-use crate::shell::if_needed::IfNeeded;
-use crate::shell::output::confirm::confirm;
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::text::json;
-use crate::shell::reach::{ANSWER_MAX, connect, resolve_destination, within};
-use crate::shell::restoring::notes::{self, Fact};
+use pilothouse_console::authority_dir::AuthorityDir;
+use pilothouse_console::authority_dir::in_use::authority_for;
+use pilothouse_console::flags::{Output, Reach};
+use pilothouse_console::if_needed::IfNeeded;
+use pilothouse_console::output::confirm::confirm;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::text::json;
+use pilothouse_console::reach::{ANSWER_MAX, connect, resolve_destination, within};
+use pilothouse_console::restoring::notes::{self, Fact};
 use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::principal::{Role, RoleKind};
 

@@ -8,10 +8,10 @@ use super::naming::IdOrName;
 use super::setup::arguments::{ClusterInit, ClusterInvite, ClusterRestore};
 use super::status::Status;
 use super::upgrade::arguments::UpgradeCommand;
-use crate::shell::flags::Reach;
-use crate::shell::if_needed::IfNeeded;
-use crate::shell::input::addresses::AddressList;
-use crate::shell::reach::WAIT_MAX;
+use pilothouse_console::flags::Reach;
+use pilothouse_console::if_needed::IfNeeded;
+use pilothouse_console::input::addresses::AddressList;
+use pilothouse_console::reach::WAIT_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::services::{Address, ServiceName};
@@ -37,7 +37,7 @@ pub enum ClusterCommand {
     /// Add a waiting controller (one with join = true) as a learner
     Add {
         /// Peer address of the controller
-        #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+        #[arg(long, value_name = "https://HOST:PORT", value_parser = pilothouse_console::flags::endpoint)]
         peer: Endpoint,
         /// How to carry out the change.
         #[command(flatten)]
@@ -156,7 +156,7 @@ pub struct ClusterReplace {
     /// Id, name or host of the old controller
     pub id: IdOrName,
     /// Peer address of the new controller
-    #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = pilothouse_console::flags::endpoint)]
     pub peer: Endpoint,
     /// Cut the connections to the old host after this time, as in 30s [default: wait until the routers' grace_s ends them]
     #[arg(long, value_name = "TIME", value_parser = grace)]
@@ -174,7 +174,7 @@ pub struct ClusterReplace {
 
 fn grace(text: &str) -> Result<Duration, &'static str> {
     let seconds = text.parse().ok().map(Duration::from_secs);
-    let grace = seconds.or_else(|| crate::shell::input::duration(text));
+    let grace = seconds.or_else(|| pilothouse_console::input::duration(text));
     grace
         .filter(|grace| *grace <= WAIT_MAX)
         .ok_or("write it as in 30s or 10m, up to 24h")
@@ -343,7 +343,7 @@ pub enum TimeCommand {
 #[derive(Debug, Args)]
 pub struct RemovalFlags {
     /// Afterwards, wait until this share of the connected routers has applied the new list, as in 95%
-    #[arg(long, value_name = "SHARE", value_parser = crate::shell::flags::percent)]
+    #[arg(long, value_name = "SHARE", value_parser = pilothouse_console::flags::percent)]
     pub wait_routers: Option<f64>,
     /// Continue although routers, their outputs or a service would have no other controller
     #[arg(long, value_name = "RISK", value_parser = [STRAND_ROUTERS])]
@@ -374,13 +374,13 @@ pub struct ClusterSetAddress {
     /// Id, name or host of the controller
     pub id: IdOrName,
     /// Address for other controllers (repeatable)
-    #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = pilothouse_console::flags::endpoint)]
     pub peer: Vec<Endpoint>,
     /// Address for routers (repeatable)
-    #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = pilothouse_console::flags::endpoint)]
     pub router: Vec<Endpoint>,
     /// Address for operators (repeatable)
-    #[arg(long, value_name = "https://HOST:PORT", value_parser = crate::shell::flags::endpoint)]
+    #[arg(long, value_name = "https://HOST:PORT", value_parser = pilothouse_console::flags::endpoint)]
     pub admin: Vec<Endpoint>,
     /// How to carry out the change.
     #[command(flatten)]

@@ -3,9 +3,9 @@
 use std::str::FromStr;
 
 use super::status;
-use crate::shell::flags::Reach;
-use crate::shell::output::console::Console;
-use crate::shell::output::failure::Failure;
+use pilothouse_console::flags::Reach;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::failure::Failure;
 use pilothouse_domain::host_names::{NamedMember, meant_by};
 use pilothouse_domain::ids::{ControllerId, InvalidId};
 use pilothouse_domain::text::excerpt;

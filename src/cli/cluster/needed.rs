@@ -1,9 +1,9 @@
 //! Finds out for `--if-needed` whether a change of the membership is already done. The leader's dry run decides that.
 
 use super::status;
-use crate::shell::flags::Reach;
-use crate::shell::output::failure::Failure;
-use crate::shell::reach::request;
+use pilothouse_console::flags::Reach;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::reach::request;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
 use pilothouse_proto::admin::{ChangeRequest, StatusResponse};

@@ -13,14 +13,14 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::events::render::rfc3339;
-use crate::shell::output::console::{Style, Tone};
-use crate::shell::output::table::{Table, facts};
-use crate::shell::output::text::{known, listed, or_hyphen};
 use pilothouse_balancer_rules::forwarding::Health;
 use pilothouse_balancer_rules::judgement::{
     Drain, MajorityResult, ServerFacts, ServerState, ServiceHealth, ServiceState, judge,
 };
 use pilothouse_balancer_rules::verdicts::Verdict;
+use pilothouse_console::output::console::{Style, Tone};
+use pilothouse_console::output::table::{Table, facts};
+use pilothouse_console::output::text::{known, listed, or_hyphen};
 use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_proto::admin::Inspection;
 use pilothouse_rpc::convert::verdicts;

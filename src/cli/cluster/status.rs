@@ -12,15 +12,15 @@ use futures::future::join_all;
 use super::render::{members, members_json, members_without, status, status_json, status_without};
 use super::render_daemon;
 use super::render_daemon::InspectionResult;
-use crate::shell::flags::{Output, Reach};
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::progress::announced;
-use crate::shell::output::staleness;
-use crate::shell::output::text::json;
-use crate::shell::output::view::View;
-use crate::shell::reach::{endpoints, repeat, request};
+use pilothouse_console::flags::{Output, Reach};
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::progress::announced;
+use pilothouse_console::output::staleness;
+use pilothouse_console::output::text::json;
+use pilothouse_console::output::view::View;
+use pilothouse_console::reach::{endpoints, repeat, request};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::admin::{InspectRequest, Inspection, StatusResponse};
 use pilothouse_rpc::client::{AdminClient, ClientError};
@@ -31,7 +31,7 @@ const EACH_WITHIN: Duration = Duration::from_secs(6);
 
 /// `cluster status`
 #[derive(Debug, Args)]
-#[command(mut_arg("config", crate::shell::host::homes::or_home))]
+#[command(mut_arg("config", pilothouse_console::host::homes::or_home))]
 pub struct Status {
     /// Ask every member and every given endpoint for its own view; exit code 1 if they disagree
     #[arg(long)]
@@ -135,7 +135,7 @@ fn view_json((asked, response): &InspectionResult) -> serde_json::Value {
 /// The status from whichever controller responds. It may be outdated, unlike that of `of_leader`.
 pub(crate) async fn ask(reach: &Reach) -> Result<StatusResponse, Failure> {
     let status = request(reach, async |mut client| client.status().await).await?;
-    crate::shell::restoring::notes::note_epoch(&status, reach);
+    pilothouse_console::restoring::notes::note_epoch(&status, reach);
     Ok(status)
 }
 
@@ -146,7 +146,7 @@ pub(crate) async fn of_leader(reach: &Reach) -> Result<StatusResponse, Failure> 
 }
 
 async fn until_leader(reach: &Reach) -> Result<StatusResponse, Failure> {
-    let deadline = tokio::time::Instant::now() + reach.deadline_or(crate::shell::reach::ANSWER_MAX);
+    let deadline = tokio::time::Instant::now() + reach.deadline_or(pilothouse_console::reach::ANSWER_MAX);
     loop {
         let status = ask(reach).await?;
         if status.leader != 0 && status.leader == status.answered_by {
@@ -155,7 +155,7 @@ async fn until_leader(reach: &Reach) -> Result<StatusResponse, Failure> {
         if tokio::time::Instant::now() >= deadline {
             return Err(Failure::new("the cluster has no leader").hint("run `pilothouse check`"));
         }
-        tokio::time::sleep(crate::shell::reach::REPEAT_EVERY).await;
+        tokio::time::sleep(pilothouse_console::reach::REPEAT_EVERY).await;
     }
 }
 

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::shell::flags::Reach;
-use crate::shell::output::console::Console;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::progress::announced;
-use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY, request};
+use pilothouse_console::flags::Reach;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::progress::announced;
+use pilothouse_console::reach::{CHANGE_MAX, REPEAT_EVERY, request};
 use pilothouse_domain::retry::spread;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_rpc::client::{AdminClient, ClientError};

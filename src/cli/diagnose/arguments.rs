@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use crate::cluster::naming::IdOrName;
-use crate::shell::flags::Reach;
+use pilothouse_console::flags::Reach;
 
 /// `check`
 #[derive(Debug, Args)]
 #[command(mut_arg("output", |output| output.value_parser(["table", "json", "junit"]).help("Output format")))]
-#[command(mut_arg("config", crate::shell::host::homes::or_home))]
+#[command(mut_arg("config", pilothouse_console::host::homes::or_home))]
 pub struct Check {
     /// Check this host for the controller or router that --config describes: disk, clock, ports, names, files, limits
     #[arg(long, conflicts_with = "routers")]

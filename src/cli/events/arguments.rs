@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use crate::shell::flags::Reach;
+use pilothouse_console::flags::Reach;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_ops::events::Severity;
 
@@ -24,7 +24,7 @@ pub struct EventsArguments {
     #[arg(long, value_name = "ID")]
     pub router: Option<RouterId>,
     /// Only events within this time, as in 15m
-    #[arg(long, value_name = "TIME", value_parser = crate::shell::flags::duration)]
+    #[arg(long, value_name = "TIME", value_parser = pilothouse_console::flags::duration)]
     pub since: Option<Duration>,
     /// How to reach the cluster.
     #[command(flatten)]

@@ -15,12 +15,12 @@ use tonic::Code;
 
 use self::arguments::EventsArguments;
 use self::render::{Event, Events, as_json, event_json, line, merge, table};
-use crate::shell::flags::Output;
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::text::{json, json_line};
-use crate::shell::reach::{ANSWER_MAX, connect, within};
+use pilothouse_console::flags::Output;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::text::{json, json_line};
+use pilothouse_console::reach::{ANSWER_MAX, connect, within};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_domain::timing::millis;

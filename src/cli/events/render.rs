@@ -6,9 +6,9 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::shell::output::console::{Style, Tone, paint};
-use crate::shell::output::table::{Table, fold};
-use crate::shell::output::text::object;
+use pilothouse_console::output::console::{Style, Tone, paint};
+use pilothouse_console::output::table::{Table, fold};
+use pilothouse_console::output::text::object;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_ops::events::{AUDIT, CLUSTER, Phase, Severity};
 use pilothouse_proto::admin::{self, NotAsked};
@@ -222,7 +222,7 @@ pub(crate) fn rfc3339(at_ms: u64) -> String {
 mod tests {
     use super::*;
     use crate::golden::golden;
-    use crate::shell::output::text::{json, json_line};
+    use pilothouse_console::output::text::{json, json_line};
     use pilothouse_proto::router::Fact;
 
     fn event(at_ms: u64, severity: &str, phase: &str, source: &str) -> admin::Event {

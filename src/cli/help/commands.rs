@@ -3,8 +3,8 @@
 use clap::{Command, CommandFactory as _};
 
 use crate::arguments::Arguments;
-use crate::shell::output::console::{Style, Tone};
-use crate::shell::output::table::Table;
+use pilothouse_console::output::console::{Style, Tone};
+use pilothouse_console::output::table::Table;
 
 /// A command, or a group of commands.
 pub(super) struct Entry {

@@ -3,8 +3,8 @@
 use clap::{Command, CommandFactory as _};
 
 use crate::arguments::Arguments;
-use crate::shell::output::console::Style;
-use crate::shell::output::table::fold;
+use pilothouse_console::output::console::Style;
+use pilothouse_console::output::table::fold;
 
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Run the daemons", &["controller", "router", "config", "health"]),

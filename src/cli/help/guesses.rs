@@ -8,8 +8,8 @@ use clap::{Command, CommandFactory as _};
 
 use super::commands;
 use crate::arguments::Arguments;
-use crate::shell::output::console::Style;
-use crate::shell::output::table::fold;
+use pilothouse_console::output::console::Style;
+use pilothouse_console::output::table::fold;
 
 const SUGGESTIONS_MAX: usize = 3;
 /// The tips are wrapped for the usual terminal, because stderr may be another one than stdout.

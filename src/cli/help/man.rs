@@ -6,9 +6,9 @@ use std::path::Path;
 use time::OffsetDateTime;
 
 use super::render;
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
 
 /// Writes the manual pages to a directory, and replaces older ones. `changed` is the date that the pages show, if any.
 pub(crate) fn write(dir: &Path, changed: Option<OffsetDateTime>, console: Console) -> Result<ExitStatus, Failure> {

@@ -1,7 +1,7 @@
 //! Turns a page of the guide into text for a terminal. Names stay in backticks, as in all messages.
 
-use crate::shell::output::console::{Style, Tone, paint};
-use crate::shell::output::table::{Table, fold};
+use pilothouse_console::output::console::{Style, Tone, paint};
+use pilothouse_console::output::table::{Table, fold};
 
 /// Prose is hard to read in longer lines, however wide the terminal is.
 const PROSE_COLUMNS_MAX: usize = 100;

@@ -12,10 +12,10 @@ mod search;
 use clap::CommandFactory as _;
 
 use crate::arguments::Arguments;
-use crate::shell::output::console::{Console, Style};
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::table::fold;
+use pilothouse_console::output::console::{Console, Style};
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::table::fold;
 use pilothouse_guide::{GROUPS, Page};
 
 pub(crate) fn print(topic: &[String], console: Console) -> Result<ExitStatus, Failure> {

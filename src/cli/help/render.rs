@@ -9,8 +9,8 @@ use strum::VariantArray as _;
 use time::Date;
 
 use crate::arguments::Arguments;
-use crate::shell::flags::ADMIN_SOCKET;
-use crate::shell::output::exit::ExitStatus;
+use pilothouse_console::flags::ADMIN_SOCKET;
+use pilothouse_console::output::exit::ExitStatus;
 
 /// Section of the manual for user commands.
 const SECTION: &str = "1";

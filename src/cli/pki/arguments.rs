@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use strum::VariantArray as _;
 
-use crate::shell::flags::{OutputFlag, Reach};
-use crate::shell::lifetimes::{ISSUER_DAYS, days};
+use pilothouse_console::flags::{OutputFlag, Reach};
+use pilothouse_console::lifetimes::{ISSUER_DAYS, days};
 use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::principal::{RoleKind, TrustDomain};
 use pilothouse_tls::authority::plural;
@@ -63,7 +63,7 @@ pub struct PkiOperator {
     /// Name in the certificate and in the audit trail
     pub name: AdminId,
     /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
-    #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::host::homes::authority(), hide_default_value = true)]
+    #[arg(long, value_name = "DIR", default_value_os_t = pilothouse_console::host::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Output directory [default: the one that contains DIR]
     #[arg(long, value_name = "OUT")]
@@ -80,7 +80,7 @@ pub struct PkiOperator {
 #[derive(Debug, Args)]
 pub struct PkiRotate {
     /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
-    #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::host::homes::authority(), hide_default_value = true)]
+    #[arg(long, value_name = "DIR", default_value_os_t = pilothouse_console::host::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Also replace the issuer of controllers, routers or admins, or complete its replacement
     #[arg(long, value_name = "ROLES", value_parser = role_of_plural)]
@@ -131,7 +131,7 @@ pub struct PkiInit {
 #[derive(Debug, Args)]
 pub struct PkiIssue {
     /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
-    #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::host::homes::authority(), hide_default_value = true)]
+    #[arg(long, value_name = "DIR", default_value_os_t = pilothouse_console::host::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Role in the certificate: a viewer reads what an admin reads, and changes nothing
     #[arg(value_name = "ROLE", value_parser = ["controller", "router", "admin", "viewer"])]
@@ -188,7 +188,7 @@ pub struct PkiCluster {
 #[derive(Debug, Args)]
 pub struct PkiRenew {
     /// Directory of the CA [default: `ca` beside your configuration file, or else the CA of `cluster init`]
-    #[arg(long, value_name = "DIR", default_value_os_t = crate::shell::host::homes::authority(), hide_default_value = true)]
+    #[arg(long, value_name = "DIR", default_value_os_t = pilothouse_console::host::homes::authority(), hide_default_value = true)]
     pub dir: PathBuf,
     /// Output directory of `pki issue`: it gets a new key and certificate for the same identity, and current ca-*.pem
     /// files

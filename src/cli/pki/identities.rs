@@ -7,11 +7,11 @@
 use std::path::Path;
 
 use super::arguments::{PkiIssue, PkiRenew};
-use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate, refuse_existing};
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::text::instant;
+use pilothouse_console::authority_dir::{AuthorityDir, IssuedCertificate, refuse_existing};
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::text::instant;
 use pilothouse_domain::principal::{Principal, Role, RoleKind};
 use pilothouse_domain::text::shell_word;
 use pilothouse_tls::authority::{

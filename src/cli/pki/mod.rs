@@ -16,13 +16,13 @@ mod show;
 use std::time::SystemTime;
 
 use self::arguments::{PkiCommand, PkiInit};
-use crate::shell::authority_dir::AuthorityDir;
-use crate::shell::lifetimes::issuer_lifetime;
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::text::instant;
-use crate::shell::process::runtime::wait_for;
+use pilothouse_console::authority_dir::AuthorityDir;
+use pilothouse_console::lifetimes::issuer_lifetime;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::text::instant;
+use pilothouse_console::process::runtime::wait_for;
 use pilothouse_domain::text::shell_word;
 use pilothouse_tls::authority::ValidityPeriod;
 

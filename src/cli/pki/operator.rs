@@ -8,15 +8,15 @@ use std::path::Path;
 
 use super::arguments::PkiOperator;
 use super::identities::report;
-use crate::shell::authority_dir::{AuthorityDir, make_private, refuse_existing};
-use crate::shell::files::new_config::{absolute, beside};
-use crate::shell::flags::Reach;
-use crate::shell::host::homes;
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::reach::{endpoints, request};
-use crate::shell::settings::operator_home;
+use pilothouse_console::authority_dir::{AuthorityDir, make_private, refuse_existing};
+use pilothouse_console::files::new_config::{absolute, beside};
+use pilothouse_console::flags::Reach;
+use pilothouse_console::host::homes;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::reach::{endpoints, request};
+use pilothouse_console::settings::operator_home;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_proto::admin::InspectRequest;
 

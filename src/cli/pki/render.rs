@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use serde::Serialize;
 use time::OffsetDateTime;
 
-use crate::shell::output::console::{Style, Tone};
-use crate::shell::output::table::Table;
-pub(crate) use crate::shell::output::text::instant;
+use pilothouse_console::output::console::{Style, Tone};
+use pilothouse_console::output::table::Table;
+pub(crate) use pilothouse_console::output::text::instant;
 use pilothouse_tls::authority::CertificateInfo;
 
 /// Certificates that expire within this many days are highlighted.
@@ -105,7 +105,7 @@ pub(crate) fn show(certificates: &Certificates, style: Style) -> String {
 mod tests {
     use super::*;
     use crate::golden::golden;
-    use crate::shell::output::text::json;
+    use pilothouse_console::output::text::json;
 
     fn certificates() -> Certificates {
         let at = |seconds: i64| OffsetDateTime::from_unix_timestamp(1_790_000_000 + seconds).unwrap();

@@ -8,12 +8,12 @@
 //! issuers that hosts trust for it, and a *predecessor* is a replaced issuer that is still among them.
 
 use super::arguments::PkiRenew;
-use crate::shell::authority_dir::AuthorityDir;
-use crate::shell::lifetimes::issuer_lifetime;
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::text::instant;
+use pilothouse_console::authority_dir::AuthorityDir;
+use pilothouse_console::lifetimes::issuer_lifetime;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::text::instant;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::text::shell_word;
 use pilothouse_tls::authority::plural;
@@ -65,7 +65,7 @@ pub(super) fn finish(asked: &PkiRenew, kind: RoleKind, console: Console) -> Resu
     // These identities still have a certificate from the old issuer, as far as the CA's directory shows.
     let left = authority.operators_of(&authority.predecessors(kind)?);
     if !left.is_empty() {
-        let left = crate::shell::output::text::listed(&left);
+        let left = pilothouse_console::output::text::listed(&left);
         console.note(&format!(
             "warning: these lose their access once the controllers have the new files: {left}"
         ));

@@ -7,11 +7,11 @@ use time::OffsetDateTime;
 
 use super::arguments::PkiShow;
 use super::render::{CertificateView, Certificates, show as table};
-use crate::shell::flags::Output;
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::text::json;
+use pilothouse_console::flags::Output;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::text::json;
 use pilothouse_tls::authority::{describe, read_certificates};
 
 /// Depth of `issued/ROLE-ID` in the directory of an authority.

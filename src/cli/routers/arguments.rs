@@ -5,9 +5,9 @@ use std::num::NonZeroU32;
 use clap::{Args, Subcommand};
 
 use super::filter::Filter;
-use crate::shell::flags::Reach;
-use crate::shell::if_needed::IfNeeded;
-use crate::shell::input::selector::Selector;
+use pilothouse_console::flags::Reach;
+use pilothouse_console::if_needed::IfNeeded;
+use pilothouse_console::input::selector::Selector;
 use pilothouse_domain::ids::RouterId;
 
 /// `routers …`
@@ -46,7 +46,7 @@ pub enum RoutersCommand {
     /// Show how many routers hold which list, and which refuse it and why
     Convergence {
         /// Wait until this share of the connected routers holds the committed list, as in 100%
-        #[arg(long, value_name = "SHARE", value_parser = crate::shell::flags::percent, conflicts_with = "watch")]
+        #[arg(long, value_name = "SHARE", value_parser = pilothouse_console::flags::percent, conflicts_with = "watch")]
         wait: Option<f64>,
         /// Show it again every second
         #[arg(long, short = 'w')]

@@ -4,12 +4,12 @@ use tokio::time::Instant;
 
 use super::render_fleet::spread;
 use super::selection::count;
-use crate::shell::flags::Reach;
-use crate::shell::output::console::Console;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::progress::Progress;
-use crate::shell::output::view::View;
-use crate::shell::reach::{CHANGE_MAX, REPEAT_EVERY};
+use pilothouse_console::flags::Reach;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::progress::Progress;
+use pilothouse_console::output::view::View;
+use pilothouse_console::reach::{CHANGE_MAX, REPEAT_EVERY};
 use pilothouse_proto::admin::{RouterFilter, RouterSummary};
 use pilothouse_rpc::fleet::RouterState;
 

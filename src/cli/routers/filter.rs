@@ -5,8 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 
-use crate::shell::flags::duration;
-use crate::shell::input::selector::Selector;
+use pilothouse_console::flags::duration;
+use pilothouse_console::input::selector::Selector;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_rpc::fleet::RouterState;
 

@@ -3,10 +3,10 @@
 use std::io;
 
 use super::render::{columns, fitted, list_json, router_json};
-use crate::shell::flags::{Output, OutputFlag};
-use crate::shell::output::console::Console;
-use crate::shell::output::table::Layout;
-use crate::shell::output::text::json;
+use pilothouse_console::flags::{Output, OutputFlag};
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::table::Layout;
+use pilothouse_console::output::text::json;
 use pilothouse_proto::admin::{ListRoutersResponse, RouterStatus};
 
 /// The routers are printed in blocks of about this many. The first block sets the columns of a table.

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use time::OffsetDateTime;
 
-use crate::shell::output::console::{Style, Tone};
-use crate::shell::output::table::{Table, facts};
-use crate::shell::output::text::instant;
-use crate::shell::output::text::object;
-use crate::shell::output::text::{ago, endorsement, known, listed, or_hyphen};
-use crate::shell::output::view::View;
+use pilothouse_console::output::console::{Style, Tone};
+use pilothouse_console::output::table::{Table, facts};
+use pilothouse_console::output::text::instant;
+use pilothouse_console::output::text::object;
+use pilothouse_console::output::text::{ago, endorsement, known, listed, or_hyphen};
+use pilothouse_console::output::view::View;
 use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::text::time_span;
 use pilothouse_proto::admin::{ListRoutersResponse, RouterCertificate, RouterStatus};
@@ -288,7 +288,7 @@ pub(crate) fn show(router: &RouterStatus, style: Style) -> String {
 mod tests {
     use super::*;
     use crate::golden::golden;
-    use crate::shell::output::text::json;
+    use pilothouse_console::output::text::json;
     use pilothouse_proto::admin;
 
     fn answers() -> Vec<RouterStatus> {

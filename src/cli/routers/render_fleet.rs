@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use crate::events::render::rfc3339;
-use crate::shell::output::console::{Style, Tone};
-use crate::shell::output::table::Table;
-use crate::shell::output::text::{known, lasting, listed, or_hyphen};
+use pilothouse_console::output::console::{Style, Tone};
+use pilothouse_console::output::table::Table;
+use pilothouse_console::output::text::{known, lasting, listed, or_hyphen};
 use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_domain::token::NEVER_MS;
 use pilothouse_proto::admin::{RouterGroup, RouterSummary, TokenStatus};

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use super::bulk::{CHANGED_AT_ONCE, select_for_change};
 use super::selection::{Range, Selection};
-use crate::shell::flags::Reach;
-use crate::shell::input::selector::Selector;
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::reach::{ANSWER_MAX, connect, within};
+use pilothouse_console::flags::Reach;
+use pilothouse_console::input::selector::Selector;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::reach::{ANSWER_MAX, connect, within};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_proto::admin::RouterStatus;
 

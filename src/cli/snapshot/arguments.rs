@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::shell::flags::{OutputFlag, Reach};
+use pilothouse_console::flags::{OutputFlag, Reach};
 
 /// `snapshot …`
 #[derive(Debug, Subcommand)]

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, IsTerminal as _};
 use std::path::Path;
 
-use crate::shell::files::set_aside;
-use crate::shell::output::console::Console;
-use crate::shell::output::failure::Failure;
+use pilothouse_console::files::set_aside;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::failure::Failure;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_raft::recovery::state_in;
 use pilothouse_storage::SnapshotFile;

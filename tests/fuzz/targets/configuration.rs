@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use super::oracle::{KIB, MIB, Outcome, Refused, variant, within};
-use pilothouse_cli::config_layers::{Layers, RawConfig, load};
+use pilothouse_console::config_layers::{Layers, RawConfig, load};
 use pilothouse_controller::config::ControllerFile;
 use pilothouse_ops::config::InvalidConfig;
 use pilothouse_router::config::RouterFile;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pilothouse_cli::config_layers::{Layers, load};
+use pilothouse_console::config_layers::{Layers, load};
 use pilothouse_router::config::RouterFile;
 use pilothouse_router::{Agent, AgentParts};
 

@@ -8,9 +8,9 @@ use std::fmt;
 use serde_json::{Value, json};
 
 use crate::routers::render_fleet::some_routers;
-use crate::shell::output::console::Console;
-use crate::shell::output::failure::Failure;
 use pilothouse_balancer_rules::waiting::AWAY_AFTER_MS;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::failure::Failure;
 use pilothouse_domain::text::{counted, is_unprintable};
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::{AddressStatus, RouterGroup, RouterSummary, StatusResponse};

@@ -9,7 +9,7 @@ use super::{Drained, Draining};
 use crate::cluster::services::define::call;
 use crate::cluster::status;
 use crate::cluster::waiting::{Wait, in_turn, patient};
-use crate::shell::output::failure::Failure;
+use pilothouse_console::output::failure::Failure;
 use pilothouse_domain::text::shell_word;
 use pilothouse_proto::admin::define_service_request::Change;
 use pilothouse_proto::admin::{DefineServiceRequest, DrainRequest, Recheck};

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use crate::shell::output::console::{Style, Tone};
-use crate::shell::output::table::{Table, facts, fold};
-use crate::shell::output::text::object;
-use crate::shell::output::text::{ago, known, listed, or_hyphen};
-use crate::shell::output::view::View;
+use pilothouse_console::output::console::{Style, Tone};
+use pilothouse_console::output::table::{Table, facts, fold};
+use pilothouse_console::output::text::object;
+use pilothouse_console::output::text::{ago, known, listed, or_hyphen};
+use pilothouse_console::output::view::View;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::ids::{ClusterId, ControllerId};
 use pilothouse_domain::invitation::promoted;

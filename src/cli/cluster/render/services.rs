@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::shell::output::console::{Style, Tone, paint};
-use crate::shell::output::table::fold;
-use crate::shell::output::text::known;
 use pilothouse_balancer_rules::judgement::ServiceState;
+use pilothouse_console::output::console::{Style, Tone, paint};
+use pilothouse_console::output::table::fold;
+use pilothouse_console::output::text::known;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::{ServiceStatus, StatusResponse};
 pub(crate) use pilothouse_rpc::problems::services::{conditions, state};

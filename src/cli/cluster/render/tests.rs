@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::golden::golden;
-use crate::shell::output::text::json;
+use pilothouse_console::output::text::json;
 use pilothouse_proto::admin::{View, VoterSet};
 
 fn member(id: u64, state: &str, contact: Option<u64>) -> MemberStatus {

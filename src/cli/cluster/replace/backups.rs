@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use crate::cluster::services::show::{backup_flags, drain_line, set_line, wait_line};
-use crate::shell::output::failure::Failure;
-use crate::shell::output::text::listed;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::text::listed;
 use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::services::definitions::moving::Moves;
 use pilothouse_domain::services::{Address, ServiceName};

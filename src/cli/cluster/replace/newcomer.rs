@@ -6,9 +6,9 @@
 use super::{Replacement, change_of};
 use crate::cluster::membership;
 use crate::cluster::waiting::{Reply, Wait, in_turn};
-use crate::shell::output::failure::Failure;
-use crate::shell::reach::request;
 use pilothouse_balancer_rules::drain_wait::OPERATOR_TIMEOUT;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::reach::request;
 use pilothouse_proto::admin::change_request::Change;
 use pilothouse_proto::admin::{AddMember, ChangePlan, ChangeRequest, ListTokensRequest, MemberStatus, StatusResponse};
 use pilothouse_rpc::status::ALREADY_MEMBER;

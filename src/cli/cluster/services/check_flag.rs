@@ -8,9 +8,9 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
-use crate::shell::config_layers::value::toml_text;
-use crate::shell::config_layers::{lenient, parse_value};
-use crate::shell::output::failure::Failure;
+use pilothouse_console::config_layers::value::toml_text;
+use pilothouse_console::config_layers::{lenient, parse_value};
+use pilothouse_console::output::failure::Failure;
 use pilothouse_controller::config::{CheckFile, STORED_CHECK_BYTES_MAX, UnstorableCheck};
 use pilothouse_domain::text::shell_word;
 use pilothouse_proto::admin::StoredCheck;

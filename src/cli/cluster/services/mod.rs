@@ -10,9 +10,9 @@ mod removal;
 pub(super) mod show;
 
 use super::arguments::{ClusterServices, ServicesCommand};
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
 
 pub(crate) async fn dispatch(asked: ClusterServices, console: Console) -> Result<ExitStatus, Failure> {
     match asked.command {

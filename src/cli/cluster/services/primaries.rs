@@ -6,11 +6,11 @@
 use std::fmt;
 
 use super::hosts::hosts;
-use crate::shell::output::console::Console;
 use pilothouse_balancer_rules::checks::forecast;
 use pilothouse_balancer_rules::checks::{Contender, PrimaryMove, RETURN_AFTER_MS, Rank};
 use pilothouse_balancer_rules::judgement::MajorityResult;
 use pilothouse_balancer_rules::verdicts::Verdict;
+use pilothouse_console::output::console::Console;
 use pilothouse_domain::services::Address;
 use pilothouse_proto::admin::{AddressStatus, DefineServiceResponse, ServiceStatus, StatusResponse};
 use pilothouse_rpc::convert::verdicts;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::shell::flags::Reach;
-use crate::shell::flags::duration;
-use crate::shell::host::homes;
-use crate::shell::lifetimes::{ISSUER_DAYS, days};
-use crate::shell::restoring::notes::parse_owner;
+use pilothouse_console::flags::Reach;
+use pilothouse_console::flags::duration;
+use pilothouse_console::host::homes;
+use pilothouse_console::lifetimes::{ISSUER_DAYS, days};
+use pilothouse_console::restoring::notes::parse_owner;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::AdminId;
 use pilothouse_domain::principal::{Role, TrustDomain};

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use crate::shell::flags::Reach;
+use pilothouse_console::flags::Reach;
 use pilothouse_domain::feature::FeatureLevel;
 
 /// `cluster upgrade …`

@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use self::arguments::{UpgradeCommand, UpgradeFinalize};
 use self::render::{as_json, is_harmless, upgrade};
-use crate::shell::flags::{Output, Reach};
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::progress::Progress;
-use crate::shell::output::staleness;
-use crate::shell::output::text::json;
-use crate::shell::output::view::View;
-use crate::shell::reach::{ANSWER_MAX, CHANGE_MAX, connect, within};
+use pilothouse_console::flags::{Output, Reach};
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::progress::Progress;
+use pilothouse_console::output::staleness;
+use pilothouse_console::output::text::json;
+use pilothouse_console::output::view::View;
+use pilothouse_console::reach::{ANSWER_MAX, CHANGE_MAX, connect, within};
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_proto::admin::{FinalizeUpgradeRequest, UpgradeRequest, UpgradeResponse};
 

@@ -7,11 +7,11 @@
 
 use serde::Serialize;
 
-use crate::shell::output::console::{Style, Tone};
-use crate::shell::output::table::{Table, facts};
-use crate::shell::output::text::object;
-use crate::shell::output::text::{known, listed, or_hyphen};
-use crate::shell::output::view::View;
+use pilothouse_console::output::console::{Style, Tone};
+use pilothouse_console::output::table::{Table, facts};
+use pilothouse_console::output::text::object;
+use pilothouse_console::output::text::{known, listed, or_hyphen};
+use pilothouse_console::output::view::View;
 use pilothouse_proto::admin::{UpgradePlan, UpgradeResponse};
 
 /// State of an upgrade, as `cluster upgrade status -o json` prints it.
@@ -226,7 +226,7 @@ fn planned(plan: &UpgradePlan, level: u32, style: Style) -> String {
 mod tests {
     use super::*;
     use crate::golden::golden;
-    use crate::shell::output::text::json;
+    use pilothouse_console::output::text::json;
     use pilothouse_proto::admin;
 
     fn build(id: u64, version: &str, level_max: u32, state: &str) -> admin::Build {

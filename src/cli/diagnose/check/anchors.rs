@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::render_daemon::InspectionResult;
-use crate::shell::output::checks::{Findings, Grade};
-use crate::shell::output::text::listed;
+use pilothouse_console::output::checks::{Findings, Grade};
+use pilothouse_console::output::text::listed;
 
 const HINT: &str =
     "run `pilothouse pki rotate`; unless a CA is being replaced, find out who has changed the ca-*.pem files";

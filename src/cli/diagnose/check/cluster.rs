@@ -3,9 +3,9 @@
 //!
 //! An `InspectionResult` is a member's label, with that member's report about itself or the reason why it gave none.
 
-use super::host::grade;
 use crate::cluster::render_daemon::InspectionResult;
-use crate::shell::output::checks::{Findings, Grade};
+use pilothouse_console::output::checks::grade;
+use pilothouse_console::output::checks::{Findings, Grade};
 use pilothouse_ops::events::{Kind, Subject};
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 use pilothouse_rpc::convert::status::MemberState;
@@ -96,7 +96,7 @@ fn is_misplaced(member: &MemberStatus, status: &StatusResponse) -> bool {
 mod tests {
     use super::*;
     use crate::golden::golden;
-    use crate::shell::output::console::Style;
+    use pilothouse_console::output::console::Style;
     use pilothouse_proto::admin::{Build, Certificate, Inspection, Probe, RouterGroup, RouterSummary, UpgradeResponse};
     use pilothouse_rpc::problems;
     use pilothouse_rpc::problems::routers::Fleet;

@@ -1,12 +1,11 @@
 //! `check`: collects what the checks need. `pilothouse_rpc::problems` judges the cluster, as it does for the dashboard.
-//! `cluster` and `anchors` add what only the command can check, and `host` judges this host.
+//! `cluster` and `anchors` add what only the command can check. `daemon/host_checks.rs` judges this host.
 //!
 //! The members compute a *hash* of their data, which is compared with the leader's. The *fleet* is the cluster's
 //! routers.
 
 mod anchors;
 mod cluster;
-mod host;
 mod second_cluster;
 
 use std::collections::BTreeSet;
@@ -17,19 +16,19 @@ use tokio::time::Instant;
 use super::arguments::Check;
 use crate::cluster::render::services::conditions;
 use crate::cluster::status::inspect_members;
-use crate::daemon::config::arguments::Role;
-use crate::daemon::config::detect_role;
-use crate::daemon::{controller, router};
-use crate::shell::flags::Reach;
-use crate::shell::output::checks::Line;
-use crate::shell::output::checks::{Findings, Grade};
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::progress::Progress;
-use crate::shell::output::report::report;
-use crate::shell::output::staleness::check_formed;
-use crate::shell::reach::{ANSWER_MAX, REPEAT_EVERY, request};
+use pilothouse_console::flags::Reach;
+use pilothouse_console::output::checks::Line;
+use pilothouse_console::output::checks::{Findings, Grade};
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::progress::Progress;
+use pilothouse_console::output::report::report;
+use pilothouse_console::output::staleness::check_formed;
+use pilothouse_console::reach::{ANSWER_MAX, REPEAT_EVERY, request};
+use pilothouse_daemon::config::arguments::Role;
+use pilothouse_daemon::config::detect_role;
+use pilothouse_daemon::{controller, router};
 use pilothouse_ops::events::Kind;
 use pilothouse_ops::join_all;
 use pilothouse_proto::admin::{InspectRequest, RouterFilter, UpgradeRequest};
@@ -110,7 +109,10 @@ fn or_failed(check: &str, findings: Result<Findings, Failure>) -> Findings {
 }
 
 async fn of_host(reach: &Reach) -> Result<Findings, Failure> {
-    let file = reach.config.clone().or_else(crate::shell::host::homes::any_config);
+    let file = reach
+        .config
+        .clone()
+        .or_else(pilothouse_console::host::homes::any_config);
     // If the role is unclear, the errors of a controller's configuration say why.
     match detect_role(file.as_deref()).unwrap_or(Role::Controller) {
         Role::Controller => controller::check(file, Vec::new()).await,
@@ -187,7 +189,7 @@ pub(crate) async fn of_cluster(reach: &Reach) -> Findings {
     cluster::certificate_ends(&members, validity, unix_now(), &mut findings);
     cluster::addresses(&status, &members, &mut findings);
     second_cluster::look(&status, reach, client.security(), &mut findings).await;
-    crate::shell::restoring::notes::note_epoch(&status, reach);
+    pilothouse_console::restoring::notes::note_epoch(&status, reach);
     anchors::compare(&members, own.as_ref().map_or(&[], |own| own.trusted()), &mut findings);
     findings
 }

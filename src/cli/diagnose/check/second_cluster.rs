@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use crate::shell::flags::Reach;
-use crate::shell::output::checks::{Findings, Grade};
-use crate::shell::reach::endpoints;
+use pilothouse_console::flags::Reach;
+use pilothouse_console::output::checks::{Findings, Grade};
+use pilothouse_console::reach::endpoints;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_ops::events::Kind;

@@ -10,8 +10,8 @@ use std::path::Path;
 
 use tempfile::NamedTempFile;
 
-use crate::shell::authority_dir::make_private;
-use crate::shell::output::failure::Failure;
+use pilothouse_console::authority_dir::make_private;
+use pilothouse_console::output::failure::Failure;
 use pilothouse_tls::config::file_names::CERTIFICATE;
 
 const CERTIFICATE_MODE: u32 = 0o644;

@@ -8,10 +8,10 @@ use std::time::SystemTime;
 use super::folder;
 use crate::pki::arguments::PkiCluster;
 use crate::pki::identities::report;
-use crate::shell::authority_dir::{AuthorityDir, IssuedCertificate};
-use crate::shell::lifetimes::{issuer_lifetime, leaf_lifetime};
-use crate::shell::output::console::Console;
-use crate::shell::output::failure::Failure;
+use pilothouse_console::authority_dir::{AuthorityDir, IssuedCertificate};
+use pilothouse_console::lifetimes::{issuer_lifetime, leaf_lifetime};
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::failure::Failure;
 use pilothouse_domain::principal::{Principal, Role, RoleKind};
 use pilothouse_tls::authority::{
     LeafSpec, Request, ValidityPeriod, leaf_issued_by, make_request_with_key, read_certificates, read_key,

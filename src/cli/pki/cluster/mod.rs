@@ -10,11 +10,11 @@ use std::time::SystemTime;
 use self::folder::is_filled;
 use self::identity::Identity;
 use super::arguments::PkiCluster;
-use crate::shell::authority_dir::AuthorityDir;
-use crate::shell::lifetimes::issuer_lifetime;
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
+use pilothouse_console::authority_dir::AuthorityDir;
+use pilothouse_console::lifetimes::issuer_lifetime;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_tls::authority::ValidityPeriod;
 

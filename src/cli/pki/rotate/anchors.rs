@@ -13,7 +13,7 @@ use pilothouse_proto::admin::InstallCertificatesRequest;
 use pilothouse_tls::authority::plural;
 use pilothouse_tls::rotation::anchor_names;
 
-use crate::shell::output::failure::Failure;
+use pilothouse_console::output::failure::Failure;
 
 impl Rotation<'_> {
     /// Installs the CA's anchors on the controllers that have others. `renew` must have run for each controller,

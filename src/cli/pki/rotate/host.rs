@@ -8,9 +8,9 @@ use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;
 
 use super::Rotation;
-use crate::shell::lifetimes::leaf_lifetime;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::text::instant;
+use pilothouse_console::lifetimes::leaf_lifetime;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::text::instant;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::{Role, RoleKind};

@@ -6,9 +6,9 @@ use futures::future::join_all;
 
 use super::Rotation;
 use super::host::explained;
-use crate::shell::lifetimes::check_clock;
-use crate::shell::output::failure::Failure;
-use crate::shell::reach::within;
+use pilothouse_console::lifetimes::check_clock;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::reach::within;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_proto::admin::{InspectRequest, Inspection};
 use pilothouse_rpc::client::AdminClient;

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use crate::cluster::status;
 use crate::pki::arguments::PkiRotate;
-use crate::shell::authority_dir::AuthorityDir;
-use crate::shell::reach::resolve_destination;
+use pilothouse_console::authority_dir::AuthorityDir;
+use pilothouse_console::reach::resolve_destination;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::text::shell_word;

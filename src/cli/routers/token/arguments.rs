@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
-use crate::shell::flags::Reach;
-use crate::shell::flags::duration;
+use pilothouse_console::flags::Reach;
+use pilothouse_console::flags::duration;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::ids::{RouterId, TokenId};
 use pilothouse_domain::principal::RoleKind;
@@ -85,7 +85,7 @@ fn lifetime(text: &str) -> Result<Lifetime, String> {
 }
 
 fn seed(text: &str) -> Result<Endpoint, &'static str> {
-    let seed = crate::shell::flags::endpoint(text)
+    let seed = pilothouse_console::flags::endpoint(text)
         .ok()
         .filter(|seed: &Endpoint| seed.scheme() == Scheme::Tls);
     seed.ok_or("write it as in https://controllers.example.org:7002")

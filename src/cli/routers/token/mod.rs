@@ -14,16 +14,16 @@ use std::path::Path;
 
 use self::arguments::{TokenCommand, TokenCreate};
 use super::render_fleet::{expiry, tokens, tokens_json};
-use crate::shell::files::private_file::PrivateFile;
-use crate::shell::flags::{Output, Reach};
-use crate::shell::input::word;
-use crate::shell::output::console::{Console, Tone};
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::output::staleness;
-use crate::shell::output::text::json;
-use crate::shell::output::view::View;
-use crate::shell::reach::{request, resolve_destination};
+use pilothouse_console::files::private_file::PrivateFile;
+use pilothouse_console::flags::{Output, Reach};
+use pilothouse_console::input::word;
+use pilothouse_console::output::console::{Console, Tone};
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::staleness;
+use pilothouse_console::output::text::json;
+use pilothouse_console::output::view::View;
+use pilothouse_console::reach::{request, resolve_destination};
 use pilothouse_domain::clocks::FOLLOWED_MS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::text::time_span;
@@ -175,7 +175,7 @@ async fn create(flags: TokenCreate, console: Console) -> Result<ExitStatus, Fail
     if asked.uses == 0 {
         // This is the cluster's time, by which the router's new certificate will be dated.
         let created_s = made.expires_ms.saturating_sub(asked.ttl_ms) / 1_000;
-        crate::shell::restoring::notes::note_token(&asked.id, created_s, &reach, console).await;
+        pilothouse_console::restoring::notes::note_token(&asked.id, created_s, &reach, console).await;
     }
     let text = match reach.output.output {
         Output::Json => json(&serde_json::json!({

@@ -4,8 +4,8 @@
 
 use sha2::{Digest as _, Sha256};
 
-use crate::shell::output::console::Console;
-use crate::shell::output::failure::Failure;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::failure::Failure;
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_tls::CredentialStore;
 use pilothouse_tls::rotation::{Statement, Update};

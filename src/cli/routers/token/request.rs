@@ -5,8 +5,8 @@ use std::time::Duration;
 use sha2::{Digest as _, Sha256};
 
 use super::arguments::{Lifetime, TokenCreate};
-use crate::shell::output::failure::Failure;
-use crate::shell::output::text::lasting;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::output::text::lasting;
 use pilothouse_domain::text::counted;
 use pilothouse_domain::timing::millis;
 use pilothouse_domain::token::{FORGET_AFTER_MS_MIN, NEVER_MS};

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::arguments::{Lifetime, TokenCreate};
 use super::{create, read_token_text};
-use crate::shell::output::console::Console;
-use crate::shell::output::exit::ExitStatus;
-use crate::shell::output::failure::Failure;
-use crate::shell::reach::request;
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::exit::ExitStatus;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::reach::request;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::timing::millis;
 use pilothouse_domain::token::{NEVER_MS, TOKEN_TTL_MS_MAX};

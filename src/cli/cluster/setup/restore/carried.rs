@@ -2,9 +2,9 @@
 
 use super::super::arguments::ClusterRestore;
 use super::settings::Settings;
-use crate::shell::output::console::Console;
-use crate::shell::output::failure::Failure;
-use crate::shell::restoring::notes::{Fact, Note, Position, RestoreNotes, carried_bans, epochs, owner_name};
+use pilothouse_console::output::console::Console;
+use pilothouse_console::output::failure::Failure;
+use pilothouse_console::restoring::notes::{Fact, Note, Position, RestoreNotes, carried_bans, epochs, owner_name};
 use pilothouse_domain::command::{BANNED_ADMINS_MAX, BANNED_ROUTERS_MAX};
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::principal::Role;

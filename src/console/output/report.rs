@@ -1,0 +1,30 @@
+//! Prints the results of checks.
+
+use super::checks::Findings;
+use super::console::Console;
+use super::exit::ExitStatus;
+use super::failure::Failure;
+use super::text::json;
+use crate::flags::{Output, OutputFlag};
+use crate::host::host_daemons;
+
+/// Prints the findings, as text if `format` is `None`. Then it fails if a check has failed. Warnings do not count.
+pub fn report(findings: &Findings, format: Option<OutputFlag>, console: Console) -> Result<ExitStatus, Failure> {
+    console.data(&match format {
+        Some(OutputFlag { junit: true, .. }) => findings.junit(),
+        Some(OutputFlag {
+            output: Output::Json, ..
+        }) => json(findings),
+        _ => findings.text(console.style()),
+    })?;
+    let sudo = findings
+        .failures()
+        .find_map(|line| host_daemons::hint_after_denial(&line.finding));
+    match findings.failures().count() {
+        0 => Ok(ExitStatus::Done),
+        failed => Err(
+            Failure::new(format!("{failed} of {} checks found a problem", findings.checks.len()))
+                .hint(sudo.unwrap_or("begin with the lines that say `fail`; nothing was changed")),
+        ),
+    }
+}
