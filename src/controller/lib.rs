@@ -1,6 +1,6 @@
 //! The controller daemon. It opens its storage, starts Raft, and then serves routers and operators until it stops.
 //!
-//! Each row uses only those above it. Start reading at the bottom: `daemon/wiring.rs` has the tree of services.
+//! Each row uses only those above it. Start reading at the bottom: `lifecycle/wiring.rs` has the tree of services.
 //!
 //! | folder | content |
 //! |---|---|
@@ -14,32 +14,32 @@
 //! | `health` | conditions found by checking, readiness, gauges |
 //! | [`routers`] | what routers call: sessions, registration, enrolment |
 //! | `admin` | what operators call: status, membership, upgrades, backups, the dashboard |
-//! | `daemon` | joins the services to their ports; stop and recovery |
+//! | `lifecycle` | joins the services to their ports; stop and recovery |
 
 mod admin;
 mod balancing;
 mod cluster;
 pub mod config;
-#[cfg_attr(test, allow(unused, reason = "the unit tests lack `RunningController::start`"))]
-mod daemon;
 mod error;
 mod events;
 mod health;
+#[cfg_attr(test, allow(unused, reason = "the unit tests lack `RunningController::start`"))]
+mod lifecycle;
 pub mod list_publisher;
 pub mod metrics;
 pub mod routers;
 mod transport;
 
 pub use self::admin::upgrade;
-pub use self::daemon::{recovering, stopping};
 pub use self::health::findings;
+pub use self::lifecycle::{recovering, stopping};
 pub use self::routers::{enrolment, service as router_service};
 pub use self::transport::dialer::Dialer;
 pub use self::transport::{accept, call_limits, listeners, rate_limits, tasks};
 pub use pilothouse_balancer_checks::running::attempt::Attempts;
 
-pub use self::daemon::{ControllerParts, RunningController};
 pub use self::error::ControllerError;
+pub use self::lifecycle::{ControllerParts, RunningController};
 
 /// The metrics that only controllers have, for the manual.
 pub fn declared_metrics() -> Vec<pilothouse_ops::table::Declared> {

@@ -1,4 +1,5 @@
-//! Every decision of Pilothouse, as synchronous functions over plain values.
+//! Every decision of the core, as synchronous functions over plain values. Those of the load balancer are in
+//! `balancer/rules`.
 //!
 //! The controllers form a Raft cluster. Each of them applies the same log entries to the same [`state`], derives the
 //! [`controller_list`] from the applied membership, and offers it to its routers. A router needs the list to find a
@@ -16,8 +17,9 @@
 //! | [`text`] | How does a text from outside appear in a message? |
 //! | [`ids`], [`endpoint`] | What identifies a controller, router or cluster, and where does a controller listen? |
 //! | [`principal`] | Which identity does a certificate name? |
-//! | [`negotiation`] | Which protocol version do a router and a controller use? |
 //! | [`labels`] | How does an operator mark a router? |
+//!
+//! [`negotiation`]: which protocol version a router and a controller use.
 //!
 //! `list`: what a router accepts.
 //!
@@ -25,7 +27,7 @@
 //! |---|---|
 //! | [`membership`] | Which controllers are members of the cluster, and which of them vote? |
 //! | [`controller_list`] | What does a router know about the cluster, and why is that never empty? |
-//! | [`services`] | Where do the applications on the controllers' hosts listen, and which address does a client get? |
+//! | [`services`] | Which servers does the list name for the load balancer? |
 //! | [`endorsement`] | Which voters signed the list, and are they enough? |
 //! | [`acceptance`] | May the offered list replace the held one? |
 //!
@@ -80,12 +82,13 @@ pub mod fixtures;
 mod identity;
 mod limits;
 mod list;
+pub mod negotiation;
 pub mod registry;
 mod replicated;
 
 pub use self::change::{crowding, membership_change, placement, recovery, state_change, state_digest, upgrade};
 pub use self::identity::host_names;
-pub use self::identity::{endpoint, ids, labels, negotiation, principal, release, text};
+pub use self::identity::{endpoint, ids, labels, principal, release, text};
 pub use self::limits::{
     clocks, debounce, disk_space, rate_limit, renewal, retry, session_pacing, timing, transfer, window,
 };

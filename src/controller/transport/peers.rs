@@ -1,4 +1,4 @@
-//! Sends requests to other controllers outside Raft, on their peer ports. `daemon/relay.rs` serves them.
+//! Sends requests to other controllers outside Raft, on their peer ports. `lifecycle/relay.rs` serves them.
 //!
 //! In the functions here, `within` is the time that the other controller has to respond. `hops` is how often a request
 //! has been forwarded, which keeps it from circling between controllers.

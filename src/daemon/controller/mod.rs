@@ -36,9 +36,7 @@ use pilothouse_console::process::runtime::wait_for;
 use pilothouse_console::process::{logging, panics};
 use pilothouse_console::settings::configured::{configured, moved_home};
 use pilothouse_console::settings::moved_home::MovedHome;
-use pilothouse_controller::config::{
-    Bootstrap, ControllerConfig, ControllerFile, Listen,
-};
+use pilothouse_controller::config::{Bootstrap, ControllerConfig, ControllerFile, Listen};
 use pilothouse_controller::listeners::Listeners;
 use pilothouse_controller::{Attempts, ControllerError, ControllerParts, RunningController};
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};

@@ -13,7 +13,6 @@ pub(crate) mod templates;
 
 use std::path::Path;
 
-
 pub use self::checking::check;
 use self::checking::{check_destinations, check_host, try_templates};
 use self::enroll::second::Attempt;

@@ -11,7 +11,7 @@ use std::fmt;
 
 use super::state_digest::Agreement;
 use crate::identity::ids::ControllerId;
-use crate::identity::negotiation::{ProtocolRange, ProtocolVersion};
+use crate::negotiation::{ProtocolRange, ProtocolVersion};
 use crate::replicated::feature::{Announcement, FeatureLevel};
 use crate::replicated::state::ClusterState;
 

@@ -4,7 +4,6 @@ pub mod endpoint;
 pub mod host_names;
 pub mod ids;
 pub mod labels;
-pub mod negotiation;
 pub mod principal;
 pub mod release;
 pub mod text;

@@ -17,10 +17,10 @@ use super::invitation::Invitation;
 use super::token::{Redemption, RedemptionKind, Token, TokenRefusal};
 use crate::identity::ids::{AdminId, BootId, ControllerId, RouterId, TokenId};
 use crate::identity::labels::Labels;
-use crate::identity::negotiation::ProtocolRange;
 use crate::list::controller_list::ClusterIdentity;
 use crate::list::membership::PublicKey;
 use crate::list::services::definitions::Definitions;
+use crate::negotiation::ProtocolRange;
 
 /// Most registrations in one log entry.
 pub const REGISTRATIONS_PER_ENTRY_MAX: usize = 512;

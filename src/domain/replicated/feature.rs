@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::starts::Start;
 use crate::identity::ids::{ControllerId, Incarnation};
-use crate::identity::negotiation::ProtocolRange;
+use crate::negotiation::ProtocolRange;
 
 /// The formats that log entries and snapshots may use. The level is replicated, never decreases, and is at most what
 /// every member can read.

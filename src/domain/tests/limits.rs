@@ -3,13 +3,13 @@
 use crate::fixtures::{Draft, held, member, offer, offered};
 use crate::identity::endpoint::{Endpoint, HOST_BYTES_MAX};
 use crate::identity::ids::{AdminId, BootId, NAME_BYTES_MAX, RouterId, TokenId};
-use crate::identity::negotiation::ProtocolRange;
 use crate::identity::principal::{Role, RoleKind};
 use crate::list::acceptance::{Held, Offerer, Verdict, decide};
 use crate::list::controller_list::{
     CONTROLLERS_MAX, Defect, ENDPOINTS_PER_CONTROLLER_MAX, LIST_BYTES_MAX, OfferedList,
 };
 use crate::list::membership::Membership;
+use crate::negotiation::ProtocolRange;
 use crate::replicated::access::IdentityStatus;
 use crate::replicated::command::{
     BANNED_ADMINS_MAX, Change, Command, CommandRefusal, LABELS_MAX, Outcome, Registration, RegistrationRefusal,

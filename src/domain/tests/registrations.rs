@@ -3,8 +3,8 @@
 use super::transcript::{self, Question};
 use crate::fixtures::{id, identity, key, membership};
 use crate::identity::ids::{BootId, Incarnation, RouterId};
-use crate::identity::negotiation::ProtocolRange;
 use crate::list::controller_list::ListState;
+use crate::negotiation::ProtocolRange;
 use crate::replicated::command::{Change, Command, Outcome, Registration};
 use crate::replicated::feature::{Announcement, FeatureLevel};
 use crate::replicated::state::{ClusterState, LogPosition, ROUTERS_MAX};

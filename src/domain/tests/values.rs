@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::fixtures::{Draft, endpoint, id, ids, key, membership, offered};
 use crate::identity::labels::Labels;
-use crate::identity::negotiation::ProtocolRange;
 use crate::identity::principal::Principal;
 use crate::limits::timing::millis;
 use crate::list::controller_list::{ControllerList, Defect, ListVersion, OfferedList};
 use crate::list::services::Services;
+use crate::negotiation::ProtocolRange;
 use crate::replicated::access::{Bearer, Caller};
 use crate::replicated::feature::FeatureLevel;
 use crate::replicated::invitation::{Opener, shares_ports};

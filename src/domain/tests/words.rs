@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::transcript::{self, Question};
 use crate::identity::endpoint::Endpoint;
 use crate::identity::ids::{ClusterId, ControllerId, ControllerName, RouterId};
-use crate::identity::negotiation::{ProtocolRange, ProtocolSupport, negotiate};
 use crate::limits::retry::{Backoff, delay};
+use crate::negotiation::{ProtocolRange, ProtocolSupport, negotiate};
 
 #[test]
 fn transcript_of_words() {

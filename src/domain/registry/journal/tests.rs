@@ -6,8 +6,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::identity::ids::{BootId, TokenId};
-use crate::identity::negotiation::ProtocolRange;
 use crate::identity::principal::RoleKind;
+use crate::negotiation::ProtocolRange;
 use crate::replicated::command::{Command, Registration};
 use crate::replicated::feature::FeatureLevel;
 use crate::replicated::state::{ClusterState, LogPosition};

@@ -3,8 +3,8 @@
 use super::grace::{GraceRefusal, Policy, Standing};
 use super::*;
 use crate::identity::ids::{BootId, RouterId, TokenId};
-use crate::identity::negotiation::ProtocolRange;
 use crate::identity::principal::RoleKind;
+use crate::negotiation::ProtocolRange;
 use crate::replicated::command::{Change, Command, Registration};
 use crate::replicated::feature::FeatureLevel;
 use crate::replicated::state::{ClusterState, LogPosition};

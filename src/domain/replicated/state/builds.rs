@@ -6,7 +6,7 @@
 
 use super::ClusterState;
 use crate::identity::ids::ControllerId;
-use crate::identity::negotiation::ProtocolRange;
+use crate::negotiation::ProtocolRange;
 use crate::replicated::command::{CommandRefusal, Outcome};
 use crate::replicated::feature::{Announcement, FeatureLevel, SOFTWARE_VERSION_BYTES_MAX};
 use crate::replicated::starts::Start;

@@ -9,8 +9,8 @@
 //! is the cluster's clock, which comes from the timestamps of the log entries.
 
 use crate::identity::ids::{BootId, NAME_BYTES_MAX, RouterId};
-use crate::identity::negotiation::ProtocolRange;
 use crate::list::membership::PublicKey;
+use crate::negotiation::ProtocolRange;
 use crate::replicated::certificates::{RouterCertificate, RouterNotes, Upkeep};
 use crate::replicated::command::Registration;
 

@@ -327,7 +327,7 @@ mod tests {
 
     use super::*;
     use crate::identity::ids::{BootId, RouterId};
-    use crate::identity::negotiation::ProtocolRange;
+    use crate::negotiation::ProtocolRange;
 
     /// Sizes of the one label of each router, by id.
     type Model = BTreeMap<String, usize>;

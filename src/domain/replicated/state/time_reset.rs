@@ -55,8 +55,8 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::identity::ids::{BootId, RouterId, TokenId};
-    use crate::identity::negotiation::ProtocolRange;
     use crate::identity::principal::{Role, RoleKind};
+    use crate::negotiation::ProtocolRange;
     use crate::replicated::command::{Change, Command, Registration};
     use crate::replicated::state::LogPosition;
     use crate::replicated::token::{Redemption, RedemptionKind, Token, TokenRefusal};

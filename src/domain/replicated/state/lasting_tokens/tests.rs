@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::identity::ids::{BootId, TokenId};
-use crate::identity::negotiation::ProtocolRange;
 use crate::identity::principal::RoleKind;
+use crate::negotiation::ProtocolRange;
 use crate::recovery::without_stale_grants;
 use crate::replicated::command::{Change, Command, Outcome, Registration};
 use crate::replicated::feature::FeatureLevel;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::identity::ids::{BootId, TokenId};
-use crate::identity::negotiation::ProtocolRange;
+use crate::negotiation::ProtocolRange;
 use crate::replicated::command::{Change, Command, Outcome, Registration};
 use crate::replicated::state::LogPosition;
 
@@ -206,8 +206,8 @@ fn banned_router_loses_its_tokens_and_gets_no_new_ones() {
 #[test]
 fn bans_and_tokens_need_every_member_and_raise_the_level() {
     use crate::identity::ids::{ClusterId, ControllerId, Incarnation};
-    use crate::identity::negotiation::ProtocolRange;
     use crate::list::controller_list::{ClusterIdentity, Epoch};
+    use crate::negotiation::ProtocolRange;
     use crate::replicated::feature::Announcement;
     let mut state = ClusterState::default();
     let cluster = ClusterId::from_u128(1);

@@ -81,7 +81,7 @@ impl RunningController {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::daemon::ports::CLOSE_WITHIN;
+    use crate::lifecycle::ports::CLOSE_WITHIN;
     use crate::list_publisher::FAREWELL_SPREAD;
     use pilothouse_raft::RAFT_STOP_MS_MAX;
     use pilothouse_rpc::session::STAYS_AFTER_GOODBYE;
