@@ -1,6 +1,7 @@
 //! Which events are kept, which conditions are active, and what each event says.
 
 mod samples;
+mod texts;
 
 use prometheus_client::encoding::text::encode;
 
