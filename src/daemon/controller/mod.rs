@@ -192,20 +192,7 @@ pub async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findi
     host_checks::space(&mut findings, &config.data_dir, ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES);
     host_checks::syncs(&mut findings, &config.data_dir, config.raft.timing());
     host_checks::limits(&mut findings);
-    let Listen {
-        peer,
-        router,
-        admin,
-        http,
-    } = config.listen;
-    for (what, address) in [
-        ("peer port", peer),
-        ("router port", router),
-        ("admin port", admin),
-        ("http port", http),
-    ] {
-        host_checks::port(&mut findings, what, address, running_pid);
-    }
+    check_ports(&config.listen, running_pid, &mut findings);
     try_checks(&config, &mut findings).await;
     if let Bootstrap::Found { id, members } = &config.bootstrap {
         host_checks::links(
@@ -216,6 +203,17 @@ pub async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findi
         .await;
     }
     Ok(findings)
+}
+
+fn check_ports(listen: &Listen, running_pid: Option<u32>, findings: &mut Findings) {
+    for (what, address) in [
+        ("peer port", listen.peer),
+        ("router port", listen.router),
+        ("admin port", listen.admin),
+        ("http port", listen.http),
+    ] {
+        host_checks::port(findings, what, address, running_pid);
+    }
 }
 
 /// Checks the record of the home. An unusable certificate is ignored here, because it has a finding of its own.
