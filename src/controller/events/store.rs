@@ -17,7 +17,7 @@ use crate::cluster::serving::own_source;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_ops::LogThrottle;
 use pilothouse_ops::blocking;
-use pilothouse_ops::events::{Archive, CLUSTER, EventRecord, Events, Finding, Kind, Phase, Section, since_1970};
+use pilothouse_ops::events::{Archive, CLUSTER, Event, EventRecord, Events, Kind, Phase, Section, since_1970};
 use pilothouse_proto::store::KeptEvents;
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::events::{kept, to_admin};
@@ -195,15 +195,15 @@ pub(crate) fn member_of(record: &EventRecord) -> Option<(ControllerId, bool)> {
 }
 
 /// The condition of the fleet that a record describes, if it is one that takes minutes to find again.
-pub(crate) fn finding_about_routers(record: &EventRecord) -> Option<Finding> {
+pub(crate) fn finding_about_routers(record: &EventRecord) -> Option<Event> {
     let fact = |wanted: &str| record.facts.iter().find(|(name, _)| name == wanted);
     let routers = fact("routers")?.1.parse().ok()?;
     let examples = fact("examples")?.1.clone();
     if record.code == Kind::RoutersLost.as_str() {
-        return Some(Finding::RoutersLost { routers, examples });
+        return Some(Event::RoutersLost { routers, examples });
     }
     let is_ending = record.code == Kind::RouterCertificatesEnd.as_str();
-    is_ending.then_some(Finding::RouterCertificatesEnd { routers, examples })
+    is_ending.then_some(Event::RouterCertificatesEnd { routers, examples })
 }
 
 fn encode(records: Vec<EventRecord>, me: Option<ControllerId>) -> Vec<u8> {
@@ -288,9 +288,9 @@ mod tests {
     use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 
     use super::*;
-    use pilothouse_ops::events::{Finding, NumberedEvent};
+    use pilothouse_ops::events::{Event, NumberedEvent};
 
-    fn record(number: u64, phase: Phase, finding: Finding) -> EventRecord {
+    fn record(number: u64, phase: Phase, finding: Event) -> EventRecord {
         let at = Duration::from_secs(number);
         EventRecord::of(
             &NumberedEvent {
@@ -324,16 +324,16 @@ mod tests {
         let down = record(
             2,
             Phase::Started,
-            Finding::MemberDown {
+            Event::MemberDown {
                 controller,
                 urgent: true,
             },
         );
         let mut earlier = vec![
-            record(1, Phase::Started, Finding::DiskHangs),
+            record(1, Phase::Started, Event::DiskHangs),
             down.clone(),
-            record(3, Phase::Started, Finding::DescriptorsShort { open: 9, limit: 10 }),
-            record(4, Phase::Resolved, Finding::DescriptorsShort { open: 9, limit: 10 }),
+            record(3, Phase::Started, Event::DescriptorsShort { open: 9, limit: 10 }),
+            record(4, Phase::Resolved, Event::DescriptorsShort { open: 9, limit: 10 }),
         ];
         let members = end_conditions(&mut earlier, Duration::from_secs(9));
         assert_eq!(members, std::slice::from_ref(&down));
@@ -351,7 +351,7 @@ mod tests {
     fn appended_entries_are_merged_by_time_and_only_once() {
         let folder = tempfile::tempdir().unwrap();
         let mut files = Files::of(folder.path());
-        let entries = |numbers: [u64; 2]| numbers.map(|number| record(number, Phase::Occurred, Finding::DiskHangs));
+        let entries = |numbers: [u64; 2]| numbers.map(|number| record(number, Phase::Occurred, Event::DiskHangs));
         files.audit.all.save(&encode(entries([1, 3]).into(), None)).unwrap();
         files.audit.newest.clear().unwrap();
         files

@@ -15,7 +15,7 @@ use crate::cluster::serving::{Serving, Stage};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::text::shell_word;
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 use pilothouse_ops::join_all;
 use pilothouse_raft::{Node, Twin};
 use pilothouse_tls::Security;
@@ -36,7 +36,7 @@ pub(crate) struct AddressCheck {
     serving: Serving,
     security: Security,
     /// The problem that the last two rounds have both found, if any.
-    found: Arc<Mutex<Option<Finding>>>,
+    found: Arc<Mutex<Option<Event>>>,
 }
 
 /// The addresses of one port.
@@ -94,7 +94,7 @@ impl AddressCheck {
         }
     }
 
-    pub(crate) fn finding(&self) -> Option<Finding> {
+    pub(crate) fn finding(&self) -> Option<Event> {
         self.found.lock().clone()
     }
 
@@ -118,7 +118,7 @@ impl AddressCheck {
             let pause = match found {
                 None => TRY_EVERY,
                 // These usually end with a restart or a change of the membership, and both start a round anyway.
-                Some(Finding::AddressUnlisted { .. } | Finding::AddressSpare { .. }) if lasts => TRY_EVERY,
+                Some(Event::AddressUnlisted { .. } | Event::AddressSpare { .. }) if lasts => TRY_EVERY,
                 Some(_) => AGAIN_AFTER,
             };
             before = found;
@@ -149,7 +149,7 @@ impl AddressCheck {
         Ok(())
     }
 
-    async fn try_addresses(&self) -> Option<Finding> {
+    async fn try_addresses(&self) -> Option<Event> {
         let me = self.node().me().id?;
         let [peer, router, admin] = self.listed()?;
         let own = self.node().settings();
@@ -212,13 +212,13 @@ impl AddressCheck {
 }
 
 /// Returns the gravest problem of the addresses.
-fn judge(controller: ControllerId, ports: &[PortAddresses]) -> Option<Finding> {
+fn judge(controller: ControllerId, ports: &[PortAddresses]) -> Option<Event> {
     if let Some((address, twin)) = ports.iter().find_map(|port| port.twin.as_ref()) {
         return Some(runs_twice(controller, address, *twin));
     }
     let moved = Vec::from_iter(ports.iter().filter(|port| port.has_moved()));
     if !moved.is_empty() {
-        return Some(Finding::AddressDiffers {
+        return Some(Event::AddressDiffers {
             controller,
             listed: joined(moved.iter().flat_map(|port| &port.listed)),
             own: joined(moved.iter().flat_map(|port| &port.own)),
@@ -229,7 +229,7 @@ fn judge(controller: ControllerId, ports: &[PortAddresses]) -> Option<Finding> {
     if !edited.is_empty() {
         // If the file names only dead addresses, the file is outdated, and the command would list them again.
         let works = edited.iter().all(|port| port.has_working_own());
-        return Some(Finding::AddressUnlisted {
+        return Some(Event::AddressUnlisted {
             controller,
             addresses: joined(edited.iter().flat_map(|port| port.unlisted())),
             command: works.then(|| configured_command(controller, &edited)),
@@ -237,20 +237,20 @@ fn judge(controller: ControllerId, ports: &[PortAddresses]) -> Option<Finding> {
     }
     let addresses = joined(ports.iter().flat_map(PortAddresses::unused));
     if !addresses.is_empty() {
-        return Some(Finding::AddressSpare { controller, addresses });
+        return Some(Event::AddressSpare { controller, addresses });
     }
     let addresses = joined(ports.iter().flat_map(|port| &port.silent));
-    (!addresses.is_empty()).then_some(Finding::AddressSilent { controller, addresses })
+    (!addresses.is_empty()).then_some(Event::AddressSilent { controller, addresses })
 }
 
 /// This process keeps running even if it is the original, because the copy may have taken over its name in DNS.
-fn runs_twice(controller: ControllerId, address: &Endpoint, twin: Twin) -> Finding {
+fn runs_twice(controller: ControllerId, address: &Endpoint, twin: Twin) -> Event {
     let here = "the host that reports this".to_owned();
     let (member, copy) = match twin {
         Twin::Copy => (here, address.authority()),
         Twin::Original => (address.authority(), here),
     };
-    Finding::MemberTwice {
+    Event::MemberTwice {
         controller,
         member,
         copy,
@@ -303,7 +303,7 @@ mod tests {
             port("router", &[8], &[2], &[8]),
             port("admin", &[3], &[3], &[3]),
         ];
-        let Some(Finding::AddressDiffers { listed, command, .. }) = judge(id(3), &ports) else {
+        let Some(Event::AddressDiffers { listed, command, .. }) = judge(id(3), &ports) else {
             panic!("it moved")
         };
         assert_eq!(listed, "http://h:7, http://h:8");
@@ -349,7 +349,7 @@ mod tests {
         ];
         for (situation, [listed, own, silent], code, has_command) in table {
             let found = judge(id(3), &[port("peer", listed, own, silent)]);
-            assert_eq!(found.as_ref().map_or("", Finding::code), code, "{situation}");
+            assert_eq!(found.as_ref().map_or("", Event::code), code, "{situation}");
             let message = found.map(|found| found.to_string()).unwrap_or_default();
             assert_eq!(message.contains("set-address 3"), has_command, "{situation}");
         }

@@ -15,7 +15,7 @@ use crate::cluster::maintenance::membership;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::membership::Member;
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 use pilothouse_ops::join_all;
 use pilothouse_raft::{Node, PeerError, PeerRecord, recovery};
 
@@ -26,11 +26,11 @@ const ASK_EVERY: Duration = Duration::from_secs(60);
 
 /// The findings of the last round. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct OtherEpochs(Arc<Mutex<Vec<Finding>>>);
+pub(crate) struct OtherEpochs(Arc<Mutex<Vec<Event>>>);
 
 impl OtherEpochs {
     /// A finding for each controller that runs this cluster in another epoch.
-    pub(crate) fn findings(&self) -> Vec<Finding> {
+    pub(crate) fn findings(&self) -> Vec<Event> {
         self.0.lock().clone()
     }
 }
@@ -55,12 +55,12 @@ pub(crate) async fn look_for_other_epochs(node: Node, data_dir: PathBuf, found: 
 
 /// Asks at each peer address of a member, until a response shows another epoch. `is_former` says that the member is
 /// from before the last recovery, and `own` is this controller's cluster and epoch.
-async fn ask(node: &Node, member: &Member, is_former: bool, own: (ClusterId, Epoch)) -> Option<Finding> {
+async fn ask(node: &Node, member: &Member, is_former: bool, own: (ClusterId, Epoch)) -> Option<Event> {
     for at in &member.peer {
         let answer = node.identify(at, Some(member.id)).await;
         if let Some(theirs) = other_epoch(answer, member, is_former, own) {
             let own = own.1.get();
-            return Some(Finding::EpochsDiffer {
+            return Some(Event::EpochsDiffer {
                 controller: member.id,
                 at: at.to_string(),
                 theirs,

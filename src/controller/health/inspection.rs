@@ -17,7 +17,7 @@ use crate::list_publisher::ListPublisher;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::membership::Member;
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 use pilothouse_ops::join_all;
 use pilothouse_ops::{Check, log_filter, log_queue};
 use pilothouse_proto::admin::{Certificate, InspectRequest, Inspection, Probe};
@@ -283,7 +283,7 @@ pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
                 .ok_or_else(|| "no list is known yet".into())
         }),
         check("addresses", |controller| match controller.addresses.finding() {
-            Some(moved @ Finding::AddressDiffers { .. }) => Err(moved.to_string()),
+            Some(moved @ Event::AddressDiffers { .. }) => Err(moved.to_string()),
             _ => Ok(()),
         }),
         check("maintenance", |controller| {

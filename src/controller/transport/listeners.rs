@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use crate::config::{Advertise, ControllerConfig};
 use crate::error::ControllerError;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 use pilothouse_ops::files::listen_on_socket;
 
 /// Connections that may wait to be accepted: all routers of a controller may connect in the same second. The system
@@ -23,13 +23,13 @@ const SOMAXCONN: &str = "/proc/sys/net/core/somaxconn";
 
 /// Returns a finding if the system lets fewer connections wait than [`BACKLOG`]; `None` if its cap is high enough, or
 /// cannot be read.
-pub fn backlog_shortage() -> Option<Finding> {
+pub fn backlog_shortage() -> Option<Event> {
     shortage(&fs::read_to_string(SOMAXCONN).ok()?)
 }
 
-fn shortage(somaxconn: &str) -> Option<Finding> {
+fn shortage(somaxconn: &str) -> Option<Event> {
     let limit = somaxconn.trim().parse().ok()?;
-    (limit < BACKLOG).then_some(Finding::BacklogShort { limit })
+    (limit < BACKLOG).then_some(Event::BacklogShort { limit })
 }
 
 /// Only the user that runs the controller may use its socket.
@@ -178,7 +178,7 @@ mod tests {
     fn reports_a_system_that_caps_the_backlog() {
         assert_eq!(
             ["128\n", "4096\n", ""].map(shortage),
-            [Some(Finding::BacklogShort { limit: 128 }), None, None]
+            [Some(Event::BacklogShort { limit: 128 }), None, None]
         );
     }
 }

@@ -7,9 +7,8 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | `event` | all events with their messages and hints; `phrases` has parts of messages |
-//! | `kinds` | one row for each: who reports it, whether it lasts, its `severity`, and its meaning |
-//! | `subject`, `properties` | what an event is about, and its facts |
+//! | `declarations` | each event with its message, facts, severity and hint, in the file of its subject |
+//! | `kinds`, `severity`, `subject`, `properties` | the types in a declaration, and what follows from them |
 //! | `ring` | recent events and active conditions |
 //! | `record` | an event as it is sent to other processes |
 //! | `archive` | events from before the start, events of routers, and the audit log |
@@ -18,9 +17,8 @@
 //! identify it. The *ring* is the buffer of the recent events of this process, which are numbered from 1.
 
 mod archive;
-mod event;
+mod declarations;
 mod kinds;
-mod phrases;
 mod properties;
 mod record;
 mod ring;
@@ -36,7 +34,7 @@ use strum::VariantArray as _;
 use tokio::sync::watch;
 
 pub use archive::{AUDIT_KEPT_MAX, Archive, REPORTED_KEPT_MAX, REPORTED_OF_ONE_MAX, Section};
-pub use event::{Event, Finding, Kind};
+pub use declarations::{Event, Kind};
 pub use properties::FACTS_MAX;
 pub use ring::{ACTIVE_CONDITIONS_MAX, EVENTS_KEPT_MAX, NumberedEvent, Page, Phase};
 pub use severity::Severity;

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::event::{Event, Kind};
+use super::declarations::{Event, Kind};
 use super::subject::Subject;
 
 /// Most events that a process keeps. The oldest event of the most frequent kind goes first.

@@ -54,23 +54,26 @@ fn an_event_that_names_a_controller_or_a_router_is_about_it() {
 
 #[test]
 fn reference_has_every_kind() {
-    use super::kinds::{Nature, Reporter, row};
+    use super::kinds::{Nature, Reporter};
     let mut page = "# Kinds of events\n\n\
                     [Events and alerts](events.md) explains how to get events.\n\n\
-                    <!-- Generated from src/ops/events/kinds.rs. -->\n"
+                    <!-- Generated from src/ops/events/declarations. -->\n"
         .to_owned();
-    for (reporter, title) in [
-        (Reporter::Router, "Routers"),
-        (Reporter::Both, "Routers and controllers"),
-        (Reporter::Controller, "Controllers"),
-        (Reporter::Leader, "The leader"),
-        (Reporter::Cluster, "The cluster"),
+    for (reporters, title) in [
+        (&[Reporter::Router][..], "Routers"),
+        (&[Reporter::Both], "Routers and controllers"),
+        (&[Reporter::Controller], "Controllers"),
+        (&[Reporter::Leader], "The leader"),
+        (&[Reporter::Cluster, Reporter::Overview], "The cluster"),
     ] {
         page += &format!("\n## {title}\n\n| kind | severity | condition | meaning |\n|---|---|---|---|\n");
-        for kind in Kind::VARIANTS.iter().filter(|kind| row(**kind).reporter == reporter) {
-            let (name, row) = (kind.as_str(), row(*kind));
+        for kind in Kind::VARIANTS
+            .iter()
+            .filter(|kind| reporters.contains(&kind.row().reporter))
+        {
+            let (name, row) = (kind.as_str(), kind.row());
             let lasts = if row.nature == Nature::Once { "no" } else { "yes" };
-            page += &format!("| `{name}` | {} | {lasts} | {} |\n", row.severity.as_str(), row.meaning);
+            page += &format!("| `{name}` | {} | {lasts} |{} |\n", row.severity.as_str(), row.meaning);
         }
     }
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../guide/event-kinds.md");

@@ -5,7 +5,7 @@ use std::io;
 
 use nix::sys::resource::{Resource, getrlimit, rlim_t, setrlimit};
 
-use crate::events::Finding;
+use crate::events::Event;
 
 /// Share of the limit, in percent, from which a shortage is reported.
 const SHORT_FROM_PERCENT: u64 = 90;
@@ -44,7 +44,7 @@ pub(crate) fn open() -> io::Result<u64> {
 
 /// The present shortage. `None` also if the system does not count open descriptors.
 #[must_use]
-pub fn shortage() -> Option<Finding> {
+pub fn shortage() -> Option<Event> {
     let limit = limit();
     let open = match open() {
         Ok(open) => open,
@@ -52,7 +52,7 @@ pub fn shortage() -> Option<Finding> {
         Err(error) if is_exhausted(&error) => limit,
         Err(_) => return None,
     };
-    is_short(open, limit).then_some(Finding::DescriptorsShort { open, limit })
+    is_short(open, limit).then_some(Event::DescriptorsShort { open, limit })
 }
 
 const fn is_short(open: u64, limit: u64) -> bool {

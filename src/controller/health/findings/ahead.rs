@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::list_publisher::ListPublisher;
 use crate::metrics::Metrics;
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 
 /// How long routers may be ahead before that is reported. Another controller may publish a new list a little earlier
 /// than this one.
@@ -20,7 +20,7 @@ pub(super) struct Ahead(Option<Instant>);
 
 impl Ahead {
     /// Returns a finding once routers have been ahead for long enough. Also sets the gauge of such routers.
-    pub(super) fn look(&mut self, publisher: &ListPublisher, metrics: &Metrics) -> Option<Finding> {
+    pub(super) fn look(&mut self, publisher: &ListPublisher, metrics: &Metrics) -> Option<Event> {
         let (routers, highest) = publisher.ahead();
         metrics.routers_ahead(routers);
         let (Some(highest), Some(newest)) = (highest, publisher.newest()) else {
@@ -31,13 +31,13 @@ impl Ahead {
         let list = &newest.held().list;
         // Routers with an older version are ahead by their signatures, which a sole voter cannot match.
         if list.sole_voter().is_some() && highest < list.version() {
-            return (since.elapsed() >= OUTRANKED_FOR).then_some(Finding::SecondVoterNeeded { routers });
+            return (since.elapsed() >= OUTRANKED_FOR).then_some(Event::SecondVoterNeeded { routers });
         }
         let committed = publisher
             .history()
             .first()
             .map_or(list.version(), |latest| latest.version);
-        let found = Finding::RoutersAhead {
+        let found = Event::RoutersAhead {
             routers,
             highest: highest.to_string(),
             committed: committed.to_string(),

@@ -16,7 +16,7 @@ use pilothouse_domain::absence::{ContactWindow, LastSeen};
 use pilothouse_domain::certificates::grace::{Policy, Standing};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::state::{ForgetRules, RouterRecord, RouterTable};
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 use pilothouse_rpc::fleet::EXAMPLES;
 
 /// Most routers that one search marks. The next search finds the others.
@@ -42,7 +42,7 @@ pub(super) struct Census {
 
 /// The routers that are lost.
 pub(super) struct Lost {
-    pub(super) finding: Finding,
+    pub(super) finding: Event,
     /// The hash of their ids.
     pub(super) ids: u64,
 }
@@ -116,13 +116,13 @@ impl Census {
             }
         }
         let examples = Vec::from_iter(newest.into_iter().map(|(_, router)| router)).join(", ");
-        let finding = Finding::RoutersLost { routers, examples };
+        let finding = Event::RoutersLost { routers, examples };
         let ids = ids.finish();
         (routers > 0).then_some(Lost { finding, ids })
     }
 
     /// The routers that cannot connect with the certificates on their disks, or soon cannot.
-    pub(super) fn ending(&self) -> Option<Finding> {
+    pub(super) fn ending(&self) -> Option<Event> {
         let (routers, examples) = count_routers_that(&self.registered, |record| {
             if self.may_leave(record) && !self.is_connected(record) {
                 return false;
@@ -133,7 +133,7 @@ impl Census {
             let standing = self.policy.standing(record, self.is_connected(record) && !is_unsaved);
             !matches!(standing, None | Some((Standing::Valid | Standing::Renewable, _)))
         })?;
-        Some(Finding::RouterCertificatesEnd { routers, examples })
+        Some(Event::RouterCertificatesEnd { routers, examples })
     }
 
     fn last_seen(&self, record: &RouterRecord<'_>) -> LastSeen {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::cluster::serving::Serving;
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 
 /// How long an entry may wait for its commit: longer than two syncs of the slowest disk that a cluster can work with.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
@@ -19,13 +19,13 @@ struct Waiting {
 }
 
 impl Commits {
-    pub(super) fn look(&mut self, serving: &Serving, now: Duration) -> Option<Finding> {
+    pub(super) fn look(&mut self, serving: &Serving, now: Duration) -> Option<Event> {
         let raft = serving.node().status();
         let next = raft.committed.map_or(0, |at| at.index + 1);
         // `serving.leader()` names no leader once this leader has lost its majority, which is a condition of its own.
         let is_waiting = raft.leads() && serving.leader().leader.is_some() && raft.last_log >= Some(next);
         self.track_stall(is_waiting.then_some(next), now)
-            .then_some(Finding::WritesStalled)
+            .then_some(Event::WritesStalled)
     }
 
     /// Notes which entry is `waiting` for its commit now, and returns whether that entry has waited too long.

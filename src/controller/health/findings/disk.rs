@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pilothouse_domain::disk_space;
 use pilothouse_domain::timing::millis;
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 use pilothouse_raft::Node;
 use pilothouse_storage::SyncTimes;
 
@@ -21,7 +21,7 @@ pub(super) struct Room {
 }
 
 impl Room {
-    pub(super) fn look(&mut self, node: &Node) -> Option<Finding> {
+    pub(super) fn look(&mut self, node: &Node) -> Option<Event> {
         let controller = node.me().id?;
         let free = node.free_bytes()?;
         // The warning ends at a higher threshold than it starts, so it depends on the last result.
@@ -30,7 +30,7 @@ impl Room {
             .free_inodes()
             .filter(|free| disk_space::lacks_inodes(self.lacks_inodes, *free));
         self.lacks_inodes = free_inodes.is_some();
-        (self.low || self.lacks_inodes).then_some(Finding::DiskLow {
+        (self.low || self.lacks_inodes).then_some(Event::DiskLow {
             controller,
             free_mib: free / (1024 * 1024),
             free_inodes,
@@ -40,28 +40,28 @@ impl Room {
 
 /// Finds a file of the log that was deleted or replaced under this process, or that has come back since. Without such a
 /// file, it judges how long syncs take.
-pub(super) fn findings(node: &Node) -> Vec<Finding> {
+pub(super) fn findings(node: &Node) -> Vec<Event> {
     if let Some((controller, path)) = node.me().id.zip(node.lost_file()) {
         if node.have_files_returned() {
-            return vec![Finding::StorageReturned { controller }];
+            return vec![Event::StorageReturned { controller }];
         }
         let path = path.display().to_string();
-        return vec![Finding::StorageLost { controller, path }];
+        return vec![Event::StorageLost { controller, path }];
     }
     judge(node.sync_times(), node.settings().election_min_ms)
 }
 
-fn judge(times: SyncTimes, election_min_ms: u64) -> Vec<Finding> {
+fn judge(times: SyncTimes, election_min_ms: u64) -> Vec<Event> {
     let mut found = Vec::new();
     if times.is_hung() {
-        found.push(Finding::DiskHangs);
+        found.push(Event::DiskHangs);
     }
     let allowed_ms = election_min_ms / ELECTION_PARTS;
     if let Some(typical) = times
         .median
         .filter(|typical| *typical > Duration::from_millis(allowed_ms))
     {
-        found.push(Finding::DiskSlow {
+        found.push(Event::DiskSlow {
             sync_ms: millis(typical),
             allowed_ms,
         });
@@ -73,7 +73,7 @@ fn judge(times: SyncTimes, election_min_ms: u64) -> Vec<Finding> {
 mod tests {
     use super::*;
 
-    fn found(typical_ms: u64, under_way_ms: u64) -> Vec<Finding> {
+    fn found(typical_ms: u64, under_way_ms: u64) -> Vec<Event> {
         let ms = |ms| Some(Duration::from_millis(ms));
         judge(
             SyncTimes {
@@ -90,12 +90,12 @@ mod tests {
         assert_eq!(found(100, 900), []);
         assert_eq!(
             found(150, 150),
-            [Finding::DiskSlow {
+            [Event::DiskSlow {
                 sync_ms: 150,
                 allowed_ms: 100
             }]
         );
-        assert_eq!(found(1, 1_001), [Finding::DiskHangs]);
+        assert_eq!(found(1, 1_001), [Event::DiskHangs]);
         assert_eq!(judge(SyncTimes::default(), 500), []);
     }
 }

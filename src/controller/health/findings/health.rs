@@ -17,7 +17,7 @@ use pilothouse_domain::debounce::{Debounce, DebounceDelays};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Role;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
-use pilothouse_ops::events::{EventRecord, Finding, Severity};
+use pilothouse_ops::events::{Event, EventRecord, Severity};
 use pilothouse_ops::join_all;
 use pilothouse_raft::{Node, Status};
 
@@ -65,14 +65,14 @@ impl MemberDebounces {
         }
     }
 
-    fn finding(&self, controller: ControllerId) -> Option<Finding> {
+    fn finding(&self, controller: ControllerId) -> Option<Event> {
         if self.down.lasts() {
-            return Some(Finding::MemberDown {
+            return Some(Event::MemberDown {
                 controller,
                 urgent: self.urgent,
             });
         }
-        self.behind.lasts().then_some(Finding::MemberBehind {
+        self.behind.lasts().then_some(Event::MemberBehind {
             controller,
             receives: self.receives,
         })
@@ -105,7 +105,7 @@ impl Health {
         Self(members)
     }
 
-    pub(super) async fn look(&mut self, serving: &Serving, now: Duration, patience: &Patience) -> Vec<Finding> {
+    pub(super) async fn look(&mut self, serving: &Serving, now: Duration, patience: &Patience) -> Vec<Event> {
         let node = serving.node();
         let raft = node.status();
         // `serving.leader()` names no leader once this leader is cut off from its majority. It then cannot tell which
@@ -131,7 +131,7 @@ impl Health {
         self.findings()
     }
 
-    fn findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Event> {
         self.0.iter().filter_map(|(id, watched)| watched.finding(*id)).collect()
     }
 }
@@ -209,7 +209,7 @@ mod tests {
         ..UP
     };
 
-    fn findings(looks: &[(u64, HealthSample)]) -> Vec<Option<Finding>> {
+    fn findings(looks: &[(u64, HealthSample)]) -> Vec<Option<Event>> {
         let (mut watched, id) = (MemberDebounces::default(), ControllerId::new(3).unwrap());
         let look = |(second, health): &(u64, HealthSample)| {
             watched.look(*health, Duration::from_secs(*second), &Patience::default());
@@ -225,7 +225,7 @@ mod tests {
             [const { None }; 5]
         );
         let down = |urgent| {
-            Some(Finding::MemberDown {
+            Some(Event::MemberDown {
                 controller: ControllerId::new(3).unwrap(),
                 urgent,
             })
@@ -263,7 +263,7 @@ mod tests {
             (72, UP),
         ]);
         let lags = |receives| {
-            Some(Finding::MemberBehind {
+            Some(Event::MemberBehind {
                 controller: ControllerId::new(3).unwrap(),
                 receives,
             })

@@ -8,7 +8,7 @@ use crate::cluster::serving::Serving;
 use crate::transport::peers::count_request;
 use pilothouse_domain::debounce::{Debounce, DebounceDelays};
 use pilothouse_domain::ids::ControllerId;
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 
 /// Whether a leader is missing.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ impl Leadership {
         sessions: &Sessions,
         now: Duration,
         patience: &Patience,
-    ) -> Option<Finding> {
+    ) -> Option<Event> {
         // This controller has lost a file of its log, and takes no part in Raft. The others may well have a leader, and
         // the finding's advice to start controllers would be dangerous.
         if serving.node().lost_file().is_some() {
@@ -56,9 +56,9 @@ impl Leadership {
         let silent = self.silent.clone();
         let leads = serving.node().status().leads();
         Some(if leads {
-            Finding::QuorumLost { silent }
+            Event::QuorumLost { silent }
         } else {
-            Finding::NoLeader { by, silent }
+            Event::NoLeader { by, silent }
         })
     }
 }

@@ -11,7 +11,7 @@ use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::placement::is_near_limit;
 use pilothouse_domain::state::ROUTERS_MAX;
 use pilothouse_domain::token::TOKENS_MAX;
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 use pilothouse_raft::PINNED_BYTES_MAX;
 
 /// A backup is overdue after this many intervals.
@@ -109,13 +109,13 @@ fn own_usage(sessions: &Sessions) -> [Usage; 3] {
 pub(super) struct NearLimits(BTreeSet<&'static str>);
 
 impl NearLimits {
-    pub(super) fn look(&mut self, sessions: &Sessions) -> Vec<Finding> {
+    pub(super) fn look(&mut self, sessions: &Sessions) -> Vec<Event> {
         let mut near = usage(sessions);
         // A limit that was near at the last check stays near down to a lower percentage.
         near.retain(|(what, used, limit, _)| is_near_limit(self.0.contains(what), *used, *limit));
         self.0 = near.iter().map(|(what, ..)| *what).collect();
         near.into_iter()
-            .map(|(what, used, limit, hint)| Finding::LimitNear {
+            .map(|(what, used, limit, hint)| Event::LimitNear {
                 what,
                 used,
                 limit,
@@ -125,8 +125,8 @@ impl NearLimits {
     }
 }
 
-pub(super) fn overdue_backup(age: Duration, every: Duration) -> Option<Finding> {
-    (age > every * BACKUPS_MISSED).then_some(Finding::BackupOld {
+pub(super) fn overdue_backup(age: Duration, every: Duration) -> Option<Event> {
+    (age > every * BACKUPS_MISSED).then_some(Event::BackupOld {
         age_s: age.as_secs(),
         every_s: every.as_secs(),
     })

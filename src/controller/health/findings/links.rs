@@ -10,7 +10,7 @@ use crate::cluster::all_sessions::members;
 use pilothouse_domain::debounce::{Debounce, DebounceDelays};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::timing::Timing;
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 use pilothouse_raft::Node;
 use pilothouse_raft::links::RoundTrip;
 
@@ -34,7 +34,7 @@ struct SlowLink {
 }
 
 impl SlowLinks {
-    pub(super) fn look(&mut self, node: &Node, now: Duration) -> Vec<Finding> {
+    pub(super) fn look(&mut self, node: &Node, now: Duration) -> Vec<Event> {
         let members = node.read(members);
         // The other members' timings are known as they announce them, so this controller's is compared in that form.
         let own = node.settings().timing().announced();
@@ -77,12 +77,12 @@ impl SlowLinks {
     }
 }
 
-fn judge(own: Timing, round_trips: &[RoundTrip], timings: &[(ControllerId, Timing)]) -> Vec<Finding> {
+fn judge(own: Timing, round_trips: &[RoundTrip], timings: &[(ControllerId, Timing)]) -> Vec<Event> {
     let allowed_ms = own.round_trip_ms_max();
     let slow = round_trips
         .iter()
         .filter(|link| link.typical_ms > allowed_ms)
-        .map(|link| Finding::LinkSlow {
+        .map(|link| Event::LinkSlow {
             controller: link.member,
             round_trip_ms: link.typical_ms,
             allowed_ms,
@@ -90,7 +90,7 @@ fn judge(own: Timing, round_trips: &[RoundTrip], timings: &[(ControllerId, Timin
     let differ = timings
         .iter()
         .filter(|(_, theirs)| *theirs != own)
-        .map(|(controller, theirs)| Finding::TimingDiffers {
+        .map(|(controller, theirs)| Event::TimingDiffers {
             controller: *controller,
             theirs: theirs.to_string(),
             own: own.to_string(),
@@ -140,7 +140,7 @@ mod tests {
             typical_ms,
         });
         let found = judge(local, &links, &[(id(2), local), (id(3), far)]);
-        let slow = Finding::LinkSlow {
+        let slow = Event::LinkSlow {
             controller: id(3),
             round_trip_ms: 130,
             allowed_ms: 50,
@@ -150,7 +150,7 @@ mod tests {
             found,
             [
                 slow,
-                Finding::TimingDiffers {
+                Event::TimingDiffers {
                     controller: id(3),
                     theirs,
                     own

@@ -1,6 +1,6 @@
 //! Finds conditions by checking this controller's disk, its clock, its links, its leader and the other members.
 //!
-//! A *condition* is a problem that lasts, and is reported when it starts and when it ends. A `Finding` says that a
+//! A *condition* is a problem that lasts, and is reported when it starts and when it ends. A `Event` says that a
 //! condition is present now. These checks are not the health checks of servers, which are in `balancer/checks`.
 //!
 //! Once a second, `Checks::run_regularly` calls the submodules, mostly through a method `look` that also updates the
@@ -37,7 +37,7 @@ use crate::metrics::Metrics;
 use crate::transport::listeners::backlog_shortage;
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, Shortage};
 use pilothouse_ops::descriptors;
-use pilothouse_ops::events::{EventRecord, Events, Finding, Kind, Subject};
+use pilothouse_ops::events::{Event, EventRecord, Events, Kind, Subject};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -138,14 +138,14 @@ impl Checks {
     }
 
     /// The findings that do not depend on earlier checks.
-    fn findings(&self) -> Vec<Finding> {
+    fn findings(&self) -> Vec<Event> {
         let node = self.serving.node();
         let mut found = Vec::new();
         found.extend(descriptors::shortage());
         found.extend(backlog_shortage());
         found.extend(
             node.disk_shortage()
-                .map(|Shortage { controller, free_mib }| Finding::DiskFull {
+                .map(|Shortage { controller, free_mib }| Event::DiskFull {
                     controller,
                     free_mib,
                     needed_mib: ACCEPTED_FROM_BYTES / (1024 * 1024),
@@ -157,7 +157,7 @@ impl Checks {
         found.extend(self.addresses.finding());
         // Twins are router ids that two hosts use at the same time.
         let twins = self.sessions.publisher().twins().into_iter().map(String::from);
-        found.extend(twins.map(|router| Finding::RouterTwice { router }));
+        found.extend(twins.map(|router| Event::RouterTwice { router }));
         // The members reject a removed controller too. That must not look as if they ran in another epoch, or as if
         // controllers without this cluster's data were at their addresses.
         if !self.serving.is_removed() {
@@ -174,7 +174,7 @@ pub(crate) struct ActiveConditions(BTreeSet<(Kind, Subject)>);
 
 impl ActiveConditions {
     /// Raises the conditions that are found now, and resolves those of the previous check that are gone.
-    pub(crate) fn replace(&mut self, found: Vec<Finding>, events: &Events) {
+    pub(crate) fn replace(&mut self, found: Vec<Event>, events: &Events) {
         let now: BTreeSet<_> = found
             .iter()
             .map(|finding| (finding.kind(), finding.subject()))
@@ -203,13 +203,13 @@ mod tests {
                 .map(|kept| kept.event.kind())
                 .collect::<Vec<_>>()
         };
-        lasting.replace(vec![Finding::DiskHangs], &events);
+        lasting.replace(vec![Event::DiskHangs], &events);
         lasting.replace(
-            vec![Finding::DiskHangs, Finding::DescriptorsShort { open: 9, limit: 10 }],
+            vec![Event::DiskHangs, Event::DescriptorsShort { open: 9, limit: 10 }],
             &events,
         );
         assert_eq!(kinds(&events), [Kind::DiskHangs, Kind::DescriptorsShort]);
-        lasting.replace(vec![Finding::DescriptorsShort { open: 9, limit: 10 }], &events);
+        lasting.replace(vec![Event::DescriptorsShort { open: 9, limit: 10 }], &events);
         assert_eq!(kinds(&events), [Kind::DescriptorsShort]);
         lasting.replace(Vec::new(), &events);
         assert_eq!(kinds(&events), []);

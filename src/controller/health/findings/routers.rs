@@ -25,7 +25,7 @@ use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::placement::lacking_capacity;
 use pilothouse_domain::state::{ClusterState, ForgetRules, RouterTable};
 use pilothouse_domain::timing::millis;
-use pilothouse_ops::events::{Event, EventRecord, Finding, Kind};
+use pilothouse_ops::events::{Event, EventRecord, Kind};
 use pilothouse_raft::Node;
 
 /// How many searches run within the time after which a router counts as lost.
@@ -62,11 +62,11 @@ pub(super) struct FleetWatch {
     /// When each router was last found connected. A router is dropped from here once it counts as lost.
     connected: Arc<HashMap<String, Duration>>,
     /// The findings about lost routers and about certificates that end. They stay until a search can judge them.
-    of_routers: Vec<Finding>,
+    of_routers: Vec<Event>,
     /// The hash of the ids of the lost routers.
     lost_ids: u64,
     /// The finding that the other controllers could not take all sessions after the loss of one.
-    of_capacity: Option<Finding>,
+    of_capacity: Option<Event>,
     /// See [`Census::unregistered_since_ms`].
     unregistered_since_ms: HashMap<RouterId, u64>,
     /// The task that forgets routers, and stores since when routers are gone or that they are back. It runs apart, so
@@ -85,7 +85,7 @@ impl FleetWatch {
 
     /// Runs a search if one is due, and returns the current findings. Followers call this too, because each controller
     /// notes which members its own routers know.
-    pub(super) async fn look(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Vec<Finding> {
+    pub(super) async fn look(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Vec<Event> {
         let serving = &sessions.serving;
         let is_due = now >= self.next && serving.leader().leader.is_some();
         if is_due {
@@ -163,7 +163,7 @@ impl FleetWatch {
     }
 
     /// While the same routers are lost, the examples stay: two that left together may swap places in each search.
-    fn replace_findings(&mut self, lost: Option<Lost>, ending: Option<Finding>) {
+    fn replace_findings(&mut self, lost: Option<Lost>, ending: Option<Event>) {
         let before = self
             .of_routers
             .drain(..)
@@ -215,7 +215,7 @@ fn note_known_members(sessions: &Sessions) {
 }
 
 /// Finds whether the other controllers could take all sessions after the loss of one.
-async fn capacity(sessions: &Sessions) -> Option<Finding> {
+async fn capacity(sessions: &Sessions) -> Option<Event> {
     let drained = sessions.serving.node().read(|state| state.drained.clone());
     let serving = sessions
         .ask_all(count_request())
@@ -227,5 +227,5 @@ async fn capacity(sessions: &Sessions) -> Option<Finding> {
         .filter_map(|(_, answer)| answer)
         .map(|answer| (answer.capacity > 0).then_some((answer.count, answer.capacity)));
     let (sessions, capacity) = lacking_capacity(&known.collect::<Option<Vec<_>>>()?)?;
-    Some(Finding::CapacityShort { sessions, capacity })
+    Some(Event::CapacityShort { sessions, capacity })
 }

@@ -10,7 +10,7 @@ use crate::transport::peers::count_request;
 use pilothouse_domain::acceptance::RefusalKind;
 use pilothouse_domain::ids::{ClusterId, ControllerId, RouterId};
 use pilothouse_domain::placement::strands;
-use pilothouse_ops::events::Finding;
+use pilothouse_ops::events::Event;
 use pilothouse_rpc::fleet::EXAMPLES;
 
 /// A search goes through all sessions, so it does not run with every check.
@@ -26,11 +26,11 @@ pub(super) struct WayBack {
     next_search: Duration,
     dependence: Dependence,
     /// The result of the last search, which the checks between two searches repeat.
-    found: Vec<Finding>,
+    found: Vec<Event>,
 }
 
 impl WayBack {
-    pub(super) async fn look(&mut self, sessions: &Sessions, now: Duration) -> Vec<Finding> {
+    pub(super) async fn look(&mut self, sessions: &Sessions, now: Duration) -> Vec<Event> {
         let Ok((cluster, me)) = sessions.serving.check() else {
             *self = Self::default();
             return Vec::new();
@@ -97,7 +97,7 @@ impl Dependence {
         routers: &Reach,
         serving: &BTreeSet<ControllerId>,
         now: Duration,
-    ) -> Option<Finding> {
+    ) -> Option<Event> {
         // `strands` says whether the router would have no serving controller left without this one.
         let at_risk = routers.keys().filter(|router| strands(&routers[*router], me, serving));
         let dependent = long_lasting(&mut self.routers, at_risk, now);
@@ -105,7 +105,7 @@ impl Dependence {
         if dependent.is_empty() || unreached.is_empty() {
             return None;
         }
-        Some(Finding::RoutersDependent {
+        Some(Event::RoutersDependent {
             controller: me,
             routers: dependent.len(),
             examples: examples(&dependent),
@@ -134,7 +134,7 @@ fn long_lasting<'a, K: Ord + Clone + 'a>(
 
 /// Finds routers of another cluster. Such a router leaves right after it has refused the list, so only ended sessions
 /// count.
-fn foreign_routers(publisher: &ListPublisher, cluster: ClusterId) -> Option<Finding> {
+fn foreign_routers(publisher: &ListPublisher, cluster: ClusterId) -> Option<Event> {
     // The empty id asks for the ended sessions of all routers.
     let (ended, _) = publisher.departures("");
     let mut routers = Vec::new();
@@ -149,7 +149,7 @@ fn foreign_routers(publisher: &ListPublisher, cluster: ClusterId) -> Option<Find
             routers.push(session.router.clone());
         }
     }
-    (!routers.is_empty()).then(|| Finding::RoutersForeign {
+    (!routers.is_empty()).then(|| Event::RoutersForeign {
         cluster,
         routers: routers.len(),
         examples: examples(&routers),

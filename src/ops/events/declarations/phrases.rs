@@ -1,9 +1,16 @@
-//! The parts of messages that depend on the fields of an event. The `error` attributes in `event.rs` call these
-//! functions.
+//! The parts of messages that depend on the fields of an event, and the hints that several events share.
 
-use super::subject::Subject;
+use crate::events::subject::Subject;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::text::counted;
+
+pub(super) const OVERTAKEN: &str =
+    "no action needed: a newer list overtook the offer, and the slower controller will receive it too";
+pub(super) const LEARNED_BY_ALL: &str = "no action needed: controllers and routers learn of it automatically";
+pub(super) const AWAIT_A_CONTROLLER: &str =
+    "no action needed if a controller answers soon; otherwise run `pilothouse status` on the router's host";
+pub(super) const REGAIN_THE_MAJORITY: &str = "routers keep forwarding; first start the controllers that are down, or \
+    repair the network between them; only if they are lost for good, follow `pilothouse help recovery`";
 
 /// The words before the address of a list's sender; empty if only its address is known.
 pub(super) fn named(sender: &Subject) -> String {
