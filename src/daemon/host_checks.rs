@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use nix::unistd::{AccessFlags, access};
 
-use pilothouse_console::output::checks::{Findings, Grade, grade};
+use pilothouse_console::output::checks::{Findings, grade};
 use pilothouse_console::output::text::instant;
 use pilothouse_controller::config::InitialMember;
 use pilothouse_controller::findings::ELECTION_PARTS;
@@ -25,6 +25,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::timing::{Profile, Timing, millis};
 use pilothouse_net::{Handshake, Resolver, Stage};
 use pilothouse_ops::descriptors;
+use pilothouse_ops::events::Severity;
 use pilothouse_storage::{FreeSpace, free_inodes};
 use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{Credentials, Expiry, TlsConfig};
@@ -94,9 +95,12 @@ pub(crate) fn certificates(findings: &mut Findings, tls: &TlsConfig) {
     let finding = certificate(&credentials);
     let expires_soon = credentials.leaf().validity().expiry(unix_now()) != Expiry::Far;
     match finding {
-        Ok(text) if expires_soon => {
-            findings.push(Grade::Warn, "certificates", &text, "renew it: `pilothouse pki renew`")
-        }
+        Ok(text) if expires_soon => findings.push(
+            Severity::Warning,
+            "certificates",
+            &text,
+            "renew it: `pilothouse pki renew`",
+        ),
         finding => findings.add("certificates", finding),
     }
 }
@@ -123,9 +127,9 @@ pub(crate) fn creatable(findings: &mut Findings, what: &str, directory: &Path) {
 pub(crate) async fn host(findings: &mut Findings, tls: &TlsConfig, data_dir: &Path, controllers: &[&Endpoint]) {
     certificates(findings, tls);
     let grade = if unix_now() < EARLIEST_S {
-        Grade::Warn
+        Severity::Warning
     } else {
-        Grade::Ok
+        Severity::Info
     };
     let now = format!("it shows {}", instant(time::OffsetDateTime::now_utc()));
     findings.push(
@@ -156,7 +160,7 @@ pub(crate) async fn host(findings: &mut Findings, tls: &TlsConfig, data_dir: &Pa
         "names",
         "all configured host names resolve",
         unresolved,
-        Grade::Warn,
+        Severity::Warning,
         "correct the name, or check /etc/resolv.conf",
     );
 }
@@ -178,7 +182,7 @@ fn modes(findings: &mut Findings, tls: &TlsConfig, data_dir: &Path) {
         "file modes",
         "keys and data are protected from other users",
         open,
-        Grade::Warn,
+        Severity::Warning,
         "run `chmod o-rw` on it",
     );
 }
@@ -190,7 +194,7 @@ pub(crate) fn space(findings: &mut Findings, data_dir: &Path, needed_bytes: u64,
             grade(free < needed_bytes, free < wanted_bytes),
             format!("{} MiB are free", free / MIB),
         ),
-        Err(why) => (Grade::Warn, format!("the free space is unknown: {why}")),
+        Err(why) => (Severity::Warning, format!("the free space is unknown: {why}")),
     };
     findings.push(
         result,
@@ -221,7 +225,7 @@ pub(crate) fn syncs(findings: &mut Findings, data_dir: &Path, timing: Timing) {
         ),
         Err(why) => {
             return findings.push(
-                Grade::Warn,
+                Severity::Warning,
                 "disk speed",
                 &format!("not measured: {why}"),
                 "run this as the daemon's user",
@@ -248,7 +252,7 @@ pub(crate) fn limits(findings: &mut Findings) {
         &hint,
     );
     if let Some(short) = backlog_shortage() {
-        findings.push(Grade::Warn, "limits", &short.to_string(), short.hint());
+        findings.push(Severity::Warning, "limits", &short.to_string(), short.hint());
     }
 }
 

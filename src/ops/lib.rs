@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `alerts`, `change` | sends events to webhooks; passes a reload or an upgrade to a daemon |
 //! | [`http`], [`config`] | a small server and client, and what the configurations share |
-//! | `health` | checks, liveness, and notifications for systemd |
+//! | `health` | readiness, liveness, the [`Problem`] that a check finds, and notifications for systemd |
 //! | `host` | files, commands, descriptors, tasks that restart after a panic, and the metrics of the process |
 //! | [`events`] | what has happened, and which conditions last |
 //! | `measuring`, `logging` | tables of metrics and latencies; filters, throttles and the queue of the log |
@@ -25,6 +25,7 @@ mod measuring;
 
 pub use health::check::Check;
 pub use health::liveness::Liveness;
+pub use health::problem::Problem;
 pub use health::service_manager::{ReadySignal, ServiceStatus};
 pub use health::{check, liveness, service_manager};
 pub use host::tasks::{blocking, join_all};

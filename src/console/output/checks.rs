@@ -1,104 +1,109 @@
 //! Results of checks: one line each, as text, JSON or JUnit. The JSON field names are stable.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::console::{Style, Tone, paint};
 use super::table::fold;
+use super::text::object;
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_domain::text::xml_escaped;
+use pilothouse_ops::Problem;
 use pilothouse_ops::events::Severity;
-use pilothouse_rpc::problems::Finding;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Grade {
-    #[default]
-    Ok,
-    Warn,
-    Fail,
-}
-
-#[derive(Debug, Clone, Serialize)]
-pub struct Line {
-    pub check: String,
-    pub result: Grade,
-    pub finding: String,
-    /// Empty if nothing has to be done, or if the finding ends with its remedy.
-    pub hint: String,
-}
-
-#[derive(Debug, Default, Serialize)]
+/// The results of the checks of one command, including those that have passed.
+#[derive(Debug, Default)]
 pub struct Findings {
-    /// The worst of all results.
-    pub result: Grade,
-    pub checks: Vec<Line>,
+    pub checks: Vec<Problem>,
+}
+
+impl Serialize for Findings {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut checks = Vec::new();
+        for problem in &self.checks {
+            checks.push(object! {
+                check: &problem.code,
+                result: result(problem.severity),
+                finding: &problem.message,
+                hint: &problem.hint,
+            });
+        }
+        object! { result: result(self.worst()), checks: checks }.serialize(serializer)
+    }
+}
+
+/// A severity as the result of a check.
+const fn result(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Info => "ok",
+        Severity::Warning => "warn",
+        Severity::Error => "fail",
+    }
 }
 
 impl Findings {
-    pub fn of(listed: Vec<Finding>) -> Self {
+    pub fn of(problems: Vec<Problem>) -> Self {
         let mut findings = Self::default();
-        for finding in listed {
-            let grade = match finding.severity {
-                Severity::Info => Grade::Ok,
-                Severity::Warning => Grade::Warn,
-                Severity::Error => Grade::Fail,
-            };
-            findings.push(grade, &finding.code, &finding.message, &finding.hint);
+        for problem in problems {
+            findings.push(problem.severity, &problem.code, &problem.message, &problem.hint);
         }
         findings
     }
 
-    pub fn push(&mut self, result: Grade, check: &str, finding: &str, hint: &str) {
+    pub fn worst(&self) -> Severity {
+        let severities = self.checks.iter().map(|problem| problem.severity);
+        severities.max().unwrap_or(Severity::Info)
+    }
+
+    pub fn push(&mut self, severity: Severity, code: &str, message: &str, hint: &str) {
         // Texts of other processes may contain line breaks and escape sequences.
-        let [check, finding, hint] = [check, finding, hint].map(|text| text.replace(is_unprintable, " "));
-        self.result = self.result.max(result);
-        self.checks.push(Line {
-            check,
-            result,
-            finding,
-            hint: if result == Grade::Ok { String::new() } else { hint },
+        let [code, message, hint] = [code, message, hint].map(|text| text.replace(is_unprintable, " "));
+        self.checks.push(Problem {
+            code,
+            severity,
+            message,
+            hint: if severity == Severity::Info {
+                String::new()
+            } else {
+                hint
+            },
         });
     }
 
     /// Adds a finding whose text, if it is a failure, ends with the remedy.
     pub fn add(&mut self, check: &str, finding: Result<impl AsRef<str>, impl AsRef<str>>) {
         match finding {
-            Ok(text) => self.push(Grade::Ok, check, text.as_ref(), ""),
-            Err(text) => self.push(Grade::Fail, check, text.as_ref(), ""),
+            Ok(text) => self.push(Severity::Info, check, text.as_ref(), ""),
+            Err(text) => self.push(Severity::Error, check, text.as_ref(), ""),
         }
     }
 
     /// Adds a line for each problem, or one that says `good` if there is none.
-    pub fn expect_none(&mut self, check: &str, good: &str, problems: Vec<String>, grade: Grade, hint: &str) {
+    pub fn expect_none(&mut self, check: &str, good: &str, problems: Vec<String>, severity: Severity, hint: &str) {
         if problems.is_empty() {
-            self.push(Grade::Ok, check, good, "");
+            self.push(Severity::Info, check, good, "");
         }
         for problem in &problems {
-            self.push(grade, check, problem, hint);
+            self.push(severity, check, problem, hint);
         }
     }
 
-    pub fn failures(&self) -> impl Iterator<Item = &Line> {
-        self.checks.iter().filter(|line| line.result == Grade::Fail)
+    pub fn failures(&self) -> impl Iterator<Item = &Problem> {
+        self.checks.iter().filter(|line| line.severity == Severity::Error)
     }
 
     #[must_use]
     pub fn text(&self, style: Style) -> String {
-        let width = self.checks.iter().map(|line| line.check.len()).max().unwrap_or(0);
+        let width = self.checks.iter().map(|line| line.code.len()).max().unwrap_or(0);
         let mut text = String::new();
-        for Line {
-            check,
-            result,
-            finding,
-            hint,
-        } in &self.checks
-        {
-            let (tone, result) = match result {
-                Grade::Ok => (Tone::Plain, "ok"),
-                Grade::Warn => (Tone::Doubtful, "warn"),
-                Grade::Fail => (Tone::Bad, "fail"),
+        for problem in &self.checks {
+            let tone = match problem.severity {
+                Severity::Info => Tone::Plain,
+                Severity::Warning => Tone::Doubtful,
+                Severity::Error => Tone::Bad,
             };
-            let row = fold(style, &format!("{result:4}  {check:width$}  "), finding);
+            let label = format!("{:4}  {:width$}  ", result(problem.severity), problem.code);
+            let row = fold(style, &label, &problem.message);
+            let hint = &problem.hint;
             text += &paint(style.colour, tone, &row);
             text.push('\n');
             if !hint.is_empty() {
@@ -122,24 +127,24 @@ impl Findings {
 }
 
 #[must_use]
-pub const fn grade(fails: bool, warns: bool) -> Grade {
+pub const fn grade(fails: bool, warns: bool) -> Severity {
     if fails {
-        Grade::Fail
+        Severity::Error
     } else if warns {
-        Grade::Warn
+        Severity::Warning
     } else {
-        Grade::Ok
+        Severity::Info
     }
 }
 
-fn junit_case(line: &Line) -> String {
-    let check = xml_escaped(&line.check);
-    let finding = xml_escaped(&line.finding);
+fn junit_case(line: &Problem) -> String {
+    let check = xml_escaped(&line.code);
+    let finding = xml_escaped(&line.message);
     let hint = xml_escaped(&line.hint);
-    let content = match line.result {
-        Grade::Ok => format!("<system-out>{finding}</system-out>"),
-        Grade::Warn => format!("<system-err>{finding}; {hint}</system-err>"),
-        Grade::Fail => format!("<failure message=\"{finding}\">{hint}</failure>"),
+    let content = match line.severity {
+        Severity::Info => format!("<system-out>{finding}</system-out>"),
+        Severity::Warning => format!("<system-err>{finding}; {hint}</system-err>"),
+        Severity::Error => format!("<failure message=\"{finding}\">{hint}</failure>"),
     };
     format!("  <testcase classname=\"check\" name=\"{check}\">{content}</testcase>\n")
 }

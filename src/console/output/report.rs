@@ -19,7 +19,7 @@ pub fn report(findings: &Findings, format: Option<OutputFlag>, console: Console)
     })?;
     let sudo = findings
         .failures()
-        .find_map(|line| host_daemons::hint_after_denial(&line.finding));
+        .find_map(|line| host_daemons::hint_after_denial(&line.message));
     match findings.failures().count() {
         0 => Ok(ExitStatus::Done),
         failed => Err(

@@ -14,10 +14,11 @@ use std::path::{Path, PathBuf};
 
 use crate::config_layers::{FlagValue, HOME_FALLBACK, Origin, Setting};
 use crate::host::homes::{self, CONTROLLER, ROUTER};
-use crate::output::checks::{Findings, Grade};
+use crate::output::checks::Findings;
 use crate::output::failure::Failure;
 use pilothouse_domain::principal::Role;
 use pilothouse_ops::events::Event;
+use pilothouse_ops::events::Severity;
 use pilothouse_router::list_store;
 use pilothouse_tls::identity;
 
@@ -137,9 +138,9 @@ impl MovedHome {
 
     pub fn add_to(&self, findings: &mut Findings) {
         let grade = if self.prevents_start() {
-            Grade::Fail
+            Severity::Error
         } else {
-            Grade::Warn
+            Severity::Warning
         };
         findings.push(grade, "home", &self.message(), &self.hint());
     }

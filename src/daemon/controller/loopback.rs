@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
-use pilothouse_console::output::checks::{Findings, Grade};
+use pilothouse_console::output::checks::Findings;
 use pilothouse_console::peer_address::is_loopback;
 use pilothouse_controller::config::{Bootstrap, ControllerConfig};
 use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_ops::events::Severity;
 
 /// Adds a finding for each loopback address that other hosts would have to reach.
 pub(super) fn check(config: &ControllerConfig, findings: &mut Findings) {
@@ -14,9 +15,9 @@ pub(super) fn check(config: &ControllerConfig, findings: &mut Findings) {
     let admin = advertised(&config.advertise.admin, config.listen.admin);
     let grade = match &config.bootstrap {
         // One of the initial members is on another host, so the cluster certainly spans several hosts.
-        Bootstrap::Found { members, .. } if members.iter().any(|one| is_elsewhere(&one.peer, &peer)) => Grade::Fail,
+        Bootstrap::Found { members, .. } if members.iter().any(|one| is_elsewhere(&one.peer, &peer)) => Severity::Error,
         // The other members are unknown, but this peer address is meant for other hosts.
-        _ if !peer.iter().all(is_loopback) => Grade::Warn,
+        _ if !peer.iter().all(is_loopback) => Severity::Warning,
         _ => return,
     };
     for (port, addresses, listen) in [
@@ -26,7 +27,7 @@ pub(super) fn check(config: &ControllerConfig, findings: &mut Findings) {
     ] {
         if listen.ip().is_loopback() && !addresses.iter().all(is_loopback) {
             findings.push(
-                Grade::Warn,
+                Severity::Warning,
                 "advertise",
                 &format!("this controller advertises its {port} port to other hosts, but listens only on {listen}"),
                 &format!(
@@ -52,7 +53,7 @@ pub(super) fn log(config: &ControllerConfig) {
     let mut findings = Findings::default();
     check(config, &mut findings);
     for line in findings.checks {
-        tracing::warn!(hint = line.hint, "{}", line.finding);
+        tracing::warn!(hint = line.hint, "{}", line.message);
     }
 }
 
@@ -76,13 +77,13 @@ mod tests {
     #[test]
     fn fails_only_if_a_founder_is_on_another_host() {
         for (own, other, admin, expected) in [
-            ("10.0.0.1", "10.0.0.2", "10.0.0.1", Grade::Ok),
-            ("10.0.0.1", "10.0.0.2", "127.0.0.1", Grade::Fail),
-            ("10.0.0.1", "c2.example", "[::1]", Grade::Fail),
-            ("127.0.0.1", "10.0.0.2", "10.0.0.1", Grade::Fail),
-            ("10.0.0.1", "10.0.0.1", "127.0.0.1", Grade::Warn),
-            ("127.0.0.1", "127.0.0.2", "127.0.0.1", Grade::Ok),
-            ("127.0.0.1", "localhost", "127.0.0.1", Grade::Ok),
+            ("10.0.0.1", "10.0.0.2", "10.0.0.1", Severity::Info),
+            ("10.0.0.1", "10.0.0.2", "127.0.0.1", Severity::Error),
+            ("10.0.0.1", "c2.example", "[::1]", Severity::Error),
+            ("127.0.0.1", "10.0.0.2", "10.0.0.1", Severity::Error),
+            ("10.0.0.1", "10.0.0.1", "127.0.0.1", Severity::Warning),
+            ("127.0.0.1", "127.0.0.2", "127.0.0.1", Severity::Info),
+            ("127.0.0.1", "localhost", "127.0.0.1", Severity::Info),
         ] {
             let text = format!(
                 "name = 'a'\nid = 1\ndata_dir = '/d'\ntls.dir = '/t'\n\
@@ -93,7 +94,7 @@ mod tests {
             let file: ControllerFile = toml_edit::de::from_str(&text).unwrap();
             let mut findings = Findings::default();
             check(&file.validate().unwrap(), &mut findings);
-            assert_eq!(findings.result, expected, "{text}");
+            assert_eq!(findings.worst(), expected, "{text}");
         }
     }
 }

@@ -28,7 +28,7 @@ use crate::host_checks;
 use pilothouse_balancer_rules::checks::CheckOutcome;
 use pilothouse_console::config_layers::FlagValue;
 use pilothouse_console::host::homes;
-use pilothouse_console::output::checks::{Findings, Grade};
+use pilothouse_console::output::checks::Findings;
 use pilothouse_console::output::console::Console;
 use pilothouse_console::output::exit::ExitStatus;
 use pilothouse_console::output::failure::Failure;
@@ -42,6 +42,7 @@ use pilothouse_controller::{Attempts, ControllerError, ControllerParts, RunningC
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
 use pilothouse_domain::release::TooOld;
 use pilothouse_ops::ReadySignal;
+use pilothouse_ops::events::Severity;
 use pilothouse_storage::OpenError;
 use pilothouse_storage::recovery::Stopped;
 
@@ -184,7 +185,7 @@ pub async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findi
         host_checks::creatable(&mut findings, "data directory", &config.data_dir);
     }
     if let Ok(Some(old)) = window::old_member(&config).await {
-        findings.push(Grade::Fail, "versions", &old.to_string(), &TooOld::hint());
+        findings.push(Severity::Error, "versions", &old.to_string(), &TooOld::hint());
     }
     if let Some(backup) = config.backup.as_ref().filter(|_| !is_created_at_start) {
         findings.add("backup directory", backup_directory(&backup.dir, &config.data_dir));
@@ -223,7 +224,7 @@ async fn check_history(file: Option<&Path>, config: &ControllerConfig, findings:
     {
         let (finding, _) = refusal.into_texts();
         findings.push(
-            Grade::Fail,
+            Severity::Error,
             "history",
             &finding,
             "`pilothouse controller run` refuses to start too, and prints what you can do",
@@ -238,18 +239,20 @@ async fn try_checks(config: &ControllerConfig, findings: &mut Findings) {
         let what = format!("checks.{name}");
         let attempts = Attempts::new(name.clone(), check.clone());
         if let Some(flaw) = check.flaw() {
-            findings.push(Grade::Warn, &what, flaw, "");
+            findings.push(Severity::Warning, &what, flaw, "");
         }
         let own = config.services.iter().find(|(service, _)| *service == name);
         let (grade, finding) = match (attempts.prepare().await, own) {
-            (Err(why), _) => (Grade::Fail, why),
+            (Err(why), _) => (Severity::Error, why),
             (_, None) => (
-                Grade::Warn,
+                Severity::Warning,
                 "was not run, because this controller has no such service".to_owned(),
             ),
             (_, Some((_, addresses))) => match attempts.run(&addresses[0]).await {
-                result if result.outcome == CheckOutcome::Passed => (Grade::Ok, format!("{} passes", addresses[0])),
-                result => (Grade::Warn, format!("{} fails: {}", addresses[0], result.reason)),
+                result if result.outcome == CheckOutcome::Passed => {
+                    (Severity::Info, format!("{} passes", addresses[0]))
+                }
+                result => (Severity::Warning, format!("{} fails: {}", addresses[0], result.reason)),
             },
         };
         findings.push(grade, &what, &finding, "");

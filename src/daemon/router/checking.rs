@@ -9,12 +9,13 @@ use super::enroll::locations::last_lock_holder;
 use crate::health::router_failures;
 use crate::host_checks;
 use pilothouse_console::config_layers::FlagValue;
-use pilothouse_console::output::checks::{Findings, Grade};
+use pilothouse_console::output::checks::Findings;
 use pilothouse_console::output::failure::Failure;
 use pilothouse_console::output::text::endorsement;
 use pilothouse_console::process::logging;
 use pilothouse_console::settings::configured::{configured, moved_home};
 use pilothouse_domain::text::counted;
+use pilothouse_ops::events::Severity;
 use pilothouse_router::config::{HttpListen, RouterConfig, RouterFile};
 use pilothouse_router::list_store::{FileState, Inspection, inspect};
 use pilothouse_router::outputs::{check_destination, render};
@@ -78,7 +79,7 @@ pub async fn check(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<Findi
     check_destinations(&config, &UNIT_DIRECTORIES, &mut findings);
     if let Some(http) = config.http.as_ref().filter(|_| process.is_some()) {
         for (at, why) in router_failures(http).await.unwrap_or_default() {
-            findings.push(Grade::Warn, "sessions", &format!("{at}, last attempt: {why}"), "");
+            findings.push(Severity::Warning, "sessions", &format!("{at}, last attempt: {why}"), "");
         }
     }
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
@@ -110,12 +111,12 @@ fn destination(path: &Path, created_at_start: &[&str], findings: &mut Findings) 
         .iter()
         .any(|directory| path.parent() == Some(Path::new(directory)));
     let (grade, finding) = match check_destination(path) {
-        Ok(()) => (Grade::Ok, "can be replaced".to_owned()),
+        Ok(()) => (Severity::Info, "can be replaced".to_owned()),
         Err(why) if why.kind() == ErrorKind::NotFound && is_of_unit => (
-            Grade::Warn,
+            Severity::Warning,
             "needs a directory that only the packaged unit creates".to_owned(),
         ),
-        Err(why) => (Grade::Fail, format!("cannot be replaced: {why}")),
+        Err(why) => (Severity::Error, format!("cannot be replaced: {why}")),
     };
     findings.push(grade, "destination", &format!("{} {finding}", path.display()), "");
 }
@@ -145,7 +146,7 @@ fn check_saved_files(inspection: &Inspection, config: &RouterConfig, findings: &
     };
     findings.add("list", Ok::<_, String>(start));
     // A template that fails is only a warning, because the router's next list may have what it lacks.
-    try_templates(inspection, config, Grade::Warn, findings);
+    try_templates(inspection, config, Severity::Warning, findings);
     if let (Some(cluster), Some(configured)) = (inspection.cluster, config.cluster)
         && cluster != configured
     {
@@ -159,11 +160,16 @@ fn check_saved_files(inspection: &Inspection, config: &RouterConfig, findings: &
 
 /// Renders each template with the saved list, and discards the text. A template that fails gets the grade `on_error`.
 /// Without a saved list, nothing is checked.
-pub(super) fn try_templates(inspection: &Inspection, config: &RouterConfig, on_error: Grade, findings: &mut Findings) {
+pub(super) fn try_templates(
+    inspection: &Inspection,
+    config: &RouterConfig,
+    on_error: Severity,
+    findings: &mut Findings,
+) {
     let Some(held) = inspection.in_use() else { return };
     for template in &config.output.template {
         match render(&template.source, &held.for_data_plane(config.zone.as_ref())) {
-            Ok(_) => findings.push(Grade::Ok, "template", &format!("{} renders", template.source), ""),
+            Ok(_) => findings.push(Severity::Info, "template", &format!("{} renders", template.source), ""),
             Err(why) => findings.push(
                 on_error,
                 "template",

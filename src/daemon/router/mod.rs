@@ -23,7 +23,7 @@ use super::process;
 use crate::host_checks;
 use pilothouse_console::flags::Output;
 use pilothouse_console::host::homes;
-use pilothouse_console::output::checks::{Findings, Grade, Line};
+use pilothouse_console::output::checks::Findings;
 use pilothouse_console::output::console::Console;
 use pilothouse_console::output::exit::ExitStatus;
 use pilothouse_console::output::failure::Failure;
@@ -32,6 +32,7 @@ use pilothouse_console::process::runtime::wait_for;
 use pilothouse_console::settings::configured::{configured, moved_home};
 use pilothouse_console::settings::moved_home::StateCopy;
 use pilothouse_domain::ids::{ClusterId, RouterId};
+use pilothouse_ops::events::Severity;
 use pilothouse_router::agent::AgentError;
 use pilothouse_router::config::{RouterConfig, RouterFile};
 use pilothouse_router::handover::{self, Predecessor, RunError};
@@ -147,16 +148,11 @@ fn already_running(flags: &RouterFlags, id: &RouterId, data_dir: &Path, holder: 
 fn log_checks(config: RouterConfig) {
     let runtime = tokio::runtime::Handle::current();
     let _ = std::thread::Builder::new().name("checks".into()).spawn(move || {
-        for Line {
-            check,
-            result,
-            finding,
-            hint,
-        } in runtime.block_on(check_host(&config)).checks
-        {
-            match result {
-                Grade::Ok => tracing::info!("checked {check}: {finding}"),
-                Grade::Warn | Grade::Fail => tracing::warn!(hint, "checked {check}: {finding}"),
+        for problem in runtime.block_on(check_host(&config)).checks {
+            let text = format!("checked {}: {}", problem.code, problem.message);
+            match problem.severity {
+                Severity::Info => tracing::info!("{text}"),
+                Severity::Warning | Severity::Error => tracing::warn!(hint = problem.hint, "{text}"),
             }
         }
     });
@@ -211,10 +207,10 @@ impl Reloadable for RouterFile {
         check_destinations(config, &[], &mut findings);
         // A start must not fail because of a template, but a reload or an upgrade may.
         if let Ok(inspection) = inspect(&config.data_dir) {
-            try_templates(&inspection, config, Grade::Fail, &mut findings);
+            try_templates(&inspection, config, Severity::Error, &mut findings);
         }
         match findings.failures().next() {
-            Some(line) => Err(Failure::new(format!("{}: {}", line.check, line.finding))),
+            Some(line) => Err(Failure::new(format!("{}: {}", line.code, line.message))),
             None => Ok(()),
         }
     }

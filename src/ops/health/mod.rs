@@ -2,4 +2,5 @@
 
 pub mod check;
 pub mod liveness;
+pub(crate) mod problem;
 pub mod service_manager;

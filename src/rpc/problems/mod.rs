@@ -16,6 +16,7 @@ mod tests;
 
 pub use self::controllers::label;
 use self::routers::Fleet;
+use pilothouse_ops::Problem;
 use pilothouse_ops::events::{Kind, Severity};
 use pilothouse_proto::admin::{StatusResponse, UpgradeResponse};
 use pilothouse_proto::router::ReportedEvent;
@@ -23,20 +24,10 @@ use pilothouse_proto::router::ReportedEvent;
 /// The code of the comparison of the members' data.
 pub const HASHES: &str = "hashes";
 
-/// A problem. With the severity `Info`, it is a check that has passed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Finding {
-    /// The stable name of a check, or of a kind of event.
-    pub code: String,
-    pub severity: Severity,
-    pub message: String,
-    pub hint: String,
-}
-
 /// Judges a cluster with its services and its routers. `upgrade` has the members' versions and the comparison of their
 /// data; without it, those checks are left out. `fleet` is `None` if the routers could not be counted.
 #[must_use]
-pub fn list(status: &StatusResponse, upgrade: Option<&UpgradeResponse>, fleet: Option<&Fleet>) -> Vec<Finding> {
+pub fn list(status: &StatusResponse, upgrade: Option<&UpgradeResponse>, fleet: Option<&Fleet>) -> Vec<Problem> {
     let mut findings = Findings::default();
     services::add(status, &mut findings);
     controllers::add(status, &mut findings);
@@ -50,11 +41,11 @@ pub fn list(status: &StatusResponse, upgrade: Option<&UpgradeResponse>, fleet: O
 }
 
 #[derive(Default)]
-struct Findings(Vec<Finding>);
+struct Findings(Vec<Problem>);
 
 impl Findings {
     fn add(&mut self, severity: Severity, code: &str, message: impl Into<String>, hint: impl Into<String>) {
-        self.0.push(Finding {
+        self.0.push(Problem {
             code: code.to_owned(),
             severity,
             message: message.into(),

@@ -5,13 +5,14 @@
 //! both results into a `Fleet`.
 
 use super::controllers::{has_confirmed_leader, is_out};
-use super::{Finding, Findings, is_reported};
+use super::{Findings, is_reported};
 use crate::fleet::RouterState;
 use crate::view::warning_of;
 use pilothouse_domain::acceptance::RefusalKind;
 use pilothouse_domain::certificates::grace::Standing;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::text::routers_that;
+use pilothouse_ops::Problem;
 use pilothouse_ops::events::{Kind, Severity};
 use pilothouse_proto::admin::{ListRoutersRequest, RouterGroup, RouterStatus, RouterSummary, StatusResponse};
 
@@ -55,7 +56,7 @@ pub fn spread(summary: &RouterSummary) -> String {
 
 /// The checks of `check --routers`, with their own severities.
 #[must_use]
-pub fn list(fleet: &Fleet) -> Vec<Finding> {
+pub fn list(fleet: &Fleet) -> Vec<Problem> {
     let mut findings = Findings::default();
     add_reports(&fleet.summary, &mut findings);
     add_lists(&fleet.summary, &mut findings);
@@ -68,7 +69,7 @@ pub fn list(fleet: &Fleet) -> Vec<Finding> {
 
 /// The warnings of `check --routers` that come from the conditions of controllers.
 #[must_use]
-pub fn found_by_controllers(status: &StatusResponse) -> Vec<Finding> {
+pub fn found_by_controllers(status: &StatusResponse) -> Vec<Problem> {
     let mut findings = Findings::default();
     super::controllers::add_conditions(status, &mut findings);
     let about_routers = [Kind::RoutersDependent, Kind::RoutersForeign].map(Kind::as_str);

@@ -133,7 +133,7 @@ fn condition(severity: &str, code: &str, about: &str) -> ReportedEvent {
     }
 }
 
-fn problems(findings: &[Finding]) -> String {
+fn problems(findings: &[Problem]) -> String {
     let codes = findings.iter().filter_map(|finding| match finding.severity {
         Severity::Info => None,
         Severity::Warning => Some(finding.code.clone()),

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::render_daemon::InspectionResult;
-use pilothouse_console::output::checks::{Findings, Grade};
+use pilothouse_console::output::checks::Findings;
 use pilothouse_console::output::text::listed;
+use pilothouse_ops::events::Severity;
 
 const HINT: &str =
     "run `pilothouse pki rotate`; unless a CA is being replaced, find out who has changed the ca-*.pem files";
@@ -31,15 +32,15 @@ pub(super) fn compare(members: &[InspectionResult], own: &[String], findings: &m
     if groups.len() > 1 {
         let groups: Vec<_> = groups.values().map(|names| listed(names)).collect();
         let finding = format!("the members trust different CAs: {}", groups.join(" | "));
-        findings.push(Grade::Fail, "anchors", &finding, HINT);
+        findings.push(Severity::Error, "anchors", &finding, HINT);
     } else if has_more {
         findings.push(
-            Grade::Warn,
+            Severity::Warning,
             "anchors",
             "the members trust a CA of controllers that you do not",
             HINT,
         );
     } else {
-        findings.push(Grade::Ok, "anchors", "the members trust the same issuers", "");
+        findings.push(Severity::Info, "anchors", "the members trust the same issuers", "");
     }
 }

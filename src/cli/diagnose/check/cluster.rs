@@ -4,8 +4,9 @@
 //! An `InspectionResult` is a member's label, with that member's report about itself or the reason why it gave none.
 
 use crate::cluster::render_daemon::InspectionResult;
+use pilothouse_console::output::checks::Findings;
 use pilothouse_console::output::checks::grade;
-use pilothouse_console::output::checks::{Findings, Grade};
+use pilothouse_ops::events::Severity;
 use pilothouse_ops::events::{Kind, Subject};
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 use pilothouse_rpc::convert::status::MemberState;
@@ -79,7 +80,7 @@ pub(super) fn addresses(status: &StatusResponse, inspected: &[InspectionResult],
         "addresses",
         "the members that are up reach each other",
         problems,
-        Grade::Warn,
+        Severity::Warning,
         hint,
     );
 }

@@ -17,8 +17,7 @@ use super::arguments::Check;
 use crate::cluster::render::services::conditions;
 use crate::cluster::status::inspect_members;
 use pilothouse_console::flags::Reach;
-use pilothouse_console::output::checks::Line;
-use pilothouse_console::output::checks::{Findings, Grade};
+use pilothouse_console::output::checks::Findings;
 use pilothouse_console::output::console::Console;
 use pilothouse_console::output::exit::ExitStatus;
 use pilothouse_console::output::failure::Failure;
@@ -29,7 +28,9 @@ use pilothouse_console::reach::{ANSWER_MAX, REPEAT_EVERY, request};
 use pilothouse_daemon::config::arguments::Role;
 use pilothouse_daemon::config::detect_role;
 use pilothouse_daemon::{controller, router};
+use pilothouse_ops::Problem;
 use pilothouse_ops::events::Kind;
+use pilothouse_ops::events::Severity;
 use pilothouse_ops::join_all;
 use pilothouse_proto::admin::{InspectRequest, RouterFilter, UpgradeRequest};
 use pilothouse_rpc::client::{AdminClient, ClientError};
@@ -57,7 +58,7 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
             Check { wait: true, .. } => between_restarts(of_cluster(&asked.reach).await),
             _ => of_cluster(&asked.reach).await,
         };
-        if findings.result == Grade::Fail {
+        if findings.worst() == Severity::Error {
             failed_at = Instant::now();
         }
         // A missing hash is awaited only for a short time after the last failure, or after the start of this command.
@@ -67,18 +68,18 @@ pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitS
             drop(progress);
             return report(&findings, Some(asked.reach.output), console);
         };
-        progress.waiting(format!("waiting: {}", failed.finding));
+        progress.waiting(format!("waiting: {}", failed.message));
         tokio::time::sleep(REPEAT_EVERY).await;
     }
 }
 
 /// The finding for which `--wait` waits: the first failure, or else, with `awaits_hashes`, the warning that a member's
 /// hash has not been compared yet.
-fn awaited_line(findings: &Findings, awaits_hashes: bool) -> Option<&Line> {
+fn awaited_line(findings: &Findings, awaits_hashes: bool) -> Option<&Problem> {
     let unhashed = findings
         .checks
         .iter()
-        .find(|line| line.check == problems::HASHES && line.result == Grade::Warn);
+        .find(|line| line.code == problems::HASHES && line.severity == Severity::Warning);
     findings.failures().next().or(unhashed.filter(|_| awaits_hashes))
 }
 
@@ -88,12 +89,12 @@ fn between_restarts(findings: Findings) -> Findings {
     let tolerated = [Kind::ServiceDown, Kind::SeveralPrimaries, Kind::LinkDown].map(Kind::as_str);
     let mut excused = Findings::default();
     for line in findings.checks {
-        let grade = if tolerated.contains(&line.check.as_str()) {
-            Grade::Warn
+        let severity = if tolerated.contains(&line.code.as_str()) {
+            Severity::Warning
         } else {
-            line.result
+            line.severity
         };
-        excused.push(grade, &line.check, &line.finding, &line.hint);
+        excused.push(severity, &line.code, &line.message, &line.hint);
     }
     excused
 }
@@ -103,7 +104,7 @@ fn or_failed(check: &str, findings: Result<Findings, Failure>) -> Findings {
     findings.unwrap_or_else(|failure| {
         let (finding, hint) = failure.into_texts();
         let mut findings = Findings::default();
-        findings.push(Grade::Fail, check, &finding, &hint);
+        findings.push(Severity::Error, check, &finding, &hint);
         findings
     })
 }
@@ -145,13 +146,13 @@ pub(crate) async fn of_routers(reach: &Reach) -> Findings {
             .flat_map(|own| own.conditions);
         let twins = reported.filter(|condition| condition.code == Kind::RouterTwice.as_str());
         for (message, hint) in BTreeSet::from_iter(twins.map(|condition| (condition.message, condition.hint))) {
-            findings.push(Grade::Fail, "ids", &message, &hint);
+            findings.push(Severity::Error, "ids", &message, &hint);
         }
         for finding in problems::routers::found_by_controllers(&status) {
-            findings.push(Grade::Warn, &finding.code, &finding.message, &finding.hint);
+            findings.push(Severity::Warning, &finding.code, &finding.message, &finding.hint);
         }
         for cut_off in conditions(&status).filter(|condition| condition.code == Kind::RoutersCutOff.as_str()) {
-            findings.push(Grade::Warn, &cut_off.code, &cut_off.message, &cut_off.hint);
+            findings.push(Severity::Warning, &cut_off.code, &cut_off.message, &cut_off.hint);
         }
         Ok(findings)
     });

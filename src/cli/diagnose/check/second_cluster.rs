@@ -6,11 +6,12 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use pilothouse_console::flags::Reach;
-use pilothouse_console::output::checks::{Findings, Grade};
+use pilothouse_console::output::checks::Findings;
 use pilothouse_console::reach::endpoints;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_ops::events::Kind;
+use pilothouse_ops::events::Severity;
 use pilothouse_proto::admin::{InspectRequest, Inspection, StatusResponse};
 use pilothouse_rpc::client::AdminClient;
 use pilothouse_tls::Security;
@@ -28,7 +29,7 @@ pub(super) async fn look(status: &StatusResponse, reach: &Reach, security: &Secu
             continue;
         };
         findings.push(
-            Grade::Fail,
+            Severity::Error,
             Kind::EpochsDiffer.as_str(),
             &format!(
                 "controller {} at {endpoint} belongs to a second cluster with this cluster's id",

@@ -60,10 +60,7 @@ impl Reports {
         findings.retain(|finding| finding.severity != Severity::Info);
         findings.sort_by_key(|finding| Reverse(finding.severity));
         let mut described = self.describe(&status);
-        described["problems"] = findings
-            .iter()
-            .map(|finding| json!({ "code": finding.code, "severity": finding.severity, "message": finding.message, "hint": finding.hint }))
-            .collect();
+        described["problems"] = json!(findings);
         Ok(described)
     }
 
