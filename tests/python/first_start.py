@@ -162,6 +162,17 @@ def each_user_keeps_the_usual_directory(_):
         until("the status", lambda program=program, number=number: f"edge-{number}" in sh(f"{program} status"))
 
 
+def the_name_of_a_token_file_is_synced_where_that_is_allowed(network):
+    cluster_of_one()
+    os.mkdir("plain")
+    os.mkdir("drop", 0o300)
+    limited = "setpriv --bounding-set=-dac_override,-dac_read_search"
+    for folder, is_synced in [("plain", True), ("drop", False)]:
+        sh(f"strace -fy -e trace=fsync -o calls {limited} {BINARY} token create --id {folder} --out {folder}/token")
+        assert pathlib.Path(folder, "token").read_text()
+        assert (f"/{folder}>)" in pathlib.Path("calls").read_text()) == is_synced, folder
+
+
 if __name__ == "__main__":
     ALL = [
         example_files_form_a_cluster,
@@ -170,6 +181,7 @@ if __name__ == "__main__":
         a_proxy_is_not_taken_for_a_wrong_clock,
         a_reload_refuses_the_missing_directory_of_the_package,
         each_user_keeps_the_usual_directory,
+        the_name_of_a_token_file_is_synced_where_that_is_allowed,
     ]
     CASES = {case.__name__: case for case in ALL}
     hosts.CASES_AT_ONCE = 3

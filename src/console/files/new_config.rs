@@ -2,7 +2,6 @@
 //! overwritten.
 
 use std::fs;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
@@ -92,10 +91,7 @@ fn write_atomically(path: &Path, text: &str) -> std::io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
     }
-    let new = NewFile::begin(path, 0o666)?;
-    new.file().write_all(text.as_bytes())?;
-    new.file().sync_all()?;
-    new.commit().map_err(|error| error.why)
+    NewFile::begin(path, 0o666)?.replace_with(text.as_bytes())
 }
 
 #[cfg(test)]

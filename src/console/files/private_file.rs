@@ -1,11 +1,12 @@
 //! Writes a token or an invitation to the file that `--out` names.
 
 use std::io::{ErrorKind, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
 use crate::output::failure::Failure;
+use pilothouse_ops::files::sync_parent;
 
 /// A file that only its owner can read. It appears only when it is complete, so that a waiting router never reads half
 /// a token.
@@ -35,19 +36,28 @@ impl PrivateFile {
     /// Writes the text, and moves the file to its path. It replaces an existing file.
     pub fn write(mut self, text: &str) -> std::io::Result<()> {
         self.fill(text)?;
-        self.new.persist(self.path)?;
-        Ok(())
+        self.new.persist(&self.path)?;
+        sync_name(&self.path)
     }
 
     /// Fails if another process has created the file in the meantime.
     pub fn write_new(mut self, text: &str) -> std::io::Result<()> {
         self.fill(text)?;
-        self.new.persist_noclobber(self.path)?;
-        Ok(())
+        self.new.persist_noclobber(&self.path)?;
+        sync_name(&self.path)
     }
 
     fn fill(&mut self, text: &str) -> std::io::Result<()> {
         self.new.write_all(text.as_bytes())?;
         self.new.as_file().sync_all()
+    }
+}
+
+/// Makes the file's name durable, because the cluster cannot give the secret a second time.
+fn sync_name(path: &Path) -> std::io::Result<()> {
+    match sync_parent(path) {
+        // A user may be allowed to put files into a folder, but not to open it.
+        Err(why) if why.kind() == ErrorKind::PermissionDenied => Ok(()),
+        synced => synced,
     }
 }

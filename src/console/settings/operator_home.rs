@@ -4,7 +4,7 @@
 //! the file `cluster-id` beside them holds an id. Commands that use their endpoints then skip the controllers of other
 //! clusters.
 
-use std::io::{self, Write as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -98,9 +98,7 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     let new = NewFile::begin(path, 0o600)?;
     // Root may run a command with the settings of another user.
     _ = new.keep_owner();
-    new.file().write_all(text.as_bytes())?;
-    new.file().sync_all()?;
-    new.commit().map_err(|error| error.why)
+    new.replace_with(text.as_bytes())
 }
 
 /// Restricts a client to the cluster that these settings have first led to, because founders whose disks were wiped can

@@ -4,7 +4,7 @@
 //! A *founder* is one of the controllers that `cluster init` has named, and forms a cluster when it starts without
 //! data. A *bar* is a reason to refuse such a start, because the founder's cluster may still exist.
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use serde::Deserialize;
@@ -113,9 +113,7 @@ impl History {
     pub(super) fn write(&self, home: &Path) -> io::Result<()> {
         let new = NewFile::begin(&home.join(HISTORY), 0o600)?;
         inherit_owner(new.file(), new.temporary());
-        new.file().write_all(self.text().as_bytes())?;
-        new.file().sync_all()?;
-        new.commit().map_err(|error| error.why)
+        new.replace_with(self.text().as_bytes())
     }
 
     fn added_to(&self, saved: &Self) -> Self {

@@ -13,7 +13,7 @@ pub(super) mod accept;
 pub(super) mod installing;
 
 use std::fs;
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -208,10 +208,7 @@ fn check_clock(file: &InvitationFile) -> Result<(), Failure> {
 /// invitation.
 fn host_number(path: &Path) -> io::Result<Vec<u8>> {
     if !path.exists() {
-        let new = NewFile::begin(path, 0o600)?;
-        new.file().write_all(&rand::random::<[u8; 32]>())?;
-        new.file().sync_all()?;
-        new.commit().map_err(|why| io::Error::other(format!("{why:?}")))?;
+        NewFile::begin(path, 0o600)?.replace_with(&rand::random::<[u8; 32]>())?;
     }
     fs::read(path)
 }

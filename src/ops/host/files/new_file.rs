@@ -2,7 +2,7 @@
 //! and the new file can keep the owner of the old one.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
@@ -99,6 +99,17 @@ impl NewFile {
     /// The file that it replaces.
     pub fn target(&self) -> &Path {
         &self.target
+    }
+
+    /// Writes the whole content, and replaces the target with it. A reader sees the old or the new content, even after a
+    /// power loss.
+    ///
+    /// # Errors
+    /// The error of the operating system. The target is unchanged, unless only the sync of its directory has failed.
+    pub fn replace_with(mut self, content: &[u8]) -> io::Result<()> {
+        self.file.write_all(content)?;
+        self.file.sync_all()?;
+        self.commit().map_err(|error| error.why)
     }
 
     /// Replaces the target durably. The caller must have synced the file.

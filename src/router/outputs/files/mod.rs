@@ -4,7 +4,7 @@
 mod readers;
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read as _};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
@@ -78,10 +78,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// Like [`replace`], but the new file gets the readers of the file `model`.
 pub(super) fn replace_like(path: &Path, model: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = stage(path, model)?;
-    new.file().write_all(bytes)?;
-    new.file().sync_all()?;
-    new.commit().map_err(|failed| failed.why)
+    stage(path, model)?.replace_with(bytes)
 }
 
 /// Checks whether this user can replace a file, and leaves it as it is.
