@@ -8,11 +8,11 @@ use time::OffsetDateTime;
 #[cfg(feature = "lab")]
 use pilothouse_lab::demo::DemoArguments;
 #[cfg(feature = "lab")]
-use pilothouse_lab::demo::trials::TrialArguments;
+use pilothouse_lab::demo::scripts::ScriptArguments;
 
 use crate::cluster::arguments::{AdminsCommand, ClusterCommand};
 use crate::cluster::status::Status;
-use crate::diagnose::arguments::{Check, DebugCommand};
+use crate::diagnose::arguments::{CheckArguments, DebugCommand};
 use crate::events::arguments::EventsArguments;
 use crate::pki::arguments::PkiCommand;
 use crate::routers::arguments::RoutersCommand;
@@ -22,7 +22,7 @@ use pilothouse_console::dashboard::Dashboard;
 use pilothouse_console::flags::Reach;
 use pilothouse_daemon::arguments::{ControllerCommand, RouterCommand};
 use pilothouse_daemon::config::arguments::ConfigCommand;
-use pilothouse_daemon::health::arguments::Health;
+use pilothouse_daemon::health::arguments::HealthArguments;
 #[cfg(feature = "lab")]
 use pilothouse_lab::bench::arguments::BenchCommand;
 #[cfg(feature = "lab")]
@@ -54,7 +54,7 @@ pub enum Command {
     /// Find what needs repair in the whole cluster, or on this host before a start; exit code 1 if a check fails
     ///
     /// With `-o json`: `result` (ok, warn or fail), and `checks` with `check`, `result`, `finding` and `hint`.
-    Check(Check),
+    Check(CheckArguments),
     /// Run or check a controller
     #[command(subcommand)]
     Controller(ControllerCommand),
@@ -89,7 +89,7 @@ pub enum Command {
     /// Exit code 0 if `/readyz` (with --alive `/livez`) succeeds,
     /// else 1 with the reason. The address, and the certificates that verify a controller, are read from the
     /// configuration of the daemon.
-    Health(Health),
+    Health(HealthArguments),
     /// Collect data for a bug report, or change the log filter of running controllers
     #[command(subcommand)]
     Debug(DebugCommand),
@@ -133,7 +133,7 @@ pub enum Command {
     /// Do the work of a script that the demo has written
     #[command(hide = true)]
     #[cfg(feature = "lab")]
-    DemoTrial(TrialArguments),
+    DemoTrial(ScriptArguments),
 }
 
 fn parse_unix_time(text: &str) -> Result<OffsetDateTime, String> {

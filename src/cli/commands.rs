@@ -65,7 +65,7 @@ pub(crate) fn execute(command: Command, console: Console) -> Result<ExitStatus, 
         #[cfg(feature = "lab")]
         Command::Demo(arguments) => demo::run(&arguments),
         #[cfg(feature = "lab")]
-        Command::DemoTrial(arguments) => demo::trials::run(arguments, console),
+        Command::DemoTrial(arguments) => demo::scripts::run(arguments, console),
         Command::Help { topic } => help::print(&topic, console),
         Command::Completions { shell } => {
             console.data(&help::completions::script(shell))?;

@@ -295,14 +295,14 @@ fn truncated(list: &Draft, dialect: Dialect) -> Vec<Offer> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pilothouse_domain::acceptance::{Held, Offerer, Verdict, decide};
+    use pilothouse_domain::acceptance::{Held, OfferDecision, Offerer, decide};
     use pilothouse_domain::ids::ControllerId;
 
     fn held(draft: &Draft) -> Held {
         let offer = draft.offer("", Dialect::Structured).update(1);
         let from = Offerer::Controller(ControllerId::new(1).unwrap());
         match decide(&Held::default(), &list_codec::offer(&offer, from, Default::default())) {
-            Verdict::Adopt(list) => Held {
+            OfferDecision::Adopt(list) => Held {
                 latest_time_s: Some(0),
                 ..Held::of(list)
             },
@@ -336,7 +336,7 @@ mod tests {
                     &held(&good),
                     &list_codec::offer(&offer.update(1), from, Default::default()),
                 ) {
-                    Verdict::Refuse(refusal) => refusal.code(),
+                    OfferDecision::Refuse(refusal) => refusal.code(),
                     other => panic!("{}: {other}", offer.what),
                 }
             })

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::connect::LATE_AFTER;
-use super::resolver::{Progress, Resolver};
+use super::resolver::{LookupState, Resolver};
 use super::server_name::ServerName;
 
 /// Shortest life of an answer, and that of a failure or of a line in the hosts file.
@@ -30,7 +30,7 @@ pub struct CachedName {
 
 #[derive(Debug, Clone)]
 struct LookUp {
-    progress: watch::Receiver<Progress>,
+    progress: watch::Receiver<LookupState>,
     began: Instant,
     /// When callers stop waiting for it, if they have earlier addresses.
     late: Instant,
@@ -56,7 +56,7 @@ impl CachedName {
     /// The reason, if the name has never resolved.
     pub async fn addresses(&self) -> Result<Vec<IpAddr>, String> {
         let mut look_up = self.look_up();
-        let has_ended = |progress: &Progress| progress.outcome.is_some();
+        let has_ended = |progress: &LookupState| progress.outcome.is_some();
         // The wait ends at `late` if there are earlier addresses to return, and otherwise with the look-up.
         let _ = timeout_at(look_up.late, look_up.progress.wait_for(has_ended)).await;
         if self.server.known().is_empty() {

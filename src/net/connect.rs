@@ -16,8 +16,8 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::error::{DialError, Failure, Stage};
-use super::resolver::{ADDRESSES_MAX, Progress, Resolver};
+use super::error::{AddressFailure, DialError, Stage};
+use super::resolver::{ADDRESSES_MAX, LookupState, Resolver};
 use super::stagger::{self, Schedule};
 use pilothouse_domain::endpoint::Endpoint;
 
@@ -78,11 +78,11 @@ pub async fn connect<T>(
         }
         Err(failures) => {
             let unresolved = match &*progress.borrow() {
-                Progress {
+                LookupState {
                     outcome: Some(Err(why)),
                     ..
                 } => Some(why.clone()),
-                Progress {
+                LookupState {
                     outcome: None,
                     addresses,
                     ..
@@ -109,8 +109,8 @@ pub async fn connect_to(at: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-async fn try_address<T>(at: SocketAddr, within: Duration, handshake: &Handshake<T>) -> Result<T, Failure> {
-    let failed = |stage, reason| Failure {
+async fn try_address<T>(at: SocketAddr, within: Duration, handshake: &Handshake<T>) -> Result<T, AddressFailure> {
+    let failed = |stage, reason| AddressFailure {
         at,
         stage,
         reason,
@@ -137,7 +137,7 @@ async fn try_address<T>(at: SocketAddr, within: Duration, handshake: &Handshake<
 /// The addresses of a name in the order in which they are tried. Resolved addresses come first, as they arrive; the
 /// last good ones follow once the look-up is late or has ended.
 struct Addresses {
-    progress: watch::Receiver<Progress>,
+    progress: watch::Receiver<LookupState>,
     /// The last good addresses.
     remembered: Vec<IpAddr>,
     /// The addresses that `next` has returned so far.
@@ -147,7 +147,7 @@ struct Addresses {
 }
 
 impl Addresses {
-    fn new(progress: watch::Receiver<Progress>, remembered: Vec<IpAddr>) -> Self {
+    fn new(progress: watch::Receiver<LookupState>, remembered: Vec<IpAddr>) -> Self {
         Self {
             progress,
             remembered,

@@ -19,7 +19,7 @@ pub enum Stage {
 
 /// A failed attempt to connect to one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct AddressFailure {
     pub at: SocketAddr,
     pub stage: Stage,
     pub reason: String,
@@ -27,7 +27,7 @@ pub struct Failure {
     pub hangs: bool,
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for AddressFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {}: {}", self.stage, self.at, self.reason)
     }
@@ -44,7 +44,7 @@ pub enum DialError {
     #[error("{}", failures_in_words(.failures, .unresolved.as_deref()))]
     Unreached {
         /// One entry for each address that was tried.
-        failures: Vec<Failure>,
+        failures: Vec<AddressFailure>,
         /// Why the name could not be resolved, if addresses of an earlier look-up were used.
         unresolved: Option<String>,
     },
@@ -72,11 +72,11 @@ impl DialError {
     }
 }
 
-fn failures_in_words(failures: &[Failure], unresolved: Option<&str>) -> String {
+fn failures_in_words(failures: &[AddressFailure], unresolved: Option<&str>) -> String {
     let known = unresolved.map(|why| format!("resolve: {why}, the last good addresses were tried"));
     let parts: Vec<_> = known
         .into_iter()
-        .chain(failures.iter().map(Failure::to_string))
+        .chain(failures.iter().map(AddressFailure::to_string))
         .collect();
     parts.join("; ")
 }
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn names_the_stage_of_each_address() {
-        let failure = |at: &str, stage, reason: &str| Failure {
+        let failure = |at: &str, stage, reason: &str| AddressFailure {
             at: at.parse().unwrap(),
             stage,
             reason: reason.into(),

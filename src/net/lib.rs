@@ -40,7 +40,7 @@ mod tests;
 
 pub use cached_name::CachedName;
 pub use connect::{ADDRESS_TIMEOUT, Handshake, connect, connect_to};
-pub use error::{DialError, Failure, Stage};
+pub use error::{AddressFailure, DialError, Stage};
 pub use probe::probe;
 pub use resolver::{AddressSink, Lookup, Resolver};
 pub use server_name::ServerName;

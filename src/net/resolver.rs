@@ -38,7 +38,7 @@ pub trait Lookup: fmt::Debug + Send + Sync + 'static {
 
 /// Receives the addresses of a running look-up.
 #[derive(Debug, Clone)]
-pub struct AddressSink(Arc<watch::Sender<Progress>>);
+pub struct AddressSink(Arc<watch::Sender<LookupState>>);
 
 impl AddressSink {
     /// Adds addresses, ignoring duplicates.
@@ -73,7 +73,7 @@ impl AddressSink {
 
 /// The state of one look-up, which its callers watch.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Progress {
+pub(super) struct LookupState {
     pub(super) addresses: Vec<IpAddr>,
     /// `None` while the look-up runs.
     pub(super) outcome: Option<Result<(), String>>,
@@ -91,7 +91,7 @@ pub(super) enum Family {
     Ipv6,
 }
 
-impl Progress {
+impl LookupState {
     /// Whether the look-up says nothing about an address that an earlier one has found, because the query for that
     /// address's family got no answer.
     pub(super) fn leaves_open(&self, earlier: &IpAddr) -> bool {
@@ -144,7 +144,7 @@ pub struct Resolver(Arc<Inner>);
 struct Inner {
     lookup: Arc<dyn Lookup>,
     /// The look-ups in progress, by name.
-    running: Mutex<HashMap<String, watch::Receiver<Progress>>>,
+    running: Mutex<HashMap<String, watch::Receiver<LookupState>>>,
     /// The names that a task of `ServerName` refreshes. An entry is dead once its task has ended.
     in_use: Mutex<HashMap<String, Weak<NameInUse>>>,
     slots: Arc<Semaphore>,
@@ -179,13 +179,13 @@ impl Resolver {
 
     /// Starts a look-up, or joins the one that runs for this name. It continues until its deadline even if the caller
     /// goes away, but does not delay the end of the process.
-    pub(super) fn resolve(&self, name: &str) -> watch::Receiver<Progress> {
+    pub(super) fn resolve(&self, name: &str) -> watch::Receiver<LookupState> {
         if is_localhost(name) {
             let addresses = vec![IpAddr::from([127, 0, 0, 1]), IpAddr::V6(std::net::Ipv6Addr::LOCALHOST)];
-            let (_, finished) = watch::channel(Progress {
+            let (_, finished) = watch::channel(LookupState {
                 addresses,
                 outcome: Some(Ok(())),
-                ..Progress::default()
+                ..LookupState::default()
             });
             return finished;
         }
@@ -194,7 +194,7 @@ impl Resolver {
         if let Some(progress) = running.get(name).filter(|progress| progress.has_changed().is_ok()) {
             return progress.clone();
         }
-        let (sender, progress) = watch::channel(Progress::default());
+        let (sender, progress) = watch::channel(LookupState::default());
         running.insert(name.to_owned(), progress.clone());
         drop(running);
         tokio::spawn(self.clone().look_up(name.to_owned(), AddressSink(Arc::new(sender))));
@@ -271,7 +271,7 @@ impl Resolver {
         self.0.in_use.lock()
     }
 
-    fn running(&self) -> MutexGuard<'_, HashMap<String, watch::Receiver<Progress>>> {
+    fn running(&self) -> MutexGuard<'_, HashMap<String, watch::Receiver<LookupState>>> {
         self.0.running.lock()
     }
 }

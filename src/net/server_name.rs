@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::connect::{LATE_AFTER, choose};
 use super::host_files::is_localhost;
-use super::resolver::{ADDRESSES_MAX, NameInUse, Progress, Resolver, Unresolved};
+use super::resolver::{ADDRESSES_MAX, LookupState, NameInUse, Resolver, Unresolved};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::retry::spread;
 
@@ -164,7 +164,7 @@ impl ServerName {
     }
 
     /// Records the failure of the look-up that started at `began`, or clears the record if that look-up has succeeded.
-    fn note_failure(&self, in_use: &NameInUse, progress: &Progress, began: Instant) {
+    fn note_failure(&self, in_use: &NameInUse, progress: &LookupState, began: Instant) {
         // The answer "no address" does not count if the query for the family of a known address got no answer.
         let is_denied = progress.is_denied && !self.known().iter().any(|known| progress.leaves_open(known));
         let mut unresolved = in_use.unresolved.lock();
@@ -180,7 +180,7 @@ impl ServerName {
 
     /// Keeps the addresses of a look-up, if it found any. The preferred one stays first. Earlier addresses of a family
     /// (IPv4 or IPv6) stay too if the query for that family got no answer.
-    pub(super) fn remember(&self, progress: &Progress) {
+    pub(super) fn remember(&self, progress: &LookupState) {
         if progress.addresses.is_empty() {
             return;
         }

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Forwarder;
-use super::refusals::Refusal;
+use super::refusals::ClientRefusal;
 use super::target::{ATTEMPTS, Link, Target};
 use pilothouse_balancer_rules::steering::{Mode, SUCCESSOR_TIMEOUT};
 use pilothouse_domain::retry;
@@ -19,7 +19,7 @@ use pilothouse_net::stagger;
 /// How the search for a client's server has ended.
 pub(super) enum Dialed {
     Connected(TcpStream, Link),
-    Refused(Refusal),
+    Refused(ClientRefusal),
     ClientLeft,
     /// The forwarder is stopping. After a reload or an upgrade, the next forwarder may try again.
     Interrupted,
@@ -48,7 +48,7 @@ impl Forwarder {
         }
     }
 
-    async fn connect(&self) -> Result<(TcpStream, Link), Refusal> {
+    async fn connect(&self) -> Result<(TcpStream, Link), ClientRefusal> {
         if *self.mode.borrow() == Mode::Balanced {
             return self.connect_to_first().await;
         }
@@ -79,12 +79,12 @@ impl Forwarder {
 
     /// Connects to the primary, and tries again until the deadline. A primary refuses connections seconds before its
     /// check fails, so a client waits for a successor from the first refusal on.
-    async fn connect_to_primary(&self, deadline: Instant) -> Result<(TcpStream, Link), Refusal> {
+    async fn connect_to_primary(&self, deadline: Instant) -> Result<(TcpStream, Link), ClientRefusal> {
         let mut mode = self.mode.subscribe();
         loop {
             let is_known = timeout_at(deadline, mode.wait_for(|mode| *mode != Mode::Primary(None)));
             if is_known.await.is_err() {
-                return Err(Refusal::NoPrimary);
+                return Err(ClientRefusal::NoPrimary);
             }
             let outcome = tokio::select! {
                 biased;
@@ -95,7 +95,7 @@ impl Forwarder {
             };
             let is_vacant = self.vacancy.borrow().is_some_and(|until| Instant::now() < until);
             let awaits_primary = Instant::now() < deadline && (is_vacant || self.targets.lock().has_passing_primary());
-            if !awaits_primary || !matches!(outcome, Err(Refusal::Unreachable)) {
+            if !awaits_primary || !matches!(outcome, Err(ClientRefusal::Unreachable)) {
                 return outcome;
             }
             sleep(ATTEMPTS.interval + retry::spread(ATTEMPTS.interval, (self.tasks.random)())).await;
@@ -103,7 +103,7 @@ impl Forwarder {
     }
 
     /// Waits for the end of a vacancy, if there is one, and then connects to the first address that answers.
-    async fn connect_to_first(&self) -> Result<(TcpStream, Link), Refusal> {
+    async fn connect_to_first(&self) -> Result<(TcpStream, Link), ClientRefusal> {
         let vacant_until = *self.vacancy.borrow();
         if let Some(until) = vacant_until {
             if Instant::now() < until {
@@ -112,7 +112,7 @@ impl Forwarder {
             let _ = timeout_at(until, self.vacancy.subscribe().wait_for(Option::is_none)).await;
         }
         let order = self.targets.lock().order(&self.config.service);
-        let mut refusal = Refusal::Unreachable;
+        let mut refusal = ClientRefusal::Unreachable;
         // The attempts of one round overlap. The next round has worse addresses, such as failing or drained ones, and
         // begins only when this round has failed.
         for group in order.chunk_by(|(_, round), (_, next)| round == next) {
@@ -134,7 +134,10 @@ impl Forwarder {
                 }
                 Err(failures) => {
                     // A shortage on this host tells the operator more than an unreachable server.
-                    if let Some(shortage) = failures.into_iter().find(|failure| *failure != Refusal::Unreachable) {
+                    if let Some(shortage) = failures
+                        .into_iter()
+                        .find(|failure| *failure != ClientRefusal::Unreachable)
+                    {
                         refusal = shortage;
                     }
                 }

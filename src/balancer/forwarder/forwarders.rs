@@ -17,7 +17,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::client_address::ClientAddress;
 use super::config::Forward;
-use super::refusals::Refusal;
+use super::refusals::ClientRefusal;
 use super::relay::Relay;
 use super::reports::{ForwarderReports, RouterReports};
 use super::{ForwardMetrics, Forwarder, PAUSE_TIMEOUT, Shared, preflight, sockets};
@@ -140,7 +140,7 @@ impl Forwarders {
                     let from = ClientAddress::of(&client);
                     forwarder.admit(client, from);
                 }
-                Err(_) => forwarder.refusals.add(Refusal::Handover),
+                Err(_) => forwarder.refusals.add(ClientRefusal::Handover),
             }
         }
         if !self.removed.is_empty() {
@@ -189,10 +189,10 @@ impl Forwarders {
                             let from = ClientAddress::of(&relay.client);
                             tokio::spawn(owner.connections.add(relay, from, owner.permit()));
                         }
-                        None => owner.refusals.add(Refusal::Handover),
+                        None => owner.refusals.add(ClientRefusal::Handover),
                     },
                     (None, None, Some(heir)) => waiting.extend(descriptors.pop().map(|client| (heir.clone(), client))),
-                    (None, None, None) => owner.refusals.add(Refusal::Handover),
+                    (None, None, None) => owner.refusals.add(ClientRefusal::Handover),
                 }
             }
         }
@@ -338,7 +338,7 @@ impl Forwarder {
             let backend = targets.backend_of(&relay.link.target);
             match backend.and_then(|backend| relay.park(backend).ok()) {
                 Some((connection, descriptors)) => add(None, Some(connection), descriptors.into()),
-                None => self.refusals.add(Refusal::Handover),
+                None => self.refusals.add(ClientRefusal::Handover),
             }
         }
     }

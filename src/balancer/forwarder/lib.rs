@@ -69,7 +69,7 @@ use self::dialing::Dialed;
 pub use self::forwarders::Forwarders;
 pub use self::metrics::ForwardMetrics;
 use self::port::Port;
-use self::refusals::{Refusal, Refusals};
+use self::refusals::{ClientRefusal, Refusals};
 use self::relay::Relay;
 use self::reports::ForwarderReports;
 use self::target::Target;
@@ -378,7 +378,7 @@ impl Forwarder {
                 Ok((client, from)) => self.admit(client, ClientAddress::new(from)),
                 Err(error) => {
                     if descriptors::is_exhausted(&error) {
-                        self.refusals.add(Refusal::Descriptors);
+                        self.refusals.add(ClientRefusal::Descriptors);
                     }
                     tracing::debug!(listen = %self.config.listen, %error, "cannot accept a connection; retrying");
                     sleep(ACCEPT_PAUSE).await;
@@ -404,11 +404,11 @@ impl Forwarder {
             Some(permit) => {
                 tokio::spawn(self.clone().serve(client, from, permit, self.connecting.token()));
             }
-            None => self.refuse(from, Refusal::Limit),
+            None => self.refuse(from, ClientRefusal::Limit),
         }
     }
 
-    fn refuse(&self, from: ClientAddress, refusal: Refusal) {
+    fn refuse(&self, from: ClientAddress, refusal: ClientRefusal) {
         let _span = from.span().entered();
         tracing::debug!(service = %self.config.service, reason = refusal.reason(), "refused the client");
         self.refusals.add(refusal);

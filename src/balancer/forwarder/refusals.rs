@@ -17,7 +17,7 @@ use pilothouse_ops::events::{Event, Events, Kind, Subject};
 const SHORTAGE_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum ClientRefusal {
     Unreachable,
     NoPrimary,
     /// A reload or an upgrade could not take the connection over.
@@ -27,7 +27,7 @@ pub(super) enum Refusal {
     Ports,
 }
 
-impl Refusal {
+impl ClientRefusal {
     pub(super) const fn reason(self) -> &'static str {
         match self {
             Self::Unreachable => "no server has accepted the connection",
@@ -60,16 +60,16 @@ impl Refusals {
     }
 
     /// Counts a refusal. A shortage on this host also raises a condition, and any other refusal is only logged.
-    pub(super) fn add(&self, refusal: Refusal) {
+    pub(super) fn add(&self, refusal: ClientRefusal) {
         // `label` is for the metric. `reason` tells the condition what has run out, where "places" stands for room
         // under the connection limit.
         let (label, reason, hint) = match refusal {
-            Refusal::Unreachable => return self.log("unreachable", "`pilothouse status` shows the addresses"),
-            Refusal::NoPrimary => return self.log("no_primary", "`pilothouse cluster services` shows why"),
-            Refusal::Handover => return self.log("handover", "it was reset, and its client has to reconnect"),
-            Refusal::Limit => ("limit", "places", "raise connections_max, or the limit of open files"),
-            Refusal::Descriptors => ("descriptors", "descriptors", "raise the limit of open files"),
-            Refusal::Ports => (
+            ClientRefusal::Unreachable => return self.log("unreachable", "`pilothouse status` shows the addresses"),
+            ClientRefusal::NoPrimary => return self.log("no_primary", "`pilothouse cluster services` shows why"),
+            ClientRefusal::Handover => return self.log("handover", "it was reset, and its client has to reconnect"),
+            ClientRefusal::Limit => ("limit", "places", "raise connections_max, or the limit of open files"),
+            ClientRefusal::Descriptors => ("descriptors", "descriptors", "raise the limit of open files"),
+            ClientRefusal::Ports => (
                 "ports",
                 "ports",
                 "widen net.ipv4.ip_local_port_range, or let clients reuse connections",

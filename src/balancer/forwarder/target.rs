@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::metrics::AddressMetrics;
-use super::refusals::Refusal;
+use super::refusals::ClientRefusal;
 use super::{port, sockets};
 use pilothouse_balancer_rules::forwarding::{Attempt, Health, Observations, Opening, Traffic};
 use pilothouse_domain::services::Address;
@@ -131,7 +131,7 @@ impl Target {
     }
 
     /// Connects for a client. A failure marks the target as down, unless this host lacks descriptors or ports.
-    pub(super) async fn connect(self: Arc<Self>) -> Result<(TcpStream, Link), Refusal> {
+    pub(super) async fn connect(self: Arc<Self>) -> Result<(TcpStream, Link), ClientRefusal> {
         let error = match self.first(sockets::connect).await {
             Ok((server, peer)) => {
                 // The server sees the client under the address `from`.
@@ -143,12 +143,12 @@ impl Target {
         tracing::debug!(server = %self.address, reason = error.to_string(), "cannot connect");
         // A shortage on this host says nothing about the address.
         if descriptors::is_exhausted(&error) {
-            return Err(Refusal::Descriptors);
+            return Err(ClientRefusal::Descriptors);
         } else if self.known().iter().any(|at| sockets::lacks_ports(&error, at.ip())) {
-            return Err(Refusal::Ports);
+            return Err(ClientRefusal::Ports);
         }
         self.failed(&error);
-        Err(Refusal::Unreachable)
+        Err(ClientRefusal::Unreachable)
     }
 
     /// Returns whether the target accepts connections. After a success, it no longer counts as down. A failure is not

@@ -20,7 +20,7 @@ use super::target::Target;
 use crate::verdicts::Routing;
 use pilothouse_balancer_rules::forwarding::Standing;
 use pilothouse_balancer_rules::silence::Alternative;
-use pilothouse_balancer_rules::steering::{Candidate, Failure, Mode, ResetReason};
+use pilothouse_balancer_rules::steering::{Candidate, Mode, ResetReason, ServerFailure};
 use pilothouse_balancer_rules::verdicts::{RoutingVerdict, ServiceView, Verdict};
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{Backend, Catalog};
@@ -65,7 +65,7 @@ struct Entry {
     standing: Standing,
     /// The verdict, with the kind of failure; `None` if the router has no verdict on this server.
     status: Option<RoutingVerdict>,
-    failure: Failure,
+    failure: ServerFailure,
     /// The server's place in the order of a sticky forwarder, where the least comes first; 0 with round robin.
     affinity: u64,
     /// When the address left service, which starts its grace. It has no meaning while the address is in service.
@@ -172,7 +172,7 @@ impl Targets {
                 backend: backend.clone(),
                 standing: Standing::Serving,
                 status: None,
-                failure: Failure::default(),
+                failure: ServerFailure::default(),
                 affinity: self
                     .sticky_as
                     .as_ref()

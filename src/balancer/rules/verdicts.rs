@@ -95,18 +95,18 @@ impl ServiceView {
 }
 
 /// The verdicts of one controller, by service.
-pub type View = BTreeMap<ServiceName, ServiceView>;
+pub type VerdictSet = BTreeMap<ServiceName, ServiceView>;
 
 /// Joins the views of several controllers. Returns `None` if there is no view.
 ///
 /// The verdict that changed last wins, because the view of a lost controller lingers until its session times out. If a
 /// controller names a primary with an older term than another controller, its verdicts on that service are ignored.
-pub fn merged<'a>(views: impl Iterator<Item = &'a View>) -> Option<View> {
+pub fn merged<'a>(views: impl Iterator<Item = &'a VerdictSet>) -> Option<VerdictSet> {
     let views: Vec<_> = views.collect();
     if views.is_empty() {
         return None;
     }
-    let mut merged = View::new();
+    let mut merged = VerdictSet::new();
     for &view in &views {
         for (name, service) in view {
             let known = merged.entry(name.clone()).or_default();
@@ -135,7 +135,7 @@ mod tests {
         let (name, address): (ServiceName, Address) = ("db".parse().unwrap(), "h:1".parse().unwrap());
         let view = |primary, dated| {
             let verdicts = [(address.clone(), dated)].into();
-            View::from([(
+            VerdictSet::from([(
                 name.clone(),
                 ServiceView {
                     primary,
@@ -144,7 +144,7 @@ mod tests {
                 },
             )])
         };
-        let views = [view(true, (Passing, -5)), View::new(), view(false, (Failing, 7))];
+        let views = [view(true, (Passing, -5)), VerdictSet::new(), view(false, (Failing, 7))];
         assert_eq!(merged(views.iter()), Some(view(true, (Failing, 7))));
         assert_eq!(merged(views.iter().rev()), Some(view(true, (Failing, 7))));
         assert_eq!(merged(views.iter().take(0)), None);
@@ -164,7 +164,7 @@ mod tests {
                 verdicts: [(address.clone(), dated)].into(),
                 ..ServiceView::default()
             };
-            View::from([(name.clone(), service)])
+            VerdictSet::from([(name.clone(), service)])
         };
         let views = [view(Some(1), (Passing, 9)), view(Some(2), (Failing, 7))];
         assert_eq!(merged(views.iter()), Some(views[1].clone()));

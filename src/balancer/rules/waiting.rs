@@ -20,7 +20,7 @@ pub struct LastReport {
 
 /// What one router means for the wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Progress {
+pub enum RouterProgress {
     /// The router has not followed yet, so the command waits for it.
     Awaited,
     /// The router has been silent for too long. It no longer holds up the wait, and neither do its connections.
@@ -31,20 +31,20 @@ pub enum Progress {
 
 /// Judges a router by its last report. `silent_ms` is the time for which the router has certainly been silent.
 #[must_use]
-pub const fn progress(last: LastReport, silent_ms: u64) -> Progress {
+pub const fn progress(last: LastReport, silent_ms: u64) -> RouterProgress {
     let has_left = last.has_followed && last.connections == 0 && !last.is_partial;
     if silent_ms >= AWAY_AFTER_MS && !has_left {
-        Progress::Away
+        RouterProgress::Away
     } else if last.has_followed {
-        Progress::Followed
+        RouterProgress::Followed
     } else {
-        Progress::Awaited
+        RouterProgress::Awaited
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Progress::{Awaited, Away, Followed};
+    use super::RouterProgress::{Awaited, Away, Followed};
     use super::*;
 
     #[test]

@@ -41,7 +41,7 @@ pub enum ClusterCommand {
         peer: Endpoint,
         /// How to carry out the change.
         #[command(flatten)]
-        change: Change,
+        change: ChangeFlags,
         #[command(flatten)]
         if_needed: IfNeeded,
     },
@@ -52,7 +52,7 @@ pub enum ClusterCommand {
         ids: Vec<IdOrName>,
         /// How to carry out the change.
         #[command(flatten)]
-        change: Change,
+        change: ChangeFlags,
         #[command(flatten)]
         if_needed: IfNeeded,
     },
@@ -62,7 +62,7 @@ pub enum ClusterCommand {
         id: IdOrName,
         /// How to carry out the change.
         #[command(flatten)]
-        change: Change,
+        change: ChangeFlags,
         #[command(flatten)]
         if_needed: IfNeeded,
     },
@@ -75,7 +75,7 @@ pub enum ClusterCommand {
         leaving: RemovalFlags,
         /// How to carry out the change.
         #[command(flatten)]
-        change: Change,
+        change: ChangeFlags,
         #[command(flatten)]
         if_needed: IfNeeded,
     },
@@ -88,7 +88,7 @@ pub enum ClusterCommand {
         accept_risk: Option<String>,
         /// How to carry out the change.
         #[command(flatten)]
-        change: Change,
+        change: ChangeFlags,
     },
     /// Let a drained controller lead and serve routers again
     Undrain {
@@ -96,7 +96,7 @@ pub enum ClusterCommand {
         id: IdOrName,
         /// How to carry out the change.
         #[command(flatten)]
-        change: Change,
+        change: ChangeFlags,
     },
     /// Spread the sessions of routers evenly over the controllers of each zone, as after a rolling restart
     Rebalance(Reach),
@@ -169,7 +169,7 @@ pub struct ClusterReplace {
     pub leaving: RemovalFlags,
     /// How to carry out the change.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeFlags,
 }
 
 fn grace(text: &str) -> Result<Duration, &'static str> {
@@ -352,7 +352,7 @@ pub struct RemovalFlags {
 
 /// Flags of commands that change the membership.
 #[derive(Debug, Clone, Args)]
-pub struct Change {
+pub struct ChangeFlags {
     /// Wait until the change is possible (for example until a learner has caught up), and show the progress
     #[arg(long)]
     pub wait: bool,
@@ -384,7 +384,7 @@ pub struct ClusterSetAddress {
     pub admin: Vec<Endpoint>,
     /// How to carry out the change.
     #[command(flatten)]
-    pub change: Change,
+    pub change: ChangeFlags,
     #[command(flatten)]
     pub if_needed: IfNeeded,
 }

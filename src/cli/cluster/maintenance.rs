@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::arguments::Change;
+use super::arguments::ChangeFlags;
 use super::draining::{Drained, Draining, RemainingTraffic};
 use super::membership::consent;
 use super::services::hosts::unaffected;
@@ -33,7 +33,7 @@ use pilothouse_rpc::convert::status::MemberState;
 const BALANCED_WITHIN: Duration = Duration::from_secs(600);
 
 /// Drains a controller, and waits until routers have left its host. If `asked.lift` is set, it ends the drain instead.
-pub(crate) async fn drain(asked: DrainRequest, change: &Change, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) async fn drain(asked: DrainRequest, change: &ChangeFlags, console: Console) -> Result<ExitStatus, Failure> {
     let reach = &change.reach;
     let id = asked.controller;
     // A dry run comes first, so that the operator sees the consequences before the change.

@@ -3,7 +3,7 @@
 //! A plan is the leader's response to a dry run: the steps of a change, and the failure tolerance before and after it.
 //! The failure tolerance is the number of voters that may fail.
 
-use super::arguments::{Change, RemovalFlags};
+use super::arguments::{ChangeFlags, RemovalFlags};
 use super::render::{MembershipChange, changed};
 use super::services::hosts::stored_on;
 use super::services::primaries;
@@ -30,7 +30,7 @@ use pilothouse_proto::admin::{ChangePlan, ChangeRequest};
 pub(crate) async fn change_membership(
     name: &'static str,
     wire: Wire,
-    change: Change,
+    change: ChangeFlags,
     if_needed: IfNeeded,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
@@ -62,7 +62,7 @@ pub(crate) async fn remove(
     id: ControllerId,
     voters_min: u32,
     leaving: &RemovalFlags,
-    change: &Change,
+    change: &ChangeFlags,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
     // An error is ignored here, because the removal itself then fails with a better reason.
@@ -95,7 +95,7 @@ pub(crate) async fn remove(
 pub(super) async fn remove_if_needed(
     id: ControllerId,
     leaving: &RemovalFlags,
-    change: &Change,
+    change: &ChangeFlags,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
     if !needed::is_done(&Wire::Remove(id.get()), &change.reach).await? {
@@ -110,7 +110,7 @@ pub(super) async fn remove_if_needed(
 
 /// With `--wait-routers`, waits until that share of the connected routers has applied the new list, and prints the
 /// result.
-async fn await_routers(leaving: &RemovalFlags, change: &Change, console: Console) -> Result<ExitStatus, Failure> {
+async fn await_routers(leaving: &RemovalFlags, change: &ChangeFlags, console: Console) -> Result<ExitStatus, Failure> {
     if let Some(percent) = leaving.wait_routers {
         console.note(&spread(&converge(percent, &change.reach, console).await?));
     }
@@ -123,7 +123,7 @@ pub(super) const fn lowers_tolerance(plan: &ChangePlan) -> bool {
 
 /// Returns whether to carry out a plan. With `--dry-run`, it prints the plan and returns false. Without `--yes`, it
 /// asks if the plan lowers the failure tolerance or has a warning, and fails if the operator declines.
-pub(crate) fn consent(plan: &ChangePlan, change: &Change, console: Console) -> Result<bool, Failure> {
+pub(crate) fn consent(plan: &ChangePlan, change: &ChangeFlags, console: Console) -> Result<bool, Failure> {
     if change.dry_run {
         console.data(&match change.reach.output.output {
             Output::Json => json(plan),
@@ -138,7 +138,7 @@ pub(crate) fn consent(plan: &ChangePlan, change: &Change, console: Console) -> R
 
 /// Whether to go on with a change. It may print the plan and ask the operator, as `consent` does. It asks the leader
 /// for a plan only if that may have to be shown.
-async fn plan_and_confirm(asked: &ChangeRequest, change: &Change, console: Console) -> Result<bool, Failure> {
+async fn plan_and_confirm(asked: &ChangeRequest, change: &ChangeFlags, console: Console) -> Result<bool, Failure> {
     let may_lower = matches!(asked.change, Some(Wire::Demote(_) | Wire::Remove(_)));
     if !change.dry_run && (change.yes || !may_lower) {
         return Ok(true);
@@ -154,7 +154,7 @@ async fn plan_and_confirm(asked: &ChangeRequest, change: &Change, console: Conso
 pub(super) async fn run(
     name: &'static str,
     asked: ChangeRequest,
-    change: &Change,
+    change: &ChangeFlags,
     console: Console,
 ) -> Result<MembershipChange, Failure> {
     let deadline = change
@@ -191,7 +191,7 @@ pub(super) async fn run(
     })
 }
 
-pub(super) fn print(outcome: &MembershipChange, change: &Change, console: Console) -> Result<(), Failure> {
+pub(super) fn print(outcome: &MembershipChange, change: &ChangeFlags, console: Console) -> Result<(), Failure> {
     console.data(&match change.reach.output.output {
         Output::Json => json(outcome),
         Output::Table => changed(outcome),

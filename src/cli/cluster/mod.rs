@@ -17,7 +17,7 @@ pub(crate) mod status;
 pub(crate) mod upgrade;
 mod waiting;
 
-use self::arguments::{Change, ClusterCommand, ClusterSetAddress, TimeCommand};
+use self::arguments::{ChangeFlags, ClusterCommand, ClusterSetAddress, TimeCommand};
 use self::membership::change_membership;
 use self::naming::IdOrName;
 use pilothouse_console::flags::{Output, Reach};
@@ -112,7 +112,7 @@ pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
 
 async fn promote(
     learners: &[IdOrName],
-    change: Change,
+    change: ChangeFlags,
     if_needed: IfNeeded,
     console: Console,
 ) -> Result<ExitStatus, Failure> {

@@ -11,7 +11,7 @@ use pilothouse_console::flags::Reach;
 #[derive(Debug, Args)]
 #[command(mut_arg("output", |output| output.value_parser(["table", "json", "junit"]).help("Output format")))]
 #[command(mut_arg("config", pilothouse_console::host::homes::or_home))]
-pub struct Check {
+pub struct CheckArguments {
     /// Check this host for the controller or router that --config describes: disk, clock, ports, names, files, limits
     #[arg(long, conflicts_with = "routers")]
     pub pre: bool,

@@ -14,7 +14,7 @@ use pilothouse_console::output::failure::Failure;
 use pilothouse_console::output::table::facts;
 use pilothouse_console::output::text::json;
 use pilothouse_console::reach::{ANSWER_MAX, repeat, request, within};
-use pilothouse_daemon::config::arguments::Role;
+use pilothouse_daemon::config::arguments::DaemonKind;
 use pilothouse_daemon::config::detect_role;
 use pilothouse_daemon::health::{has_router_variables, router_api};
 use pilothouse_ops::events::Kind;
@@ -37,7 +37,9 @@ pub(crate) async fn of_host(asked: Status, console: Console) -> Result<ExitStatu
     let role = match (file, detect_role(file)) {
         // A router's file that the user has named overrides PILOTHOUSE_ENDPOINT, because it cannot say how to reach a
         // controller.
-        (Some(_), Ok(Role::Router)) if !asks_for_cluster || (reach.config.is_some() && !asked.all) => homes::ROUTER,
+        (Some(_), Ok(DaemonKind::Router)) if !asks_for_cluster || (reach.config.is_some() && !asked.all) => {
+            homes::ROUTER
+        }
         _ if asks_for_cluster => return of_cluster(asked, console).await,
         (None, _) if has_router_variables() => homes::ROUTER,
         (Some(_), Err(_)) => return of_cluster(asked, console).await,

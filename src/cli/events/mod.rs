@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use self::arguments::EventsArguments;
-use self::render::{Event, Events, as_json, event_json, line, merge, table};
+use self::render::{MergedEvents, SourcedEvent, as_json, event_json, line, merge, table};
 use pilothouse_console::flags::Output;
 use pilothouse_console::output::console::Console;
 use pilothouse_console::output::exit::ExitStatus;
@@ -60,7 +60,7 @@ pub(crate) async fn dispatch(arguments: EventsArguments, console: Console) -> Re
     Ok(ExitStatus::Done)
 }
 
-fn is_wanted(event: &Event, arguments: &EventsArguments) -> bool {
+fn is_wanted(event: &SourcedEvent, arguments: &EventsArguments) -> bool {
     let since_ms = arguments
         .since
         .map_or(0, |since| millis(since_1970().saturating_sub(since)));
@@ -128,7 +128,7 @@ async fn print_as_they_arrive(
 }
 
 /// Prints events as they arrive; returns false once stdout is closed.
-fn print(merged: &Events, arguments: &EventsArguments, console: Console) -> Result<bool, Failure> {
+fn print(merged: &MergedEvents, arguments: &EventsArguments, console: Console) -> Result<bool, Failure> {
     let style = console.style();
     let lines = merged.events.iter().map(|event| match arguments.reach.output.output {
         Output::Json => json_line(&event_json(event)),
@@ -185,7 +185,7 @@ type EventKey = (String, u64, u64);
 
 impl PrintedEvents {
     /// Returns whether an event is new, and remembers it. Events must arrive in order of time.
-    fn record_if_new(&mut self, event: &Event) -> bool {
+    fn record_if_new(&mut self, event: &SourcedEvent) -> bool {
         if !self.insert_key(event) {
             return false;
         }
@@ -210,7 +210,7 @@ impl PrintedEvents {
     }
 
     /// Remembers the event's key, and returns whether that key was unknown.
-    fn insert_key(&mut self, event: &Event) -> bool {
+    fn insert_key(&mut self, event: &SourcedEvent) -> bool {
         let name = (event.source.clone(), event.instance, event.record.number);
         if !self.names.insert(name.clone()) {
             return false;
@@ -225,7 +225,7 @@ impl PrintedEvents {
     }
 }
 
-fn warn_of_gaps(merged: &Events, console: Console) {
+fn warn_of_gaps(merged: &MergedEvents, console: Console) {
     for gap in &merged.not_asked {
         console.note(&format!(
             "events of controller {} are missing: {}",
@@ -241,12 +241,12 @@ fn warn_of_gaps(merged: &Events, console: Console) {
 mod tests {
     use super::*;
 
-    fn event(number: u64) -> Event {
+    fn event(number: u64) -> SourcedEvent {
         let record = ReportedEvent {
             number,
             ..ReportedEvent::default()
         };
-        Event {
+        SourcedEvent {
             source: "router edge-1".into(),
             instance: 0,
             reported_by: 1,
@@ -263,7 +263,7 @@ mod tests {
                 severity: severity.into(),
                 ..event(number).record
             };
-            shown.record_if_new(&Event {
+            shown.record_if_new(&SourcedEvent {
                 source: CLUSTER.into(),
                 instance: reported_by,
                 reported_by,
@@ -291,12 +291,12 @@ mod tests {
     fn an_event_is_new_only_once_and_memory_is_bounded() {
         let mut shown = PrintedEvents::default();
         assert!(shown.record_if_new(&event(1)) && !shown.record_if_new(&event(1)));
-        let from_another = Event {
+        let from_another = SourcedEvent {
             reported_by: 2,
             ..event(1)
         };
         assert!(!shown.record_if_new(&from_another), "any controller may report it");
-        let restarted = Event {
+        let restarted = SourcedEvent {
             instance: 1,
             ..event(1)
         };

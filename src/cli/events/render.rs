@@ -16,9 +16,9 @@ use pilothouse_proto::router::ReportedEvent;
 
 /// The events of several controllers.
 #[derive(Debug)]
-pub(crate) struct Events {
+pub(crate) struct MergedEvents {
     /// Sorted by time.
-    pub events: Vec<Event>,
+    pub events: Vec<SourcedEvent>,
     /// Controllers whose events are missing.
     pub not_asked: Vec<NotAsked>,
     /// Number of events that were already evicted.
@@ -27,7 +27,7 @@ pub(crate) struct Events {
 
 /// An event with its source. It is unique by source, instance and number.
 #[derive(Debug)]
-pub(crate) struct Event {
+pub(crate) struct SourcedEvent {
     /// The process that has raised the event, as in `router edge-7`, or `cluster` for an event that several controllers
     /// may report.
     pub source: String,
@@ -40,7 +40,7 @@ pub(crate) struct Event {
 
 /// Events, as `events -o json` prints them.
 #[must_use]
-pub(crate) fn as_json(merged: &Events) -> impl Serialize {
+pub(crate) fn as_json(merged: &MergedEvents) -> impl Serialize {
     object! {
         events: merged.events.iter().map(event_json).collect::<Vec<_>>(),
         not_asked: merged.not_asked.iter().map(|gap| object! {
@@ -53,7 +53,7 @@ pub(crate) fn as_json(merged: &Events) -> impl Serialize {
 
 /// An event, as `events --follow -o json` prints it on one line.
 #[must_use]
-pub(crate) fn event_json(event: &Event) -> impl Serialize {
+pub(crate) fn event_json(event: &SourcedEvent) -> impl Serialize {
     let record = &event.record;
     object! {
         time: rfc3339(record.at_ms),
@@ -72,7 +72,7 @@ pub(crate) fn event_json(event: &Event) -> impl Serialize {
     }
 }
 
-impl Event {
+impl SourcedEvent {
     fn of(event: admin::Event) -> Option<Self> {
         Some(Self {
             source: event.source,
@@ -132,17 +132,18 @@ impl Event {
 
 /// Merges the responses of several controllers, sorted by time, without events below the severity `least`.
 #[must_use]
-pub(crate) fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> Events {
-    let mut merged = Events {
+pub(crate) fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> MergedEvents {
+    let mut merged = MergedEvents {
         events: Vec::new(),
         not_asked: Vec::new(),
         dropped: 0,
     };
     for response in responses {
-        let matters = |event: &Event| Severity::from_name(&event.record.severity).is_none_or(|found| found >= least);
+        let matters =
+            |event: &SourcedEvent| Severity::from_name(&event.record.severity).is_none_or(|found| found >= least);
         merged
             .events
-            .extend(response.events.into_iter().filter_map(Event::of).filter(matters));
+            .extend(response.events.into_iter().filter_map(SourcedEvent::of).filter(matters));
         // Each response names all controllers that were missing when it was gathered, so the last response counts.
         merged.not_asked = response.not_asked;
         merged.dropped += response.dropped;
@@ -153,7 +154,7 @@ pub(crate) fn merge(responses: Vec<admin::EventsResponse>, least: Severity) -> E
 
 /// Formats events as a table; empty if there are none.
 #[must_use]
-pub(crate) fn table(events: &[Event], style: Style) -> String {
+pub(crate) fn table(events: &[SourcedEvent], style: Style) -> String {
     if events.is_empty() {
         return String::new();
     }
@@ -180,14 +181,14 @@ pub(crate) fn table(events: &[Event], style: Style) -> String {
 }
 
 /// An event's line, wrapped so that only the time of each event stands at the left edge.
-fn folded(event: &Event, style: Style) -> String {
+fn folded(event: &SourcedEvent, style: Style) -> String {
     let indented = fold(style, "    ", line(event, Style::PLAIN).trim_end());
     indented.trim_start().to_owned()
 }
 
 /// Formats one event of `--follow`. Its columns are not aligned, because later events are not known yet.
 #[must_use]
-pub(crate) fn line(event: &Event, style: Style) -> String {
+pub(crate) fn line(event: &SourcedEvent, style: Style) -> String {
     let ReportedEvent { at_ms, severity, .. } = &event.record;
     let hint = event.hint();
     let text = format!(
@@ -283,8 +284,8 @@ mod tests {
 
     #[test]
     fn narrow_terminal_shows_only_times_at_the_left_edge() {
-        let events =
-            [1_000, 1_500, 1_025].map(|at_ms| Event::of(event(at_ms, "error", "began", "router edge-1")).unwrap());
+        let events = [1_000, 1_500, 1_025]
+            .map(|at_ms| SourcedEvent::of(event(at_ms, "error", "began", "router edge-1")).unwrap());
         let style = Style {
             colour: false,
             columns: 80,

@@ -2,7 +2,7 @@
 
 use super::arguments::Targets;
 use super::filter::Filter;
-use super::selection::{Range, Selection, selection, warn_of_unknown_silence};
+use super::selection::{Range, RouterSelection, selection, warn_of_unknown_silence};
 use pilothouse_console::flags::{Output, Reach};
 use pilothouse_console::if_needed::{IfNeeded, unchanged};
 use pilothouse_console::input::selector::Ambiguity;
@@ -28,7 +28,7 @@ pub(super) const CHANGED_AT_ONCE: usize = 250;
 /// Passes each selected router to `visit`. Afterwards it refuses a selector that has two readings, if both select
 /// routers, and not the same ones. A change must not reach routers by a reading that the operator did not mean.
 pub(super) async fn select_for_change(
-    selection: &Selection,
+    selection: &RouterSelection,
     reach: &Reach,
     mut visit: impl FnMut(RouterStatus),
 ) -> Result<ListRoutersResponse, Failure> {
@@ -67,7 +67,7 @@ fn examples(ids: &[String]) -> String {
 }
 
 /// The selection of `forget` or `ban`, which must not be the whole fleet by accident.
-fn conditional_selection(filter: Filter) -> Result<Selection, Failure> {
+fn conditional_selection(filter: Filter) -> Result<RouterSelection, Failure> {
     let is_any_silence = filter.silent_for.is_some_and(|time| time.is_zero());
     let selection = selection(filter)?;
     // In an outage, `--silent-for 0s` alone would select the whole fleet, so it counts as no condition. `selection` has

@@ -16,7 +16,7 @@ use pilothouse_console::output::text::instant;
 use pilothouse_console::output::text::object;
 use pilothouse_console::output::text::{ago, endorsement, known, listed, or_hyphen};
 use pilothouse_console::output::view::View;
-use pilothouse_domain::certificates::grace::Standing;
+use pilothouse_domain::certificates::grace::CertificateStanding;
 use pilothouse_domain::text::time_span;
 use pilothouse_proto::admin::{ListRoutersResponse, RouterCertificate, RouterStatus};
 use pilothouse_proto::router::Diagnosis;
@@ -223,11 +223,15 @@ fn certificate(known: &RouterCertificate) -> String {
     let [end, last] = [known.not_after_s, known.returns_until_s]
         .map(|at_s| OffsetDateTime::from_unix_timestamp(at_s.cast_signed()).map_or_else(|_| at_s.to_string(), instant));
     match known.state.parse() {
-        Ok(Standing::Valid) => format!("valid until {end}"),
-        Ok(Standing::Renewable) => format!("lapsed (its end is {end}); the router renews it if it returns by {last}"),
-        Ok(Standing::Expiring) => format!("its end is {end}; start the router by {last}, or it cannot return"),
-        Ok(Standing::Expired) => format!("expired at {end}; {ENROLL}"),
-        Ok(Standing::Untrusted) => format!("its CA is no longer trusted; {ENROLL}"),
+        Ok(CertificateStanding::Valid) => format!("valid until {end}"),
+        Ok(CertificateStanding::Renewable) => {
+            format!("lapsed (its end is {end}); the router renews it if it returns by {last}")
+        }
+        Ok(CertificateStanding::Expiring) => {
+            format!("its end is {end}; start the router by {last}, or it cannot return")
+        }
+        Ok(CertificateStanding::Expired) => format!("expired at {end}; {ENROLL}"),
+        Ok(CertificateStanding::Untrusted) => format!("its CA is no longer trusted; {ENROLL}"),
         _ => known.state.clone(),
     }
 }

@@ -28,7 +28,7 @@ use pilothouse_rpc::fleet::RouterCounts;
 
 /// The conditions of a command. Controllers apply `filter`, and the command checks the selectors and the prefix itself.
 #[derive(Default)]
-pub(crate) struct Selection {
+pub(crate) struct RouterSelection {
     pub(super) filter: RouterFilter,
     pub(super) selectors: Vec<Selector>,
     /// The prefix of the ids. Controllers can only check that an id contains it.
@@ -43,7 +43,7 @@ pub(super) struct Range {
     pub(super) limit: Option<u32>,
 }
 
-impl Selection {
+impl RouterSelection {
     pub(super) fn by_labels(selectors: Vec<Selector>) -> Self {
         Self {
             selectors,
@@ -172,7 +172,7 @@ fn add_page(overall: &mut ListRoutersResponse, page: ListRoutersResponse) {
     overall.silence_known_ms = overall.silence_known_ms.or(page.silence_known_ms);
 }
 
-pub(crate) fn selection(filter: Filter) -> Result<Selection, Failure> {
+pub(crate) fn selection(filter: Filter) -> Result<RouterSelection, Failure> {
     let Filter {
         selector: selectors,
         prefix,
@@ -202,7 +202,7 @@ pub(crate) fn selection(filter: Filter) -> Result<Selection, Failure> {
     if filter.labels.len() < labels.len() {
         return Err(Failure::usage("a label is given twice").hint("a router must have all given labels"));
     }
-    Ok(Selection {
+    Ok(RouterSelection {
         filter,
         selectors,
         prefix,

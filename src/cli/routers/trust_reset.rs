@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::bulk::{CHANGED_AT_ONCE, select_for_change};
-use super::selection::{Range, Selection};
+use super::selection::{Range, RouterSelection};
 use pilothouse_console::flags::Reach;
 use pilothouse_console::input::selector::Selector;
 use pilothouse_console::output::console::Console;
@@ -25,7 +25,7 @@ pub(super) async fn trust_reset(
     reach: &Reach,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
-    let selection = Selection::by_labels(selectors);
+    let selection = RouterSelection::by_labels(selectors);
     let mut ids = Vec::from_iter(named.into_iter().map(String::from));
     ids.sort();
     ids.dedup();
@@ -68,7 +68,11 @@ async fn offer(ids: &[String], reach: &Reach) -> Result<BTreeSet<String>, Failur
 }
 
 /// Waits up to `FOLLOWS_WITHIN` until the routers that were offered the list use it.
-async fn await_followers(selection: &Selection, offered: &BTreeSet<String>, reach: &Reach) -> Result<(), Failure> {
+async fn await_followers(
+    selection: &RouterSelection,
+    offered: &BTreeSet<String>,
+    reach: &Reach,
+) -> Result<(), Failure> {
     let until = Instant::now() + FOLLOWS_WITHIN;
     let mut is_waiting = !offered.is_empty();
     while is_waiting && Instant::now() < until {

@@ -17,7 +17,7 @@ const INSTEAD_OF_A_RESTORE: &str = "a restore would discard all changes since th
 
 /// A controller with a certificate from the operator's CA, which belongs to a cluster.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct LivingController {
     /// What was observed, as in `controller 2 answers at https://10.0.0.2:7001`.
     pub sign: String,
     /// `None` if the controller did not name its cluster, which may then be the snapshot's.
@@ -27,7 +27,12 @@ pub struct Answer {
 /// Fails if a controller of `cluster`, the snapshot's cluster, may still run. That includes a controller in another
 /// epoch, which a recovery or a restore begins. With `despite_answers`, it warns instead. Controllers of other clusters
 /// cause a warning.
-pub fn judge(answers: &[Answer], cluster: ClusterId, despite_answers: bool, console: Console) -> Result<(), Failure> {
+pub fn judge(
+    answers: &[LivingController],
+    cluster: ClusterId,
+    despite_answers: bool,
+    console: Console,
+) -> Result<(), Failure> {
     let mut signs = Vec::new();
     for answer in answers {
         match answer.cluster {

@@ -19,7 +19,7 @@ use crate::cluster::draining::DrainCount;
 use crate::cluster::presence::{ClusterSessions, RouterPresence, last_seen};
 use pilothouse_domain::absence::ContactWindow;
 use pilothouse_domain::acceptance::HeldVersion;
-use pilothouse_domain::certificates::grace::Policy;
+use pilothouse_domain::certificates::grace::GracePolicy;
 use pilothouse_domain::controller_list::ListVersion;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::ProtocolVersion;
@@ -53,7 +53,7 @@ pub(crate) struct RouterPage {
 
 /// Lists and counts routers. Clones share the cache and the limit.
 #[derive(Clone)]
-pub(crate) struct Fleet {
+pub(crate) struct FleetCounter {
     sessions: Sessions,
     cache: Arc<PageCache>,
     searches: Arc<Semaphore>,
@@ -61,7 +61,7 @@ pub(crate) struct Fleet {
     term_seen: Arc<Mutex<(u64, Instant)>>,
 }
 
-impl Fleet {
+impl FleetCounter {
     pub(crate) fn new(sessions: Sessions) -> Self {
         Self {
             sessions,
@@ -229,7 +229,7 @@ struct AllRouters {
     /// The version of the newest applied list, which may still wait for its signatures.
     committed: Option<ListVersion>,
     /// The rules by which a router's certificate is judged.
-    policy: Policy,
+    policy: GracePolicy,
 }
 
 impl AllRouters {

@@ -10,7 +10,7 @@ use std::time::Instant;
 use super::all_sessions::Sessions;
 use super::presence::{ClusterSessions, RouterPresence, last_seen};
 use pilothouse_balancer_checks::overview::usage::join;
-use pilothouse_balancer_rules::waiting::{LastReport, Progress, progress};
+use pilothouse_balancer_rules::waiting::{LastReport, RouterProgress, progress};
 use pilothouse_domain::absence::ContactWindow;
 use pilothouse_domain::acceptance::HeldVersion;
 use pilothouse_domain::controller_list::ListVersion;
@@ -127,14 +127,14 @@ impl DrainCount {
 
 fn count_router(total: &mut DrainProgress, id: &str, last: LastReport, silent_ms: u64) {
     match progress(last, silent_ms) {
-        Progress::Away => {
+        RouterProgress::Away => {
             // The connections of a router that is away do not count.
             join(&mut total.away, 1, [id]);
             return;
         }
-        Progress::Awaited => join(&mut total.awaited, 1, [id]),
-        Progress::Followed if last.is_partial => join(&mut total.uncounted, 1, [id]),
-        Progress::Followed => {}
+        RouterProgress::Awaited => join(&mut total.awaited, 1, [id]),
+        RouterProgress::Followed if last.is_partial => join(&mut total.uncounted, 1, [id]),
+        RouterProgress::Followed => {}
     }
     total.connections = total.connections.saturating_add(last.connections);
 }

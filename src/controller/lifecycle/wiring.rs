@@ -16,7 +16,7 @@ use super::relay::RelayService;
 use crate::admin::backup;
 use crate::admin::backup::Snapshots;
 use crate::admin::cluster_status::ClusterStatus;
-use crate::admin::fleet::Fleet;
+use crate::admin::fleet::FleetCounter;
 use crate::admin::membership::{MembershipChanges, Turns, invited};
 use crate::admin::placement;
 use crate::admin::registry;
@@ -40,7 +40,7 @@ use crate::events::remote_alerts;
 use crate::events::store::{EventSaver, Files};
 use crate::health::epochs;
 use crate::health::epochs::OtherEpochs;
-use crate::health::findings::{Arrivals, Checks, Patience};
+use crate::health::findings::{Arrivals, CheckInput, Patience};
 use crate::health::follower_links;
 use crate::health::gauges;
 use crate::health::inspection::Inspector;
@@ -221,8 +221,8 @@ impl Controller {
     fn start_tasks(&self, arrivals: Arrivals, reported: Vec<EventRecord>, patience: Patience) {
         // The task "other epochs" stores here which controllers run this cluster in another epoch, as after a recovery.
         let other_epochs = OtherEpochs::default();
-        // `Checks` looks for problems of the cluster itself. The health checks of services are those of `start_checks`.
-        let checks = Checks {
+        // `CheckInput` looks for problems of the cluster itself. The health checks of services are those of `start_checks`.
+        let checks = CheckInput {
             serving: self.serving.clone(),
             sessions: self.sessions.clone(),
             events: self.events.clone(),
@@ -265,7 +265,7 @@ impl Controller {
     }
 
     /// Starts the tasks that look for problems at intervals, and report them.
-    fn start_watching_the_cluster(&self, checks: Checks, other_epochs: OtherEpochs) {
+    fn start_watching_the_cluster(&self, checks: CheckInput, other_epochs: OtherEpochs) {
         let Self {
             node,
             serving,
@@ -372,7 +372,7 @@ impl Controller {
             sessions: self.sessions.clone(),
             events: self.cluster_events(),
             membership: self.membership_changes(),
-            fleet: Fleet::new(self.sessions.clone()),
+            fleet: FleetCounter::new(self.sessions.clone()),
             registry: self.registry.clone(),
             inspector: self.inspector.clone(),
             enroller: self.enroller.clone(),

@@ -44,9 +44,9 @@ pub(crate) struct CommittedList {
 
 /// The latest committed lists, newest first.
 #[derive(Debug, Default)]
-pub(super) struct History(pub(super) VecDeque<CommittedList>);
+pub(super) struct ListHistory(pub(super) VecDeque<CommittedList>);
 
-impl History {
+impl ListHistory {
     /// Adds a list that this controller has just applied, unless it is no newer than the newest one here.
     pub(super) fn committed(&mut self, list: &ControllerList) {
         if self.0.front().is_some_and(|newest| newest.version >= list.version()) {

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use self::history::{CommittedList, History};
+use self::history::{CommittedList, ListHistory};
 use self::sessions::Occupancy;
 pub(crate) use self::sessions::send_away;
 pub use self::subscription::Subscription;
@@ -65,7 +65,7 @@ pub struct ListPublisher {
     /// The number of sessions and watches, for those who wait until it is 0.
     occupied: watch::Sender<usize>,
     occupancy: Mutex<Occupancy>,
-    history: Mutex<History>,
+    history: Mutex<ListHistory>,
 }
 
 impl ListPublisher {

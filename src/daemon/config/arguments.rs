@@ -23,7 +23,7 @@ pub struct ConfigShow {
     pub config: Option<PathBuf>,
     /// Daemon that the configuration is for [default: detected from the keys in the file]
     #[arg(long, value_enum)]
-    pub role: Option<Role>,
+    pub role: Option<DaemonKind>,
     /// Also show the source of each value
     #[arg(long)]
     pub origin: bool,
@@ -37,14 +37,14 @@ pub struct ConfigShow {
 
 /// The daemons that have a configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Role {
+pub enum DaemonKind {
     /// A controller
     Controller,
     /// A router
     Router,
 }
 
-impl Role {
+impl DaemonKind {
     /// The name in commands and in JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {

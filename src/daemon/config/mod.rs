@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 
-use self::arguments::{ConfigCommand, Role};
+use self::arguments::{ConfigCommand, DaemonKind};
 use self::render::{EffectiveConfig, plain, with_origins};
 use pilothouse_console::config_layers::{MergedConfig, RawConfig, Setting};
 use pilothouse_console::flags::Output;
@@ -29,7 +29,7 @@ pub fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitStatus, 
     let role = match show.role {
         Some(role) => role,
         // Any role will do, because loading fails and names the missing file.
-        None if show.config.as_ref().is_some_and(|file| !file.exists()) => Role::Router,
+        None if show.config.as_ref().is_some_and(|file| !file.exists()) => DaemonKind::Router,
         // Without a file the detection fails, and asks for `--role`.
         None if show.config.is_none() => detect_role(None).map_err(|failure| {
             failure.or_advice(host_daemons::without_settings(&[homes::CONTROLLER, homes::ROUTER]))
@@ -37,8 +37,8 @@ pub fn dispatch(command: ConfigCommand, console: Console) -> Result<ExitStatus, 
         None => detect_role(show.config.as_deref())?,
     };
     let settings = match role {
-        Role::Controller => with_timeouts(layered(show.config.clone(), show.flags.values())?),
-        Role::Router => layered::<RouterFile>(show.config.clone(), show.flags.values())?.settings,
+        DaemonKind::Controller => with_timeouts(layered(show.config.clone(), show.flags.values())?),
+        DaemonKind::Router => layered::<RouterFile>(show.config.clone(), show.flags.values())?.settings,
     };
     let view = EffectiveConfig {
         role: role.as_str(),
@@ -68,7 +68,7 @@ fn with_timeouts(mut config: MergedConfig<ControllerFile>) -> Vec<Setting> {
 
 /// Detects which daemon a configuration file is for: the daemon that knows more of the file's top-level keys. A tie is
 /// an error. A missing or unreadable file counts as empty, and so gives that error too.
-pub fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
+pub fn detect_role(file: Option<&Path>) -> Result<DaemonKind, Failure> {
     let text = file.and_then(|path| {
         std::fs::File::open(path)
             .and_then(pilothouse_ops::files::text::read)
@@ -78,14 +78,14 @@ pub fn detect_role(file: Option<&Path>) -> Result<Role, Failure> {
     let text = pilothouse_console::config_layers::without_enrolled_http(&text.unwrap_or_default());
     let Ok(written) = toml_edit::de::from_str::<Map<String, Value>>(&text) else {
         // Any role will do, because loading fails and names the wrong line.
-        return Ok(Role::Controller);
+        return Ok(DaemonKind::Controller);
     };
     let known_keys = |defaults: Value| written.keys().filter(|key| defaults.get(key).is_some()).count();
     let as_controller = known_keys(serde_json::json!(ControllerFile::defaults()));
     let as_router = known_keys(serde_json::json!(RouterFile::defaults()));
     match as_controller.cmp(&as_router) {
-        std::cmp::Ordering::Greater => Ok(Role::Controller),
-        std::cmp::Ordering::Less => Ok(Role::Router),
+        std::cmp::Ordering::Greater => Ok(DaemonKind::Controller),
+        std::cmp::Ordering::Less => Ok(DaemonKind::Router),
         std::cmp::Ordering::Equal => {
             Err(Failure::usage("is this a controller or a router?").hint("add --role controller or --role router"))
         }

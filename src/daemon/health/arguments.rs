@@ -14,7 +14,7 @@ const ANSWER_SECONDS: NonZeroU32 = NonZeroU32::new(5).expect("it is not 0");
 /// `health`
 #[derive(Debug, Args)]
 #[command(mut_arg("config", pilothouse_console::host::homes::or_home))]
-pub struct Health {
+pub struct HealthArguments {
     /// Configuration of the controller or router; PILOTHOUSE_… variables override it, as they do for the daemon
     #[arg(long, value_name = "FILE", env = "PILOTHOUSE_CONFIG", conflicts_with = "url")]
     pub config: Option<PathBuf>,

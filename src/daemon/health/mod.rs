@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use self::arguments::Health;
+use self::arguments::HealthArguments;
 use pilothouse_console::config_layers::{Layers, load, variables};
 use pilothouse_console::host::homes::{self, OtherDaemon};
 use pilothouse_console::host::host_daemons;
@@ -89,7 +89,7 @@ impl HttpListener {
 }
 
 /// Runs `health`. Without `--config` or `--url`, it asks this host's controller, or else its router.
-pub async fn of_host(mut asked: Health, console: Console) -> Result<ExitStatus, Failure> {
+pub async fn of_host(mut asked: HealthArguments, console: Console) -> Result<ExitStatus, Failure> {
     if asked.config.is_none() && asked.url.is_none() {
         asked.config = homes::any_config();
         if let Some(other) = OtherDaemon::besides(asked.config.as_deref()) {
@@ -99,7 +99,7 @@ pub async fn of_host(mut asked: Health, console: Console) -> Result<ExitStatus, 
     ask(&asked, console).await
 }
 
-async fn ask(asked: &Health, console: Console) -> Result<ExitStatus, Failure> {
+async fn ask(asked: &HealthArguments, console: Console) -> Result<ExitStatus, Failure> {
     let listener = listener_of(asked)?;
     let path = if asked.alive { LIVENESS } else { READINESS };
     let deadline = Duration::from_secs(u64::from(asked.timeout.get()));
@@ -180,7 +180,7 @@ fn judge(name: &str, path: &str, status: u16, body: &str) -> Result<(), Failure>
     }
 }
 
-fn listener_of(asked: &Health) -> Result<HttpListener, Failure> {
+fn listener_of(asked: &HealthArguments) -> Result<HttpListener, Failure> {
     let Some(at) = asked.url.clone() else {
         return configured_listener(asked.config.as_deref());
     };
@@ -297,7 +297,7 @@ mod tests {
     fn https_url_requires_a_ca_and_http_url_rejects_one() {
         let find = |url: &str, ca: Option<&str>| {
             let timeout = std::num::NonZeroU32::MIN;
-            shown(listener_of(&Health {
+            shown(listener_of(&HealthArguments {
                 config: None,
                 url: Some(url.parse().unwrap()),
                 ca: ca.map(Into::into),

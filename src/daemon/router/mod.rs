@@ -15,7 +15,7 @@ use std::path::Path;
 
 pub use self::checking::check;
 use self::checking::{check_destinations, check_host, try_templates};
-use self::enroll::second::Attempt;
+use self::enroll::second::StartFlags;
 use self::enroll::{before_run, foreign_token};
 use super::arguments::RouterFlags;
 use super::change::listening::{Reloadable, Sources};
@@ -130,7 +130,7 @@ pub(crate) fn run(
 /// The failure of a second start in the same home. The library's own message suggests another `data_dir`, which would
 /// start the same router twice.
 fn already_running(flags: &RouterFlags, id: &RouterId, data_dir: &Path, holder: Option<String>) -> Failure {
-    let attempt = Attempt {
+    let attempt = StartFlags {
         data_dir,
         token_file: flags.token_file.as_deref(),
         id: None,

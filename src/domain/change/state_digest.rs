@@ -22,7 +22,7 @@ pub struct StateHash {
 
 /// The hash of the state after a certain log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Checkpoint {
+pub struct HashAtIndex {
     /// Position of that entry.
     pub position: LogPosition,
     /// Hash of the state.
@@ -31,11 +31,11 @@ pub struct Checkpoint {
 
 /// The newest checkpoints of a controller, oldest first; at most [`CHECKPOINTS_KEPT_MAX`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Checkpoints(VecDeque<Checkpoint>);
+pub struct Checkpoints(VecDeque<HashAtIndex>);
 
 impl Checkpoints {
     /// Adds a checkpoint. Checkpoints may be added out of order, because hashing takes time.
-    pub fn keep(&mut self, checkpoint: Checkpoint) {
+    pub fn keep(&mut self, checkpoint: HashAtIndex) {
         let at = self.0.partition_point(|kept| kept.position < checkpoint.position);
         self.0.insert(at, checkpoint);
         let excess = self.0.len().saturating_sub(CHECKPOINTS_KEPT_MAX);
@@ -43,7 +43,7 @@ impl Checkpoints {
     }
 
     /// The checkpoints at this position or later; all if it is `None`.
-    pub fn since(&self, position: Option<LogPosition>) -> impl Iterator<Item = &Checkpoint> {
+    pub fn since(&self, position: Option<LogPosition>) -> impl Iterator<Item = &HashAtIndex> {
         self.0
             .iter()
             .filter(move |kept| position.is_none_or(|position| kept.position >= position))
@@ -51,13 +51,13 @@ impl Checkpoints {
 
     /// The checkpoint at this position.
     #[must_use]
-    pub fn at(&self, position: LogPosition) -> Option<&Checkpoint> {
+    pub fn at(&self, position: LogPosition) -> Option<&HashAtIndex> {
         self.0.iter().find(|kept| kept.position == position)
     }
 }
 
-impl FromIterator<Checkpoint> for Checkpoints {
-    fn from_iter<T: IntoIterator<Item = Checkpoint>>(checkpoints: T) -> Self {
+impl FromIterator<HashAtIndex> for Checkpoints {
+    fn from_iter<T: IntoIterator<Item = HashAtIndex>>(checkpoints: T) -> Self {
         let mut all = Self::default();
         checkpoints.into_iter().for_each(|checkpoint| all.keep(checkpoint));
         all
@@ -105,12 +105,12 @@ pub fn compare(ours: &Checkpoints, theirs: &Checkpoints) -> Agreement {
 mod tests {
     use super::*;
 
-    fn at(index: u64, content: u8) -> Checkpoint {
+    fn at(index: u64, content: u8) -> HashAtIndex {
         hashed(1, index, 1, content)
     }
 
-    fn hashed(term: u64, index: u64, scheme: u32, content: u8) -> Checkpoint {
-        Checkpoint {
+    fn hashed(term: u64, index: u64, scheme: u32, content: u8) -> HashAtIndex {
+        HashAtIndex {
             position: LogPosition { term, index },
             hash: StateHash {
                 scheme,
@@ -119,7 +119,7 @@ mod tests {
         }
     }
 
-    fn compared(ours: &[Checkpoint], theirs: &[Checkpoint]) -> Agreement {
+    fn compared(ours: &[HashAtIndex], theirs: &[HashAtIndex]) -> Agreement {
         compare(&ours.iter().copied().collect(), &theirs.iter().copied().collect())
     }
 

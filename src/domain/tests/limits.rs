@@ -4,7 +4,7 @@ use crate::fixtures::{Draft, held, member, offer, offered};
 use crate::identity::endpoint::{Endpoint, HOST_BYTES_MAX};
 use crate::identity::ids::{AdminId, BootId, NAME_BYTES_MAX, RouterId, TokenId};
 use crate::identity::principal::{Role, RoleKind};
-use crate::list::acceptance::{Held, Offerer, Verdict, decide};
+use crate::list::acceptance::{Held, OfferDecision, Offerer, decide};
 use crate::list::controller_list::{
     CONTROLLERS_MAX, Defect, ENDPOINTS_PER_CONTROLLER_MAX, LIST_BYTES_MAX, OfferedList,
 };
@@ -20,7 +20,7 @@ use crate::replicated::token::{Redemption, TOKEN_TTL_MS_MIN, Token};
 
 fn code(list: OfferedList) -> String {
     match decide(&Held::default(), &offer(list, Offerer::Unidentified)) {
-        Verdict::Refuse(refusal) => refusal.code().to_owned(),
+        OfferDecision::Refuse(refusal) => refusal.code().to_owned(),
         other => other.to_string(),
     }
 }
@@ -62,8 +62,8 @@ fn an_encoded_list_has_at_most_192_kib() {
         };
         decide(&Held::default(), &offer)
     };
-    assert!(matches!(of(192 * 1024), Verdict::Adopt(_)));
-    assert!(matches!(of(LIST_BYTES_MAX + 1), Verdict::Refuse(refusal) if refusal.code() == "oversized"));
+    assert!(matches!(of(192 * 1024), OfferDecision::Adopt(_)));
+    assert!(matches!(of(LIST_BYTES_MAX + 1), OfferDecision::Refuse(refusal) if refusal.code() == "oversized"));
     assert_eq!(held(&list).list.controllers().len(), 1);
 }
 

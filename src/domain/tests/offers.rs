@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::transcript::{self, Question};
 use crate::fixtures::{Draft, digest, ids, key, offered};
 use crate::identity::ids::{ClusterId, ControllerId};
-use crate::list::acceptance::{Content, Held, HeldList, Offer, Offerer, Verdict, decide};
+use crate::list::acceptance::{Content, Held, HeldList, Offer, OfferDecision, Offerer, decide};
 use crate::list::controller_list::{Digest, DigestScheme, Epoch, ListVersion, OfferedController, OfferedList};
 
 #[test]
@@ -70,21 +70,21 @@ impl Router {
     fn judge(&mut self, offer: &Offer) -> String {
         let verdict = decide(&self.held, offer);
         match &verdict {
-            Verdict::Adopt(adopted) => {
+            OfferDecision::Adopt(adopted) => {
                 self.previous = self.held.list.take();
                 self.held = Held {
                     member_answers: self.held.member_answers,
                     ..Held::of(adopted.clone())
                 };
             }
-            Verdict::Merge(hints) => self.held.hints.clone_from(hints),
-            Verdict::Unchanged | Verdict::Refuse(_) => {}
+            OfferDecision::Merge(hints) => self.held.hints.clone_from(hints),
+            OfferDecision::Unchanged | OfferDecision::Refuse(_) => {}
         }
         let mut answer = format!("{verdict}\n");
-        if let Verdict::Refuse(refusal) = &verdict {
+        if let OfferDecision::Refuse(refusal) = &verdict {
             writeln!(answer, "hint: {}", refusal.hint()).unwrap();
         }
-        if let Verdict::Merge(hints) = &verdict {
+        if let OfferDecision::Merge(hints) = &verdict {
             let hints: Vec<_> = hints.iter().map(ToString::to_string).collect();
             let first = hints[..hints.len().min(8)].join(" ");
             let more = if hints.len() > 8 {

@@ -12,7 +12,7 @@ use crate::fixtures::{Draft, flat_offer, id, identity, ids, member, membership, 
 use crate::identity::ids::ControllerId;
 use crate::limits::retry;
 use crate::limits::retry::Backoff;
-use crate::list::acceptance::{Content, Held, HeldList, Offer, Offerer, Verdict, decide};
+use crate::list::acceptance::{Content, Held, HeldList, Offer, OfferDecision, Offerer, decide};
 use crate::list::controller_list::{AppliedFacts, ControllerList, Digest, DigestScheme, ListState, OfferedList};
 use crate::list::membership::{Member, Membership, Role};
 use crate::replicated::state::LogPosition;
@@ -130,19 +130,19 @@ proptest! {
             let verdict = decide(&held, &offer);
             prop_assert_eq!(&verdict, &decide(&held, &offer), "the same offer has the same verdict");
             match verdict {
-                Verdict::Adopt(list) => {
+                OfferDecision::Adopt(list) => {
                     may_be_adopted(&before, &offer, &list)?;
                     previous = held.list.take();
                     held = Held { member_answers, ..Held::of(list) };
-                    prop_assert_eq!(decide(&held, &offer), Verdict::Unchanged, "adopting twice changes nothing");
+                    prop_assert_eq!(decide(&held, &offer), OfferDecision::Unchanged, "adopting twice changes nothing");
                 }
-                Verdict::Merge(hints) => {
+                OfferDecision::Merge(hints) => {
                     prop_assert!(before.hints.is_subset(&hints), "protocol 1 removes nothing");
                     held.hints = hints;
-                    prop_assert_eq!(decide(&held, &offer), Verdict::Unchanged, "merging twice changes nothing");
+                    prop_assert_eq!(decide(&held, &offer), OfferDecision::Unchanged, "merging twice changes nothing");
                 }
-                Verdict::Unchanged => {}
-                Verdict::Refuse(refusal) => prop_assert!(!refusal.hint().is_empty()),
+                OfferDecision::Unchanged => {}
+                OfferDecision::Refuse(refusal) => prop_assert!(!refusal.hint().is_empty()),
             }
         }
     }

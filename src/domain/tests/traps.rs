@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::change::membership_change::{Current, Request, plan};
 use crate::fixtures::{Draft, flat_offer, held, id, identity, ids, member, membership, offer, offered};
-use crate::list::acceptance::{Held, Offerer, Verdict, decide};
+use crate::list::acceptance::{Held, OfferDecision, Offerer, decide};
 use crate::list::controller_list::{ListState, ListVersion};
 use crate::replicated::state::{ClusterState, LogPosition};
 
 fn refused_as(held: &Held, offer: &crate::list::acceptance::Offer) -> &'static str {
     match decide(held, offer) {
-        Verdict::Refuse(refusal) => refusal.code(),
+        OfferDecision::Refuse(refusal) => refusal.code(),
         other => panic!("{other}"),
     }
 }
@@ -32,7 +32,7 @@ fn router_without_its_list_rejects_versions_below_its_floor() {
     );
     assert!(matches!(
         decide(&after_the_loss, &offer(offered(&list), Offerer::Controller(id(1)))),
-        Verdict::Adopt(_)
+        OfferDecision::Adopt(_)
     ));
 }
 
@@ -48,7 +48,10 @@ fn verdict_on_a_committed_list_does_not_depend_on_its_sender() {
         Offerer::Unidentified,
     ] {
         assert!(
-            matches!(decide(&before, &offer(smaller.clone(), sender)), Verdict::Adopt(_)),
+            matches!(
+                decide(&before, &offer(smaller.clone(), sender)),
+                OfferDecision::Adopt(_)
+            ),
             "{sender}"
         );
     }
@@ -85,7 +88,7 @@ fn list_is_unknown_until_membership_and_identity_are_applied() {
 fn addresses_of_an_old_sender_are_added_and_remove_nothing() {
     let before = Held::of(held(&Draft::new(&[&[1, 2, 3]], &[]).list()));
     match decide(&before, &flat_offer(&["http://10.0.9.1:7002"])) {
-        Verdict::Merge(hints) => assert_eq!(hints.len(), 1),
+        OfferDecision::Merge(hints) => assert_eq!(hints.len(), 1),
         other => panic!("{other}"),
     }
     assert_eq!(refused_as(&before, &flat_offer(&[])), "empty");
@@ -112,7 +115,7 @@ fn newer_list_wins_in_any_order() {
         let mut router = Held::default();
         for place in order {
             let offer = offer(offered(&lists[place]), Offerer::Controller(id(1)));
-            if let Verdict::Adopt(adopted) = decide(&router, &offer) {
+            if let OfferDecision::Adopt(adopted) = decide(&router, &offer) {
                 router = Held::of(adopted);
             }
         }
@@ -156,7 +159,7 @@ fn lower_index_in_a_later_epoch_is_newer() {
     let restored = Draft::new(&[&[1, 2, 3]], &[]).version(2, 7).recovery(1).list();
     assert!(matches!(
         decide(&before, &offer(offered(&restored), Offerer::Controller(id(1)))),
-        Verdict::Adopt(_)
+        OfferDecision::Adopt(_)
     ));
     let older = Draft::new(&[&[1, 2, 3]], &[]).version(1, 901).list();
     let after = Held::of(held(&restored));

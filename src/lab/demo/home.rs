@@ -53,13 +53,13 @@ struct Record {
 
 /// A locked folder with a layout.
 #[derive(Debug)]
-pub(crate) struct Home {
+pub(crate) struct DemoFolder {
     pub(crate) layout: Layout,
     temporary: bool,
     _lock: File,
 }
 
-impl Home {
+impl DemoFolder {
     /// Opens or creates the folder, locks it, and chooses the ports.
     pub(crate) fn settle(request: &HomeRequest) -> anyhow::Result<Self> {
         match &request.folder {
@@ -133,7 +133,7 @@ impl Home {
 }
 
 /// The layout of the interactive demo that another process runs in this folder. The demo counts as running if its lock
-/// file exists, because `Home::leave` deletes that file.
+/// file exists, because `DemoFolder::leave` deletes that file.
 pub(super) fn layout_of_running(folder: PathBuf) -> anyhow::Result<Layout> {
     let Some(record) = read_record(&folder)?.filter(|_| folder.join(LOCK).exists()) else {
         bail!(
@@ -319,14 +319,14 @@ mod tests {
 
     #[test]
     fn deletes_a_temporary_folder_and_keeps_a_given_one() {
-        let home = Home::settle(&request(None)).unwrap();
+        let home = DemoFolder::settle(&request(None)).unwrap();
         let folder = home.layout.folder.clone();
         assert!(home.is_temporary() && folder.is_dir());
         home.leave().unwrap();
         assert!(!folder.exists());
 
         let given = tempfile::tempdir().unwrap();
-        let home = Home::settle(&request(Some(given.path().to_owned()))).unwrap();
+        let home = DemoFolder::settle(&request(Some(given.path().to_owned()))).unwrap();
         home.leave().unwrap();
         assert!(given.path().is_dir());
     }
@@ -334,10 +334,10 @@ mod tests {
     #[test]
     fn a_folder_keeps_its_ports_and_settings() {
         let given = tempfile::tempdir().unwrap();
-        let first = Home::settle(&request(Some(given.path().to_owned()))).unwrap();
+        let first = DemoFolder::settle(&request(Some(given.path().to_owned()))).unwrap();
         let port = first.layout.base_port;
         first.leave().unwrap();
-        let again = Home::settle(&request(Some(given.path().to_owned()))).unwrap();
+        let again = DemoFolder::settle(&request(Some(given.path().to_owned()))).unwrap();
         assert_eq!(again.layout.base_port, port);
         again.leave().unwrap();
         let other = HomeRequest {
@@ -345,7 +345,7 @@ mod tests {
             ..request(Some(given.path().to_owned()))
         };
         assert!(
-            Home::settle(&other)
+            DemoFolder::settle(&other)
                 .unwrap_err()
                 .to_string()
                 .contains("give a new folder")
@@ -354,7 +354,7 @@ mod tests {
             secure: false,
             ..request(Some(given.path().to_owned()))
         };
-        let refused = Home::settle(&plain).unwrap_err().to_string();
+        let refused = DemoFolder::settle(&plain).unwrap_err().to_string();
         assert!(
             refused.contains("with TLS") && refused.contains("give a new folder"),
             "{refused}"
@@ -364,7 +364,7 @@ mod tests {
             ..request(Some(given.path().to_owned()))
         };
         assert!(
-            Home::settle(&fresh)
+            DemoFolder::settle(&fresh)
                 .unwrap_err()
                 .to_string()
                 .contains("needs a new cluster")
@@ -375,9 +375,9 @@ mod tests {
     fn rejects_folders_and_ports_that_are_in_use() {
         let given = tempfile::tempdir().unwrap();
         let requested = request(Some(given.path().to_owned()));
-        let home = Home::settle(&requested).unwrap();
+        let home = DemoFolder::settle(&requested).unwrap();
         assert!(
-            Home::settle(&requested)
+            DemoFolder::settle(&requested)
                 .unwrap_err()
                 .to_string()
                 .contains("another demo runs")
@@ -388,12 +388,22 @@ mod tests {
             base_port: Some(home.layout.base_port),
             ..request(None)
         };
-        assert!(Home::settle(&same_ports).unwrap_err().to_string().contains("is in use"));
+        assert!(
+            DemoFolder::settle(&same_ports)
+                .unwrap_err()
+                .to_string()
+                .contains("is in use")
+        );
         drop(taken);
 
         let foreign = tempfile::tempdir().unwrap();
         std::fs::write(foreign.path().join("thesis.tex"), "").unwrap();
         let requested = request(Some(foreign.path().to_owned()));
-        assert!(Home::settle(&requested).unwrap_err().to_string().contains("thesis.tex"));
+        assert!(
+            DemoFolder::settle(&requested)
+                .unwrap_err()
+                .to_string()
+                .contains("thesis.tex")
+        );
     }
 }

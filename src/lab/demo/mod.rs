@@ -10,7 +10,7 @@
 //! observe ─ requests              view ──── their responses (plain values)
 //! narrate ── describes the differences of two views (pure)      tour, scenario ── steps and checks
 //! imposter ─ a malicious controller                             prober ── measures gaps between writes
-//! summary ── what the user reads (pure)                         trials ── scripts for the user to try
+//! summary ── what the user reads (pure)                         scripts ── scripts for the user to try
 //! ```
 
 mod change;
@@ -26,10 +26,10 @@ mod observe;
 pub(crate) mod prober;
 mod running;
 mod scenario;
+pub mod scripts;
 pub(crate) mod stop;
 mod summary;
 mod tour;
-pub mod trials;
 mod view;
 mod wait;
 
@@ -43,7 +43,7 @@ use clap::Args;
 use tokio::time::timeout;
 
 use children::Children;
-use home::{Home, HomeRequest};
+use home::{DemoFolder, HomeRequest};
 use layout::{BASE_PORT_END, BASE_PORT_MIN, CONTROLLERS_MAX, Layout, ROUTERS_MAX, Unit};
 use pilothouse_console::dashboard;
 use pilothouse_console::dashboard::Dashboard;
@@ -120,7 +120,7 @@ async fn run_demo(arguments: &DemoArguments) -> Result<ExitStatus, Failure> {
     let mode = arguments.mode(&own)?;
     mode.check_arguments(arguments)?;
     let mut signals = StopSignals::catch()?;
-    let home = Home::settle(&request(arguments, &mode))?;
+    let home = DemoFolder::settle(&request(arguments, &mode))?;
     let children = Children::new(own.clone());
     let mut demo = RunningDemo::new(home.layout.clone(), children);
     // Neither a failure nor a signal returns early, because the children must be stopped and the folder cleaned up.
@@ -221,7 +221,7 @@ async fn run_mode(demo: &mut RunningDemo, mode: &Mode, binary: &Path) -> anyhow:
         Mode::Tour => timeout(PLAY_DEADLINE, tour::play(demo)).await,
         Mode::Scenario(scenario) => timeout(PLAY_DEADLINE, scenario.play(demo)).await,
         Mode::Interactive => {
-            trials::write_scripts(&demo.layout, binary)?;
+            scripts::write_scripts(&demo.layout, binary)?;
             return narrate_events(demo).await;
         }
     };
@@ -277,7 +277,7 @@ async fn narrate_events(demo: &mut RunningDemo) -> anyhow::Result<()> {
             .take_if(|deadline| has_started || Instant::now() >= *deadline)
             .is_some()
         {
-            trials::write_negotiation(&demo.layout).await?;
+            scripts::write_negotiation(&demo.layout).await?;
             let dashboard = serve_dashboard(&demo.layout).await;
             demo.print(&format!("\n{}\n", summary::screen(&demo.layout, &seen, &dashboard)))?;
         }
@@ -305,7 +305,7 @@ async fn serve_dashboard(layout: &Layout) -> String {
 }
 
 /// Stops all processes; a second signal kills them.
-async fn end(demo: &mut RunningDemo, home: &Home, signals: &mut StopSignals) {
+async fn end(demo: &mut RunningDemo, home: &DemoFolder, signals: &mut StopSignals) {
     let count = demo.children.units().len();
     // Ignore errors, because stdout may be closed.
     let _ = demo.println(&format!("stopping {count} processes"));

@@ -102,7 +102,7 @@ fn abridged(names: &[&str]) -> String {
     }
 }
 
-/// The commands for the files that `trials` writes.
+/// The commands for the files that `scripts` writes.
 fn suggestions(layout: &Layout, view: &ClusterView) -> String {
     let mut lines = vec![("./pilothouse cluster status".to_owned(), "show the cluster")];
     if layout.routers > 0 {

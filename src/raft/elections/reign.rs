@@ -30,7 +30,7 @@ pub(crate) struct Seen {
     /// The median duration of the fsyncs of the leader's log.
     pub(crate) sync: Duration,
     pub(crate) disk_is_full: bool,
-    pub(crate) log: Log,
+    pub(crate) log: LogPositions,
     pub(crate) followers: Followers,
     /// Whether another voter is live and caught up.
     pub(crate) has_successor: bool,
@@ -38,14 +38,14 @@ pub(crate) struct Seen {
 
 /// Positions in the leader's log.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Log {
+pub(crate) struct LogPositions {
     pub(crate) last: Option<u64>,
     pub(crate) committed: Option<u64>,
     /// The entries below this index are on the leader's own disk.
     pub(crate) durable_below: u64,
 }
 
-impl Log {
+impl LogPositions {
     fn oldest_uncommitted(self) -> Option<u64> {
         let next = self.committed.map_or(0, |index| index + 1);
         (self.last >= Some(next)).then_some(next)
@@ -67,16 +67,16 @@ pub(crate) enum Followers {
 
 /// What to do, and the reason for the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(crate) enum ReignDecision {
     Stay,
     HandOver(&'static str),
     StepDown(&'static str),
 }
 
-const ABANDONED: Decision = Decision::StepDown("no voter has taken over");
-const BAD_DISK: Decision = Decision::HandOver("the disk of the log is full, or much slower than the others");
-const SLOW_LINKS: Decision = Decision::HandOver("a majority is slow to answer, or to store entries");
-const NO_MAJORITY: Decision = Decision::StepDown("no majority responds");
+const ABANDONED: ReignDecision = ReignDecision::StepDown("no voter has taken over");
+const BAD_DISK: ReignDecision = ReignDecision::HandOver("the disk of the log is full, or much slower than the others");
+const SLOW_LINKS: ReignDecision = ReignDecision::HandOver("a majority is slow to answer, or to store entries");
+const NO_MAJORITY: ReignDecision = ReignDecision::StepDown("no majority responds");
 
 /// What a controller remembers of its time as leader.
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ struct Unsynced {
 
 impl Reign {
     /// Called at short intervals while this controller leads.
-    pub(crate) fn decide(&mut self, limits: &Limits, seen: &Seen, now: Instant) -> Decision {
+    pub(crate) fn decide(&mut self, limits: &Limits, seen: &Seen, now: Instant) -> ReignDecision {
         if self.term != seen.term {
             self.term = seen.term;
             self.unsynced = None;
@@ -117,7 +117,7 @@ impl Reign {
         // If a transfer is under way, the leader waits for it, and steps down if it takes too long.
         match seen.resigned {
             Some(at) if now >= at + limits.transfer(seen.sync) => return ABANDONED,
-            Some(_) => return Decision::Stay,
+            Some(_) => return ReignDecision::Stay,
             None => {}
         }
         let disk_is_behind = self.track_disk_lag(seen.log, now);
@@ -135,16 +135,16 @@ impl Reign {
                 if self.uncommitted.is_none() {
                     self.left_slow_links = None;
                 }
-                Decision::Stay
+                ReignDecision::Stay
             }
             // This may be a short stall. The answers had been overdue for a lease before they counted as late.
-            _ if late_for + limits.lease < limits.silence => Decision::Stay,
+            _ if late_for + limits.lease < limits.silence => ReignDecision::Stay,
             Followers::Slow if late_for >= SLOW_LINKS_MIN && pause_is_over && seen.has_successor => {
                 self.left_slow_links = Some(now);
                 SLOW_LINKS
             }
             Followers::Minority => NO_MAJORITY,
-            Followers::Slow | Followers::Silent => Decision::Stay,
+            Followers::Slow | Followers::Silent => ReignDecision::Stay,
         }
     }
 
@@ -173,7 +173,7 @@ impl Reign {
 
     /// Whether this disk still lacks an entry long after the disks of a majority have committed it. Each call also
     /// updates `unsynced`, so the times are as precise as the interval between the calls.
-    fn track_disk_lag(&mut self, log: Log, now: Instant) -> bool {
+    fn track_disk_lag(&mut self, log: LogPositions, now: Instant) -> bool {
         let newest = log.last.map(|index| Unsynced {
             index,
             appended: now,
@@ -194,13 +194,13 @@ impl Reign {
 
 #[cfg(test)]
 mod tests {
-    use super::Decision::Stay;
     use super::Followers::{Minority, Silent, Slow, Timely};
+    use super::ReignDecision::Stay;
     use super::*;
     use pilothouse_domain::timing::Profile;
 
     /// The time in milliseconds, what has changed since the row before, and the decision.
-    type Row<'a> = (u64, &'a dyn Fn(&mut Seen), Decision);
+    type Row<'a> = (u64, &'a dyn Fn(&mut Seen), ReignDecision);
 
     fn play(start: Instant, rows: &[Row<'_>]) {
         let mut reign = Reign::default();
@@ -209,7 +209,7 @@ mod tests {
             resigned: None,
             sync: Duration::ZERO,
             disk_is_full: false,
-            log: Log::default(),
+            log: LogPositions::default(),
             followers: Timely,
             has_successor: true,
         };

@@ -47,11 +47,11 @@ impl BackoffGate {
     }
 
     /// Waits until the next attempt may start.
-    pub(super) async fn wait(&self) -> Attempt<'_> {
+    pub(super) async fn wait(&self) -> RunningAttempt<'_> {
         loop {
             let opened = self.opened.notified();
             let Some(retry_at) = self.lock().retry_at.filter(|retry_at| *retry_at > Instant::now()) else {
-                return Attempt {
+                return RunningAttempt {
                     gate: self,
                     decided: false,
                 };
@@ -103,13 +103,13 @@ impl BackoffGate {
 
 /// An attempt in progress. Dropping it without an outcome counts as a failure: openraft drops requests that take too
 /// long, and would otherwise repeat them ten times a second while a member hangs.
-pub(super) struct Attempt<'g> {
+pub(super) struct RunningAttempt<'g> {
     pub(super) gate: &'g BackoffGate,
     /// Whether dropping the attempt reports nothing, because its outcome was reported or deferred.
     pub(super) decided: bool,
 }
 
-impl Attempt<'_> {
+impl RunningAttempt<'_> {
     pub(super) fn succeeded(mut self) {
         self.decided = true;
         self.gate.succeeded();
@@ -126,7 +126,7 @@ impl Attempt<'_> {
     }
 }
 
-impl Drop for Attempt<'_> {
+impl Drop for RunningAttempt<'_> {
     fn drop(&mut self) {
         if !self.decided {
             self.gate.failed("no answer in time");

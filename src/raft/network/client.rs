@@ -17,7 +17,7 @@ use tonic::Status;
 
 use super::append::{AppendSession, AppendStream};
 use super::convert::{self, MalformedMessage};
-use super::peer_channel::{ChannelPool, PeerChannel, Traffic};
+use super::peer_channel::{ChannelKind, ChannelPool, PeerChannel};
 use super::{commit_delay, snapshot_pieces};
 use crate::elections::limits::VOTE_TIMEOUT;
 use crate::state::snapshot::RaftSnapshot;
@@ -37,7 +37,7 @@ impl Network {
         Self { pool }
     }
 
-    fn client(&self, node: &Member, traffic: Traffic) -> Client {
+    fn client(&self, node: &Member, traffic: ChannelKind) -> Client {
         Client {
             pool: Arc::clone(&self.pool),
             node: node.clone(),
@@ -52,15 +52,15 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, _target: u64, node: &NodeRecord) -> Client {
-        self.client(node, Traffic::Replication)
+        self.client(node, ChannelKind::Replication)
     }
 
     async fn new_heartbeat_client(&mut self, _target: u64, node: &NodeRecord) -> Client {
-        self.client(node, Traffic::Heartbeat)
+        self.client(node, ChannelKind::Heartbeat)
     }
 
     async fn new_snapshot_client(&mut self, _target: u64, node: &NodeRecord) -> Client {
-        self.client(node, Traffic::Snapshot)
+        self.client(node, ChannelKind::Snapshot)
     }
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct Client {
     pool: Arc<ChannelPool>,
     node: Member,
     /// The kind of traffic that the append stream carries.
-    traffic: Traffic,
+    traffic: ChannelKind,
     /// The channel of the append stream; `None` until the first append.
     channel: Option<Arc<PeerChannel>>,
     /// The append stream, which outlives openraft's sessions.
@@ -78,7 +78,7 @@ pub(crate) struct Client {
 
 impl Client {
     fn control_channel(&self) -> Arc<PeerChannel> {
-        self.pool.channel(&self.node, Traffic::Control)
+        self.pool.channel(&self.node, ChannelKind::Control)
     }
 
     /// Sends one request, and waits for the response for at most `within`. It skips the backoff, because votes and
@@ -204,7 +204,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let channel = self.pool.channel(&self.node, Traffic::Snapshot);
+        let channel = self.pool.channel(&self.node, ChannelKind::Snapshot);
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),

@@ -36,7 +36,7 @@ pub(crate) async fn identify(
 }
 
 /// Why [`probe`] has no record.
-pub(crate) enum Silence {
+pub(crate) enum NoRecord {
     /// The host accepts the connection, and its process says nothing.
     Hangs,
     Absent,
@@ -47,20 +47,20 @@ pub(crate) async fn probe(
     dialer: &Arc<dyn Dial>,
     expected: ControllerId,
     at: &Endpoint,
-) -> Result<PeerRecord, Silence> {
+) -> Result<PeerRecord, NoRecord> {
     let channel = match dial::connected(dialer, Some(expected), at)
         .await
         .map_err(|error| error.downcast::<DialError>())
     {
         Ok(channel) => channel,
-        Err(Ok(error)) if error.hangs() => return Err(Silence::Hangs),
-        Err(_) => return Err(Silence::Absent),
+        Err(Ok(error)) if error.hangs() => return Err(NoRecord::Hangs),
+        Err(_) => return Err(NoRecord::Absent),
     };
     let mut client = super::client_with_limits(channel);
     match tokio::time::timeout(Duration::from_millis(DIAL_MS_MAX), client.identify(IdentifyRequest {})).await {
-        Ok(Ok(answer)) => PeerRecord::from_wire(answer.into_inner()).map_err(|_| Silence::Absent),
-        Ok(Err(_)) => Err(Silence::Absent),
-        Err(_) => Err(Silence::Hangs),
+        Ok(Ok(answer)) => PeerRecord::from_wire(answer.into_inner()).map_err(|_| NoRecord::Absent),
+        Ok(Err(_)) => Err(NoRecord::Absent),
+        Err(_) => Err(NoRecord::Hangs),
     }
 }
 

@@ -14,12 +14,12 @@ use super::{NOT_YET, Node};
 use crate::errors::ProposeError;
 use crate::network::discovery;
 use crate::state::snapshot;
-use crate::state::snapshot::Trial;
+use crate::state::snapshot::LevelRoundTrip;
 use pilothouse_domain::command::Change;
 use pilothouse_domain::feature::{Announcement, FeatureLevel};
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::state::{ClusterState, LogPosition};
-use pilothouse_domain::state_digest::{Checkpoint, Checkpoints};
+use pilothouse_domain::state_digest::{Checkpoints, HashAtIndex};
 
 /// The longest wait for a hash after its announcement. A million routers take about a second, without the pauses for
 /// writes.
@@ -55,7 +55,7 @@ impl Node {
     }
 
     /// Waits for this controller's hash at a log position; `None` after [`STATE_HASH_TIMEOUT`].
-    pub async fn checkpoint_at(&self, position: LogPosition) -> Option<Checkpoint> {
+    pub async fn checkpoint_at(&self, position: LogPosition) -> Option<HashAtIndex> {
         let mut checkpoints = self.checkpoints();
         let taken = checkpoints.wait_for(|kept| kept.at(position).is_some());
         let taken = tokio::time::timeout(STATE_HASH_TIMEOUT, taken).await.ok()?.ok()?;
@@ -65,7 +65,7 @@ impl Node {
     /// Writes a copy of the applied state at a feature level, and reads it back. Fails if this controller could not
     /// continue at that level, or if the trial is not possible now: the disk has no space for the copy, or another one
     /// is running.
-    pub async fn try_level(&self, level: FeatureLevel) -> Result<Trial, snapshot::Error> {
+    pub async fn try_level(&self, level: FeatureLevel) -> Result<LevelRoundTrip, snapshot::Error> {
         let files = self.inner.directory.snapshots();
         run_trial(
             &self.inner.trials,

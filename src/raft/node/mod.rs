@@ -30,7 +30,7 @@ use self::inner::{RaftHandle, SharedInner};
 use self::status::Status;
 use super::errors::{Fatal, PeerError};
 use super::network::discovery;
-use super::network::peer_channel::{ChannelPool, Traffic};
+use super::network::peer_channel::{ChannelKind, ChannelPool};
 use super::settings::{Bootstrap, NodeSettings};
 use super::types::Vote;
 use crate::elections::limits::Limits;
@@ -337,7 +337,11 @@ impl Node {
     pub fn channel_to(&self, id: ControllerId) -> Result<(Member, Channel), PeerError> {
         let missing = PeerError::NotAMember { id };
         let member = self.inner.applied.member(id).ok_or(missing.clone())?;
-        let channel = self.pool().ok_or(missing)?.channel(&member, Traffic::Relay).transport();
+        let channel = self
+            .pool()
+            .ok_or(missing)?
+            .channel(&member, ChannelKind::Relay)
+            .transport();
         Ok((member, channel))
     }
 

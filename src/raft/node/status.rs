@@ -42,7 +42,7 @@ impl RaftRole {
 
 /// What the leader knows about a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Progress {
+pub struct MemberProgress {
     /// Last entry known to be on the member's disk.
     pub matched: Option<LogPosition>,
     /// When the member last responded.
@@ -65,7 +65,7 @@ pub struct Status {
     /// Last purged entry: the log begins after it.
     pub purged: Option<LogPosition>,
     /// On a leader: progress of each member, including itself.
-    pub members: BTreeMap<ControllerId, Progress>,
+    pub members: BTreeMap<ControllerId, MemberProgress>,
     /// On a follower or learner: when it last heard from a leader. On a leader: when a majority last responded.
     pub leader_contact: Option<Instant>,
     /// Whether this controller is the only voter of the cluster.
@@ -201,7 +201,7 @@ fn role(state: ServerState) -> RaftRole {
     }
 }
 
-fn progress(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> BTreeMap<ControllerId, Progress> {
+fn progress(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> BTreeMap<ControllerId, MemberProgress> {
     let Some(replication) = &metrics.replication else {
         return BTreeMap::new();
     };
@@ -210,7 +210,7 @@ fn progress(metrics: &RaftMetrics<TypeConfig>, links: &Links) -> BTreeMap<Contro
         let Some(id) = ControllerId::new(*id) else { continue };
         let matched = matched.as_ref().map(position);
         let contact = last_response(metrics, links, id);
-        members.insert(id, Progress { matched, contact });
+        members.insert(id, MemberProgress { matched, contact });
     }
     members
 }

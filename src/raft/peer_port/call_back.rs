@@ -11,11 +11,11 @@ use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::network::discovery::{self, Silence};
-use crate::network::peer_channel::Traffic;
+use crate::network::discovery::{self, NoRecord};
+use crate::network::peer_channel::ChannelKind;
 use crate::network::peer_record::PeerRecord;
 use crate::node::Node;
-use crate::peers::claim::{self, Claim, Reply, Responder, Verdict};
+use crate::peers::claim::{self, Claim, ClaimDecision, Reply, Responder};
 use crate::peers::identity::{self, ParsedHeader, PeerRejected, Sender};
 use crate::peers::links::Move;
 use pilothouse_domain::controller_list::ENDPOINTS_PER_CONTROLLER_MAX;
@@ -31,14 +31,14 @@ const CONNECTED_TIMEOUT: Duration = Duration::from_secs(1);
 const DIALED_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// The sender of a request for a vote.
-pub(super) struct Candidate {
+pub(super) struct VoteCandidate {
     sender: Sender,
     claim: Claim,
     /// Empty for an older build.
     advertised: Vec<Endpoint>,
 }
 
-impl Candidate {
+impl VoteCandidate {
     /// Returns `None` for a build that does not count its starts.
     pub(super) fn of(request: &VoteRequest) -> Result<Option<Self>, PeerRejected> {
         let header = request.header.as_ref();
@@ -74,7 +74,7 @@ pub(super) struct CallBacks(Mutex<BTreeMap<ControllerId, Turn>>);
 
 impl CallBacks {
     /// Checks that a candidate is no copy. A start that is already valid costs no call.
-    pub(super) async fn confirm(&self, node: &Node, candidate: &Candidate) -> Result<(), PeerRejected> {
+    pub(super) async fn confirm(&self, node: &Node, candidate: &VoteCandidate) -> Result<(), PeerRejected> {
         let id = candidate.sender.id;
         let start = candidate.claim.lineage.start;
         node.inner.peers.note_claim(id, candidate.claim.clone());
@@ -111,7 +111,7 @@ impl CallBacks {
     }
 }
 
-fn needs_call(node: &Node, candidate: &Candidate) -> Result<bool, PeerRejected> {
+fn needs_call(node: &Node, candidate: &VoteCandidate) -> Result<bool, PeerRejected> {
     let id = candidate.sender.id;
     let announced = node.read(|state| state.started(id));
     node.inner
@@ -119,7 +119,7 @@ fn needs_call(node: &Node, candidate: &Candidate) -> Result<bool, PeerRejected> 
         .needs_call_back(id, &candidate.claim.lineage, announced, Instant::now())
 }
 
-async fn call(node: &Node, candidate: &Candidate) -> Result<(), PeerRejected> {
+async fn call(node: &Node, candidate: &VoteCandidate) -> Result<(), PeerRejected> {
     let id = candidate.sender.id;
     let lineage = &candidate.claim.lineage;
     // This voter may have been off while the member was added.
@@ -144,7 +144,7 @@ async fn call(node: &Node, candidate: &Candidate) -> Result<(), PeerRejected> {
         }
     };
     match verdict {
-        Verdict::Confirmed => {
+        ClaimDecision::Confirmed => {
             let announced = node.read(|state| state.started(id));
             node.inner
                 .peers
@@ -154,12 +154,12 @@ async fn call(node: &Node, candidate: &Candidate) -> Result<(), PeerRejected> {
             }
             Ok(())
         }
-        Verdict::Tolerated => {
+        ClaimDecision::Tolerated => {
             node.inner.peers.tolerate(id, lineage.start);
             Ok(())
         }
-        Verdict::Rival => Err(PeerRejected::SecondProcess { id }),
-        Verdict::Unconfirmed => {
+        ClaimDecision::Rival => Err(PeerRejected::SecondProcess { id }),
+        ClaimDecision::Unconfirmed => {
             let tried = Vec::from_iter(listed.iter().chain(&further).map(ToString::to_string)).join(", ");
             Err(PeerRejected::Unconfirmed { id, tried })
         }
@@ -167,31 +167,31 @@ async fn call(node: &Node, candidate: &Candidate) -> Result<(), PeerRejected> {
 }
 
 /// Asks over the usual connection, which still leads to the original after a copy has taken over its name in DNS.
-async fn ask_connected(node: &Node, candidate: &Candidate, member: Option<&Member>) -> Reply {
+async fn ask_connected(node: &Node, candidate: &VoteCandidate, member: Option<&Member>) -> Reply {
     let Some((pool, member)) = node.pool().zip(member) else {
         return Reply::Nothing;
     };
-    match pool.identify(member, Traffic::Relay, CONNECTED_TIMEOUT).await {
+    match pool.identify(member, ChannelKind::Relay, CONNECTED_TIMEOUT).await {
         Some(record) => examine(node, candidate, &record),
         None => Reply::Nothing,
     }
 }
 
-async fn dial_all(node: &Node, candidate: &Candidate, addresses: &[Endpoint]) -> Vec<Reply> {
+async fn dial_all(node: &Node, candidate: &VoteCandidate, addresses: &[Endpoint]) -> Vec<Reply> {
     join_all(addresses.iter().map(|address| dial(node, candidate, address))).await
 }
 
-async fn dial(node: &Node, candidate: &Candidate, address: &Endpoint) -> Reply {
+async fn dial(node: &Node, candidate: &VoteCandidate, address: &Endpoint) -> Reply {
     let asking = discovery::probe(node.dialer(), candidate.sender.id, address);
     match timeout(DIALED_TIMEOUT, asking).await {
         Ok(Ok(record)) => examine(node, candidate, &record),
-        Ok(Err(Silence::Hangs)) => Reply::Hangs,
-        Ok(Err(Silence::Absent)) | Err(_) => Reply::Nothing,
+        Ok(Err(NoRecord::Hangs)) => Reply::Hangs,
+        Ok(Err(NoRecord::Absent)) | Err(_) => Reply::Nothing,
     }
 }
 
 /// Finds out who has answered, and has the tracker remember a copy that this proves.
-fn examine(node: &Node, candidate: &Candidate, record: &PeerRecord) -> Reply {
+fn examine(node: &Node, candidate: &VoteCandidate, record: &PeerRecord) -> Reply {
     let Sender { id, incarnation, .. } = candidate.sender;
     let is_this_member = record.id == Some(id) && record.incarnation == incarnation;
     let Some(answer) = record.claim().filter(|_| is_this_member) else {

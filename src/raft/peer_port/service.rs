@@ -14,7 +14,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::call_back::{CallBacks, Candidate};
+use super::call_back::{CallBacks, VoteCandidate};
 use super::snapshot_pieces;
 use super::snapshot_pieces::IncomingSnapshot;
 use crate::elections::limits::VOTE_TIMEOUT;
@@ -110,7 +110,7 @@ impl PeerService {
             .node
             .check_sender(&caller, message.header.as_ref())
             .map_err(refuse)?;
-        if let Some(candidate) = Candidate::of(&message).map_err(refuse)? {
+        if let Some(candidate) = VoteCandidate::of(&message).map_err(refuse)? {
             self.call_backs.confirm(&self.node, &candidate).await.map_err(refuse)?;
         }
         let (raft, _, bounds) = self.admitted_vote(sender, message.vote.as_ref())?;

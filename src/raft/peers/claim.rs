@@ -56,7 +56,7 @@ pub(crate) enum Reply {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ClaimDecision {
     /// The candidate is the member.
     Confirmed,
     /// The candidate has not answered, but its build is too old to say where it would.
@@ -68,21 +68,21 @@ pub(crate) enum Verdict {
 
 /// Judges the replies from the member's `listed` addresses, and from the further ones that the candidate has
 /// `advertised`. The latter is `None` if the candidate's build names no addresses.
-pub(crate) fn judge(listed: &[Reply], advertised: Option<&[Reply]>) -> Verdict {
+pub(crate) fn judge(listed: &[Reply], advertised: Option<&[Reply]>) -> ClaimDecision {
     let further = advertised.unwrap_or_default();
     if listed.contains(&Reply::Rival) || further.contains(&Reply::Rival) {
-        Verdict::Rival
+        ClaimDecision::Rival
     } else if listed.contains(&Reply::Candidate) {
-        Verdict::Confirmed
+        ClaimDecision::Confirmed
     } else if listed.contains(&Reply::Hangs) {
         // A controller that has moved leaves no process behind, so this may be the original.
-        Verdict::Unconfirmed
+        ClaimDecision::Unconfirmed
     } else if further.contains(&Reply::Candidate) {
-        Verdict::Confirmed
+        ClaimDecision::Confirmed
     } else if advertised.is_none() {
-        Verdict::Tolerated
+        ClaimDecision::Tolerated
     } else {
-        Verdict::Unconfirmed
+        ClaimDecision::Unconfirmed
     }
 }
 
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn judges_every_pair_of_replies() {
-        use Verdict::{Confirmed, Rival, Tolerated, Unconfirmed};
+        use ClaimDecision::{Confirmed, Rival, Tolerated, Unconfirmed};
         let replies = [Reply::Candidate, Reply::Rival, Reply::Hangs, Reply::Nothing];
         // A row for each reply at the listed address. A column for each at the advertised one, and one for an older build.
         let table = [

@@ -50,7 +50,7 @@ impl SnapshotTransfers {
     }
 
     /// Registers a transfer to a member that already has `resumed_bytes`.
-    pub(crate) fn begin(&self, member: ControllerId, resumed_bytes: u64, total_bytes: u64) -> Reporter<'_> {
+    pub(crate) fn begin(&self, member: ControllerId, resumed_bytes: u64, total_bytes: u64) -> TransferReporter<'_> {
         let transfer = ActiveTransfer {
             started: Instant::now(),
             resumed_bytes,
@@ -58,7 +58,7 @@ impl SnapshotTransfers {
             total_bytes,
         };
         self.running.lock().insert(member, transfer);
-        Reporter {
+        TransferReporter {
             transfers: self,
             member,
         }
@@ -98,12 +98,12 @@ impl Drop for LogPin<'_> {
 
 /// Reports the progress of one transfer, and its end when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Reporter<'t> {
+pub(crate) struct TransferReporter<'t> {
     transfers: &'t SnapshotTransfers,
     member: ControllerId,
 }
 
-impl Reporter<'_> {
+impl TransferReporter<'_> {
     /// Updates how many bytes the member has.
     pub(crate) fn received(&self, bytes: u64) {
         if let Some(transfer) = self.transfers.running.lock().get_mut(&self.member) {
@@ -112,7 +112,7 @@ impl Reporter<'_> {
     }
 }
 
-impl Drop for Reporter<'_> {
+impl Drop for TransferReporter<'_> {
     fn drop(&mut self) {
         self.transfers.running.lock().remove(&self.member);
     }

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use crate::codec::encode_snapshot;
 use crate::log::pace;
 use pilothouse_domain::state::{ClusterState, LogPosition};
-use pilothouse_domain::state_digest::{Checkpoint, Checkpoints, StateHash};
+use pilothouse_domain::state_digest::{Checkpoints, HashAtIndex, StateHash};
 use pilothouse_storage::IoMode;
 
 /// The version of the hashed bytes, which are the records of a snapshot. It must change whenever their encoding
@@ -63,7 +63,7 @@ impl Shared {
         // The hash pauses while the result of `writes` keeps changing. While all permits are taken, that result stays
         // `None`, so the hash runs without pauses. The next announcement then gets a permit sooner.
         let writes = || (self.running.load(Ordering::Relaxed) < HASHING_MAX).then(&applied);
-        let checkpoint = Checkpoint {
+        let checkpoint = HashAtIndex {
             position,
             hash: hash_in_steps(state, pace::pause_while_busy(writes, pace::HASH_PACED_MAX)),
         };

@@ -96,14 +96,14 @@ pub(crate) fn write_in_steps(
 
 /// Result of a successful trial of a feature level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Trial {
+pub struct LevelRoundTrip {
     /// Size of the snapshot at that level.
     pub bytes: u64,
 }
 
 /// Checks that this build can write and read a state at a feature level: writes it to a temporary file and reads it
 /// back.
-pub fn try_level(files: &SnapshotFiles, state: &ClusterState, level: FeatureLevel) -> Result<Trial, Error> {
+pub fn try_level(files: &SnapshotFiles, state: &ClusterState, level: FeatureLevel) -> Result<LevelRoundTrip, Error> {
     let state = ClusterState {
         level: Some(level),
         ..state.clone()
@@ -112,7 +112,7 @@ pub fn try_level(files: &SnapshotFiles, state: &ClusterState, level: FeatureLeve
     if read(&file)? != state {
         return Err(Error::Changed { level });
     }
-    Ok(Trial {
+    Ok(LevelRoundTrip {
         bytes: file.length_bytes(),
     })
 }

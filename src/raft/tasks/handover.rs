@@ -12,8 +12,8 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::VoteRequest;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::elections::reign::{Decision, Followers, Log, Reign, Seen};
-use crate::network::peer_channel::Traffic;
+use crate::elections::reign::{Followers, LogPositions, Reign, ReignDecision, Seen};
+use crate::network::peer_channel::ChannelKind;
 use crate::node::Node;
 use crate::node::inner::RaftHandle;
 use crate::types::{LogId, NO_CANDIDATE, Vote};
@@ -33,9 +33,9 @@ pub(crate) async fn run(node: Node, raft: RaftHandle) {
         // A transfer reads this: while commits stall, a successor need not have the uncommitted entries.
         *node.inner.stalled_at.lock() = reign.stalled_at(Instant::now());
         match decision {
-            Decision::Stay => {}
-            Decision::HandOver(reason) => hand_over(&node, reason).await,
-            Decision::StepDown(reason) => {
+            ReignDecision::Stay => {}
+            ReignDecision::HandOver(reason) => hand_over(&node, reason).await,
+            ReignDecision::StepDown(reason) => {
                 // Without a majority this controller cannot win, so it leaves the next election to the others.
                 if seen.followers == Followers::Minority {
                     node.inner.candidacy.lock().abstain(Instant::now());
@@ -76,7 +76,7 @@ async fn observe(node: &Node, raft: &RaftHandle) -> Option<Seen> {
         resigned: node.resigned(status.term),
         sync: disk.median.unwrap_or_default(),
         disk_is_full: disk.disk_full,
-        log: Log {
+        log: LogPositions {
             last: status.last_log,
             committed: status.committed.map(|at| at.index),
             durable_below: node.inner.log.durable().borrow().below,
@@ -104,7 +104,8 @@ async fn majority_is_timely(node: &Node, raft: &RaftHandle) -> bool {
         .nodes()
         .filter(|(id, _)| voters.contains(id))
         .map(async |(id, member)| {
-            let responds = Some(member.id) == me || node.pool()?.reaches(member, Traffic::Control, limits.lease).await;
+            let responds =
+                Some(member.id) == me || node.pool()?.reaches(member, ChannelKind::Control, limits.lease).await;
             responds.then_some(*id)
         });
     let answered: BTreeSet<u64> = join_all(probes).await.into_iter().flatten().collect();

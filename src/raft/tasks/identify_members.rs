@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use crate::network::peer_channel::{ChannelPool, Traffic};
+use crate::network::peer_channel::{ChannelKind, ChannelPool};
 use crate::network::peer_record::PeerRecord;
 use crate::peers::links::{Links, Stranger};
 use crate::peers::tracker::PeerTracker;
@@ -86,7 +86,7 @@ impl MemberChecks {
     async fn identify(&self, member: &Member) -> Option<Process> {
         // Only a request from before the question can be compared with the answer.
         let claim = self.peers.take_claim(member.id);
-        let record = self.pool.identify(member, Traffic::Relay, IDENTIFY_TIMEOUT).await;
+        let record = self.pool.identify(member, ChannelKind::Relay, IDENTIFY_TIMEOUT).await;
         let stranger = record.as_ref().and_then(|record| self.stranger_in(record));
         self.links.record_stranger(member.id, stranger);
         let record = record?;
@@ -121,7 +121,7 @@ impl MemberChecks {
     /// Opens the connections that a change of the leader needs. Otherwise writes would wait for two handshakes in a
     /// row: one for the votes, and one for the first entry.
     async fn connect(&self, member: &Member) -> bool {
-        let kinds = [Traffic::Control, Traffic::Heartbeat, Traffic::Replication];
+        let kinds = [ChannelKind::Control, ChannelKind::Heartbeat, ChannelKind::Replication];
         // Each kind of traffic has a channel of its own, which connects on first use. The requests are sent for that
         // effect.
         let requests = kinds.map(|traffic| self.pool.reaches(member, traffic, IDENTIFY_TIMEOUT));

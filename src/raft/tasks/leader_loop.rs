@@ -18,7 +18,7 @@ use openraft::raft::ChangeMembershipRequest;
 use openraft::{ChangeMembers, Precondition, ServerState};
 use tokio::time::Instant;
 
-use crate::network::peer_channel::Traffic;
+use crate::network::peer_channel::ChannelKind;
 use crate::network::peer_record::PeerRecord;
 use crate::node::Node;
 use crate::node::inner::RaftHandle;
@@ -213,7 +213,9 @@ async fn announce_builds(node: &Node) {
 /// Asks over the usual connection. A new one might lead to a copy that has taken over the member's name in DNS, and its
 /// announcement would lock the original out.
 async fn identify(node: &Node, member: &Member) -> Option<PeerRecord> {
-    node.pool()?.identify(member, Traffic::Relay, IDENTIFY_TIMEOUT).await
+    node.pool()?
+        .identify(member, ChannelKind::Relay, IDENTIFY_TIMEOUT)
+        .await
 }
 
 /// Asks a member for its build, and proposes an announcement if the state has a different one or none. It also records

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Keeper, SessionPeer};
-use pilothouse_domain::acceptance::{self, Held, HeldList, Offer, Offerer, Verdict};
+use pilothouse_domain::acceptance::{self, Held, HeldList, Offer, OfferDecision, Offerer};
 use pilothouse_domain::controller_list::CONTROLLERS_MAX;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::rate_limit::{KeyedLimiter, Rate, RateLimited};
@@ -110,7 +110,7 @@ fn one_of_each(endorsements: &[Endorsement]) -> Vec<pilothouse_tls::endorsement:
 impl Keeper {
     /// Judges a refused offer again, for an operator's trust reset: as a router of this cluster without any list would.
     /// Returns a verdict only if that router adopts the offer.
-    pub(super) fn decide_without_history(&self, offer: &Offer) -> Option<Verdict> {
+    pub(super) fn decide_without_history(&self, offer: &Offer) -> Option<OfferDecision> {
         let Held {
             cluster, latest_time_s, ..
         } = self.state.held;
@@ -122,7 +122,7 @@ impl Keeper {
             },
             offer,
         );
-        matches!(verdict, Verdict::Adopt(_)).then_some(verdict)
+        matches!(verdict, OfferDecision::Adopt(_)).then_some(verdict)
     }
 
     /// Reports an operator's trust reset, and drops the floor, which is the record of the best list adopted so far. The

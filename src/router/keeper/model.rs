@@ -26,7 +26,7 @@ use super::held_state::HeldState;
 use crate::effort::is_exhaustive;
 use crate::fixtures::{CLUSTER, draft, id, member, update};
 use crate::list_store::{Generation, SavedState};
-use pilothouse_domain::acceptance::{self, HeldList, Offer, Offerer, Verdict};
+use pilothouse_domain::acceptance::{self, HeldList, Offer, OfferDecision, Offerer};
 use pilothouse_domain::controller_list::{ControllerList, Digest};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::endpoint::Endpoint;
@@ -215,7 +215,7 @@ impl Router {
         let before = state.trust.floor.map(|floor| floor.place());
         let from = id(offered.from);
         let mut is_cosigned = false;
-        if let Verdict::Adopt(held) = acceptance::decide(&state.held, &offered.offer) {
+        if let OfferDecision::Adopt(held) = acceptance::decide(&state.held, &offered.offer) {
             is_cosigned = held.is_cosigned();
             self.removed.extend(held.list.retired().iter().filter(|_| is_cosigned));
             state.adopt(Generation {

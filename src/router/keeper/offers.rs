@@ -1,7 +1,7 @@
 //! What the keeper does with an offered list: it has the rules of `domain` judge the offer, and then adopts the list,
 //! acknowledges it, or refuses it.
 //!
-//! The *held* list is the one that the router uses. A `Verdict` is the decision on an offer here, not on a server's
+//! The *held* list is the one that the router uses. A `OfferDecision` is the decision on an offer here, not on a server's
 //! health. An offer of protocol 1 has only addresses, which the router keeps as *hints* beside the held list.
 
 use std::collections::BTreeSet;
@@ -11,7 +11,9 @@ use tokio::time::Instant;
 
 use super::{Answer, Keeper, SessionPeer, verdict_log};
 use crate::list_store::Generation;
-use pilothouse_domain::acceptance::{self, Content, HeldList, LATEST_TIME_S_MIN, Offer, Offerer, Refusal, Verdict};
+use pilothouse_domain::acceptance::{
+    self, Content, HeldList, LATEST_TIME_S_MIN, Offer, OfferDecision, Offerer, Refusal,
+};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_ops::events::{Event, Subject};
 use pilothouse_proto::router::ListUpdate;
@@ -27,32 +29,32 @@ impl Keeper {
             .member_answers(|cluster, id| self.state.is_member(cluster, id));
         let mut verdict = self.decide(&offer, member_answers);
         // An operator can ask the router to adopt a list that it would refuse, if its configuration allows that.
-        let resets_trust = update.reset_trust && self.trust_resets && matches!(verdict, Verdict::Refuse(_));
+        let resets_trust = update.reset_trust && self.trust_resets && matches!(verdict, OfferDecision::Refuse(_));
         if resets_trust && let Some(fresh) = self.decide_without_history(&offer) {
             verdict = fresh;
         }
-        let is_unsigned = matches!(&verdict, Verdict::Adopt(held) if held.rank == Rank::Unsigned);
+        let is_unsigned = matches!(&verdict, OfferDecision::Adopt(held) if held.rank == Rank::Unsigned);
         // `take` counts this adoption against the sender's rate limit.
         if is_unsigned && self.adoptions.take(&from, Instant::now()).is_err() {
-            verdict = Verdict::Refuse(Refusal::TooOften { from: offer.from });
+            verdict = OfferDecision::Refuse(Refusal::TooOften { from: offer.from });
         }
         verdict_log::accepted(&from, &verdict, self.state.held.list.as_ref());
         match verdict {
-            Verdict::Adopt(held) => {
+            OfferDecision::Adopt(held) => {
                 if resets_trust {
                     self.forget_history(&held, offer.from);
                 }
                 self.adopt(update, held, &from).await;
                 self.state.acknowledged()
             }
-            Verdict::Merge(hints) => {
+            OfferDecision::Merge(hints) => {
                 tracing::info!(from = %from.endpoint, hints = hints.len(), "added addresses of a protocol 1 offer");
                 self.state.held.hints = hints;
                 self.telemetry.merged();
                 self.publish();
                 acknowledge_unversioned(&update)
             }
-            Verdict::Unchanged => {
+            OfferDecision::Unchanged => {
                 self.telemetry.unchanged();
                 match offer.content {
                     Content::Structured { .. } => {
@@ -64,7 +66,7 @@ impl Keeper {
                     _ => acknowledge_unversioned(&update),
                 }
             }
-            Verdict::Refuse(refusal) => {
+            OfferDecision::Refuse(refusal) => {
                 let late = self.refuse(&from, &refusal);
                 Answer::Nack { refusal, late }
             }
@@ -79,7 +81,7 @@ impl Keeper {
         }
         let offer = self.read_offer(update, from);
         // The search that asks is still finding out whether any member responds.
-        let Verdict::Refuse(refusal) = self.decide(&offer, false) else {
+        let OfferDecision::Refuse(refusal) = self.decide(&offer, false) else {
             return None;
         };
         let late = self.refuse(from, &refusal);
@@ -120,7 +122,7 @@ impl Keeper {
 
     /// Judges an offer by the rules of `domain`, after giving them the current facts. `member_answers` says whether a
     /// member of the held list responds.
-    fn decide(&mut self, offer: &Offer, member_answers: bool) -> Verdict {
+    fn decide(&mut self, offer: &Offer, member_answers: bool) -> OfferDecision {
         self.state.held.member_answers = member_answers;
         self.state.held.latest_time_s = Some(self.latest_time_s());
         self.state.held.retired.clone_from(&self.state.trust.retired);

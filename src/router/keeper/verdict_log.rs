@@ -1,10 +1,10 @@
-//! Logs the router's decision on each list that a controller offers, with its reason. A `Verdict` is that decision
+//! Logs the router's decision on each list that a controller offers, with its reason. A `OfferDecision` is that decision
 //! here, not one on a server's health.
 
 use tracing::Span;
 
 use super::SessionPeer;
-use pilothouse_domain::acceptance::{HeldList, Refusal, Verdict};
+use pilothouse_domain::acceptance::{HeldList, OfferDecision, Refusal};
 use pilothouse_domain::text::{counted, excerpt};
 
 /// Most characters of a refusal, which may quote the controller.
@@ -16,24 +16,24 @@ fn list_span(from: &SessionPeer) -> Span {
 
 /// Logs any verdict but a refusal. `held` is the list in use before the verdict. [`refused`] logs refusals, because a
 /// message that cannot be decoded is refused without a verdict.
-pub(super) fn accepted(from: &SessionPeer, verdict: &Verdict, held: Option<&HeldList>) {
+pub(super) fn accepted(from: &SessionPeer, verdict: &OfferDecision, held: Option<&HeldList>) {
     let _span = list_span(from).entered();
     match verdict {
-        Verdict::Adopt(offered) => tracing::debug!(
+        OfferDecision::Adopt(offered) => tracing::debug!(
             version = %offered.list.version(),
             reason = reason_to_adopt(offered, held),
             "accepted the list"
         ),
-        Verdict::Merge(_) => tracing::debug!(
+        OfferDecision::Merge(_) => tracing::debug!(
             reason = "a list of protocol 1 has no version, so it replaces nothing",
             "kept the held list, and noted the offered addresses"
         ),
-        Verdict::Unchanged => tracing::debug!(
+        OfferDecision::Unchanged => tracing::debug!(
             version = held.map(|held| display(held.list.version())),
             reason = "the offer has nothing new",
             "kept the held list"
         ),
-        Verdict::Refuse(_) => {}
+        OfferDecision::Refuse(_) => {}
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use prost::Message;
 
 use super::frame::{FileDefect, FileKind};
-use super::record::{Record, undecodable};
+use super::record::{SavedRecord, undecodable};
 use super::{ADDRESSES, Disk, TEMPORARY, read_record};
 use pilothouse_net::Resolver;
 use pilothouse_net::resolver::LastGoodAddresses;
@@ -31,7 +31,7 @@ struct NameRecord {
     addresses: Vec<String>,
 }
 
-impl Record for LastGoodAddresses {
+impl SavedRecord for LastGoodAddresses {
     const KIND: FileKind = FileKind::Addresses;
 
     fn payload(&self) -> Vec<u8> {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::record::Record;
+use super::record::SavedRecord;
 use super::{
     CURRENT, Disk, FLOOR, FileDefect, Generation, HostDisk, OpenError, PREVIOUS, RESERVE, ReserveController, Trust,
     quarantine, read_record, same_cluster, trust_of,
@@ -32,7 +32,7 @@ pub struct Inspection {
     /// Controllers that were removed from the cluster. The router avoids them.
     pub retired: Vec<ControllerId>,
     /// `list.current`, then `list.previous`.
-    pub lists: Vec<FileView<ListView>>,
+    pub lists: Vec<FileView<SavedListView>>,
     /// State of the file with the cluster and the minimum version.
     pub floor_file: FileView<()>,
     /// Former controllers to fall back to; the newest last.
@@ -65,7 +65,7 @@ pub enum FileState<T> {
 
 /// A saved list as [`inspect`] reports it.
 #[derive(Debug, Clone, Serialize)]
-pub struct ListView {
+pub struct SavedListView {
     /// The controllers and the version.
     pub list: ControllerList,
     /// Digest of the list's canonical bytes, in hexadecimal.
@@ -84,7 +84,7 @@ impl Inspection {
     /// The first usable list: `list.current`, or else `list.previous`. A router would start with it, except with a
     /// previous list that the floor shows to be less well signed than a later one.
     #[must_use]
-    pub fn in_use(&self) -> Option<&ListView> {
+    pub fn in_use(&self) -> Option<&SavedListView> {
         self.lists.iter().find_map(|file| match &file.state {
             FileState::Valid(list) => Some(list),
             FileState::Absent | FileState::Unusable(_) => None,
@@ -153,7 +153,7 @@ fn read_list(dir: &Path, file: &str, trusted: Option<ClusterId>) -> Result<Optio
     Ok(list)
 }
 
-fn read<R: Record>(dir: &Path, file: &str) -> Result<Option<R>, FileDefect> {
+fn read<R: SavedRecord>(dir: &Path, file: &str) -> Result<Option<R>, FileDefect> {
     read_record(&HostDisk, &dir.join(file))
 }
 
@@ -165,7 +165,7 @@ fn state<R, T>(read: &Result<Option<R>, FileDefect>, view: impl FnOnce(&R) -> T)
     }
 }
 
-fn view(generation: &Generation, saved: &Primaries) -> ListView {
+fn view(generation: &Generation, saved: &Primaries) -> SavedListView {
     let digest = generation
         .held
         .digest
@@ -177,7 +177,7 @@ fn view(generation: &Generation, saved: &Primaries) -> ListView {
     for name in &generation.with_primary {
         primaries.entry(name.clone()).or_default();
     }
-    ListView {
+    SavedListView {
         primaries,
         list: ControllerList::clone(&generation.held.list),
         digest,

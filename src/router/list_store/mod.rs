@@ -45,7 +45,7 @@ pub use addresses::SavedAddresses;
 pub use copy::{copy_state, is_copy_of, was_copied_to};
 pub use disk::{Disk, HostDisk};
 pub use frame::FileDefect;
-pub use inspect::{FileState, FileView, Inspection, ListView, inspect};
+pub use inspect::{FileState, FileView, Inspection, SavedListView, inspect};
 pub(crate) use primaries::SavedPrimaries;
 pub use record::{Generation, RESERVE_MAX, RegistrationId, ReserveController, Trust};
 pub use replace::SaveError;
@@ -54,7 +54,7 @@ pub use trust::trust_if_new;
 pub use trust::{FloorPolicy, TrustChange, TrustError, trust};
 
 use quarantine::Quarantine;
-use record::Record;
+use record::SavedRecord;
 
 use pilothouse_domain::acceptance::{Cosigned, Floor, HeldList};
 use pilothouse_domain::controller_list::ControllerList;
@@ -232,7 +232,7 @@ impl ListStore {
         self.damage(FLOOR, |_: &Trust| true)
     }
 
-    fn damage<R: Record>(&self, file: &str, is_expected: impl Fn(&R) -> bool) -> Option<(PathBuf, String)> {
+    fn damage<R: SavedRecord>(&self, file: &str, is_expected: impl Fn(&R) -> bool) -> Option<(PathBuf, String)> {
         let path = self.dir.join(file);
         let reason = match read_record(&*self.disk, &path) {
             Ok(Some(record)) if is_expected(&record) => return None,
@@ -272,7 +272,7 @@ impl ListStore {
     }
 
     /// Reads a file. Returns `None` if it does not exist or is unusable; an unusable file is set aside.
-    fn read<R: Record>(
+    fn read<R: SavedRecord>(
         &self,
         file: &str,
         set_aside: &mut Vec<QuarantinedFile>,
@@ -335,7 +335,7 @@ pub(crate) fn newest(dir: &Path) -> Option<Generation> {
 }
 
 /// Reads a file; `None` if it does not exist.
-fn read_record<R: Record>(disk: &dyn Disk, path: &Path) -> Result<Option<R>, FileDefect> {
+fn read_record<R: SavedRecord>(disk: &dyn Disk, path: &Path) -> Result<Option<R>, FileDefect> {
     match disk.read(path, frame::FILE_BYTES_MAX) {
         Ok(bytes) => R::open(&bytes).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -12,7 +12,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::frame::{FileDefect, FileKind};
-use super::record::{Record, undecodable};
+use super::record::{SavedRecord, undecodable};
 use super::{Disk, HostDisk, TEMPORARY, read_record};
 use pilothouse_balancer_rules::following::{Known, Primaries};
 use pilothouse_balancer_rules::verdicts::Primary;
@@ -38,7 +38,7 @@ struct PrimariesRecord {
     epochs: BTreeMap<String, u32>,
 }
 
-impl Record for Primaries {
+impl SavedRecord for Primaries {
     const KIND: FileKind = FileKind::Primaries;
 
     fn payload(&self) -> Vec<u8> {

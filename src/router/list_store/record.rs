@@ -14,7 +14,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::frame::{self, FileDefect, FileKind};
-use pilothouse_domain::acceptance::{self, Cosigned, Floor, Held, HeldList, Offer, Offerer, Verdict};
+use pilothouse_domain::acceptance::{self, Cosigned, Floor, Held, HeldList, Offer, OfferDecision, Offerer};
 use pilothouse_domain::controller_list::{Backend, Catalog};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, RecoveryId};
@@ -194,7 +194,7 @@ struct RegistrationRecord {
 }
 
 /// A type with a file of its own.
-pub(super) trait Record: Sized {
+pub(super) trait SavedRecord: Sized {
     /// Kind of its file.
     const KIND: FileKind;
     fn payload(&self) -> Vec<u8>;
@@ -217,7 +217,7 @@ pub(super) fn undecodable(detail: impl ToString) -> FileDefect {
     }
 }
 
-impl Record for Generation {
+impl SavedRecord for Generation {
     const KIND: FileKind = FileKind::List;
 
     fn payload(&self) -> Vec<u8> {
@@ -248,10 +248,10 @@ impl Record for Generation {
         };
         // The list is judged as a router without any state would judge it. Its saved rank is restored below.
         let adopted = match acceptance::decide(&Held::default(), &offer) {
-            Verdict::Adopt(held) if held.list.version() == stated.version => held,
-            Verdict::Adopt(_) => return Err(undecodable("the version of the list differs from the stored one")),
-            Verdict::Refuse(refusal) => return Err(FileDefect::Refused(refusal)),
-            Verdict::Merge(_) | Verdict::Unchanged => {
+            OfferDecision::Adopt(held) if held.list.version() == stated.version => held,
+            OfferDecision::Adopt(_) => return Err(undecodable("the version of the list differs from the stored one")),
+            OfferDecision::Refuse(refusal) => return Err(FileDefect::Refused(refusal)),
+            OfferDecision::Merge(_) | OfferDecision::Unchanged => {
                 return Err(undecodable("it contains addresses instead of a list"));
             }
         };
@@ -277,7 +277,7 @@ impl Record for Generation {
     }
 }
 
-impl Record for Trust {
+impl SavedRecord for Trust {
     const KIND: FileKind = FileKind::Floor;
 
     fn payload(&self) -> Vec<u8> {
@@ -342,7 +342,7 @@ impl Record for Trust {
     }
 }
 
-impl Record for Vec<ReserveController> {
+impl SavedRecord for Vec<ReserveController> {
     const KIND: FileKind = FileKind::Reserve;
 
     fn payload(&self) -> Vec<u8> {
@@ -373,7 +373,7 @@ impl Record for Vec<ReserveController> {
     }
 }
 
-impl Record for RegistrationId {
+impl SavedRecord for RegistrationId {
     const KIND: FileKind = FileKind::Registration;
 
     fn payload(&self) -> Vec<u8> {

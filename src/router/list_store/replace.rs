@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::quarantine::Quarantine;
-use super::record::Record;
+use super::record::SavedRecord;
 use super::{
     CURRENT, FLOOR, Generation, ListStore, OpenError, PREVIOUS, REGISTRATION, RESERVE, RegistrationId,
     ReserveController, TEMPORARY, Trust, read_record,

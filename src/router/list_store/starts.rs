@@ -71,7 +71,7 @@ fn write(dir: &Path, name: &str, number: u64) -> io::Result<()> {
 mod tests {
     use std::fs;
 
-    use super::super::record::Record as _;
+    use super::super::record::SavedRecord as _;
     use super::*;
     use pilothouse_balancer_rules::following::{Known, Primaries};
     use pilothouse_balancer_rules::verdicts::Primary;

@@ -31,7 +31,7 @@ use tokio::time::sleep;
 
 use self::files::Written;
 pub use self::files::check_destination;
-use self::progress::{Progress, Reporter};
+use self::progress::{OutputProgress, OutputReporter};
 #[cfg(feature = "templates")]
 pub use self::template::{TemplateError, render, resolve_and_render};
 #[cfg(feature = "http")]
@@ -91,13 +91,13 @@ enum Output {
         written: Option<Written>,
         /// Passes each list on to `OnChange` once it is in the file, because the command may read that file.
         for_command: watch::Sender<Option<Selection>>,
-        reporter: Reporter,
+        reporter: OutputReporter,
     },
     OnChange {
         /// The command line of `output.on_change`.
         line: String,
         json_file: Option<PathBuf>,
-        reporter: Reporter,
+        reporter: OutputReporter,
     },
     #[cfg(feature = "templates")]
     Templates(template::Program),
@@ -112,7 +112,7 @@ pub(super) fn start(
 ) -> (Forwarders, Applying) {
     let outputs = &config.output;
     let lists = telemetry.verdicts.selections.subscribe();
-    let progress = Progress::new(telemetry.clone());
+    let progress = OutputProgress::new(telemetry.clone());
     let applying = Applying::default();
     let spawn = |output: Output, lists: Lists| {
         let zone = config.zone.clone();

@@ -21,7 +21,7 @@ use pilothouse_rpc::convert::{services, verdicts};
 
 /// The outputs of one router. Clones share them.
 #[derive(Clone)]
-pub(super) struct Progress {
+pub(super) struct OutputProgress {
     outputs: Arc<Mutex<Vec<Tracked>>>,
     /// The addresses of removed forwarders that still have connections.
     removed: Arc<Mutex<Vec<ForwardedAddress>>>,
@@ -40,12 +40,12 @@ struct Tracked {
 
 /// Reports for one output.
 #[derive(Clone)]
-pub(super) struct Reporter {
-    progress: Progress,
+pub(super) struct OutputReporter {
+    progress: OutputProgress,
     index: usize,
 }
 
-impl Progress {
+impl OutputProgress {
     pub(super) fn new(telemetry: Telemetry) -> Self {
         Self {
             outputs: Arc::default(),
@@ -56,11 +56,11 @@ impl Progress {
 
     /// Adds an output that has applied nothing yet. `output` is its configuration key, and `target` is its file, or
     /// empty if it has none.
-    pub(super) fn add(&self, output: &'static str, target: String) -> Reporter {
+    pub(super) fn add(&self, output: &'static str, target: String) -> OutputReporter {
         self.track(output, target, None)
     }
 
-    fn track(&self, output: &'static str, target: String, service: Option<ServiceName>) -> Reporter {
+    fn track(&self, output: &'static str, target: String, service: Option<ServiceName>) -> OutputReporter {
         let status = OutputStatus {
             output,
             target,
@@ -77,7 +77,7 @@ impl Progress {
         });
         self.report_connections(&outputs);
         self.publish(&outputs);
-        Reporter {
+        OutputReporter {
             progress: self.clone(),
             index: outputs.len() - 1,
         }
@@ -149,7 +149,7 @@ impl Progress {
     }
 }
 
-impl RouterReports for Progress {
+impl RouterReports for OutputProgress {
     fn add_forwarder(&self, forward: &Forward) -> Arc<dyn ForwarderReports> {
         Arc::new(self.track("forward", forward.name(), Some(forward.service().clone())))
     }
@@ -165,7 +165,7 @@ fn is_first_list(list: &ControllerList) -> bool {
     list.predecessor().is_none() && list.services().is_empty()
 }
 
-impl Reporter {
+impl OutputReporter {
     /// Reports the list that the output now uses, or why it still uses an older one.
     pub(super) fn report(&self, outcome: Result<Arc<ControllerList>, String>) {
         self.record(outcome, None);
@@ -215,7 +215,7 @@ impl Reporter {
     }
 }
 
-impl ForwarderReports for Reporter {
+impl ForwarderReports for OutputReporter {
     fn report_applied(&self, list: Arc<ControllerList>) {
         self.report(Ok(list));
     }

@@ -148,7 +148,7 @@ pub(crate) fn primaries_tag(primaries: &PrimaryAddresses) -> String {
     format!("{:08x}", crc32c::crc32c(&text))
 }
 
-impl crate::list_store::ListView {
+impl crate::list_store::SavedListView {
     /// The saved list as the data plane of a router in this zone reads it.
     #[must_use]
     pub fn for_data_plane(&self, zone: Option<&Zone>) -> ListView {

@@ -15,7 +15,7 @@ use pilothouse_tls::store::unix_now;
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
     /// What the sessions have heard since the task last looked.
-    pub(crate) hints: Hints,
+    pub(crate) hints: RenewalTriggers,
     /// What the sessions report to controllers: the number of the statement whose anchors the router uses, or 0 if they
     /// come from no statement. It is `None` if the router does not renew its certificate.
     pub(crate) anchors: Option<u64>,
@@ -26,7 +26,7 @@ pub(crate) struct Mailbox {
 /// Reasons to ask the controllers for the time, for new anchors or for a new certificate. They prove nothing, because
 /// any single controller can give them.
 #[derive(Debug, Default)]
-pub(crate) struct Hints {
+pub(crate) struct RenewalTriggers {
     /// The highest number of a statement that a heartbeat has named; 0 for none.
     pub(crate) anchors: u64,
     /// When the newest issuer that a heartbeat has named became valid, in seconds since 1970; 0 for none.
@@ -39,7 +39,7 @@ pub(crate) struct Hints {
     pub(crate) has_lapsed: bool,
 }
 
-impl Hints {
+impl RenewalTriggers {
     /// Records the `Upkeep` of one heartbeat.
     pub(crate) fn hear(&mut self, upkeep: &Upkeep, spread: Duration) {
         self.anchors = self.anchors.max(upkeep.anchors);

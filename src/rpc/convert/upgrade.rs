@@ -7,7 +7,7 @@
 use pilothouse_domain::feature::Announcement;
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::state::LogPosition;
-use pilothouse_domain::state_digest::{Agreement, Checkpoint, Checkpoints, StateHash};
+use pilothouse_domain::state_digest::{Agreement, Checkpoints, HashAtIndex, StateHash};
 use pilothouse_domain::upgrade::{Blocker, MemberObservation, RouterEffect};
 use pilothouse_proto::{admin, relay};
 
@@ -17,7 +17,7 @@ pub(crate) const STATE_UNKNOWN: &str = "unknown";
 
 #[must_use]
 pub fn checkpoints(kept: &Checkpoints) -> relay::CheckpointsResponse {
-    let wire = |kept: &Checkpoint| relay::Checkpoint {
+    let wire = |kept: &HashAtIndex| relay::Checkpoint {
         term: kept.position.term,
         index: kept.position.index,
         scheme: kept.hash.scheme,
@@ -36,7 +36,7 @@ pub fn checkpoints_from_wire(answer: relay::CheckpointsResponse) -> Checkpoints 
             term: wire.term,
             index: wire.index,
         };
-        Some(Checkpoint {
+        Some(HashAtIndex {
             position,
             hash: StateHash {
                 scheme: wire.scheme,
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn hashes_round_trip_and_malformed_ones_are_ignored() {
-        let at = |index| Checkpoint {
+        let at = |index| HashAtIndex {
             position: LogPosition { term: 2, index },
             hash: StateHash {
                 scheme: 1,

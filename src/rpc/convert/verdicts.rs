@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use pilothouse_balancer_rules::forwarding::Health;
-use pilothouse_balancer_rules::verdicts::{Primary, RoutingVerdict, ServiceView, Verdict, View};
+use pilothouse_balancer_rules::verdicts::{Primary, RoutingVerdict, ServiceView, Verdict, VerdictSet};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::router::{self as wire, ForwardedAddress, Forwarding};
 
@@ -20,8 +20,8 @@ const CONNECTIONS_MAX: u64 = 1_000_000;
 
 /// The view in a message that arrived at `now_ms`. Leaves out what is malformed.
 #[must_use]
-pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> View {
-    let mut view = View::new();
+pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> VerdictSet {
+    let mut view = VerdictSet::new();
     for service in &verdicts.services {
         let Ok(name) = service.name.parse() else { continue };
         let service_view = view.entry(name).or_default();
@@ -64,7 +64,7 @@ const fn status(verdict: &wire::Verdict) -> RoutingVerdict {
 
 /// The message for a view at `now_ms`.
 #[must_use]
-pub fn to_wire(view: &View, now_ms: i64) -> wire::Verdicts {
+pub fn to_wire(view: &VerdictSet, now_ms: i64) -> wire::Verdicts {
     let services = view
         .iter()
         .map(|(name, service)| service_to_wire(name, service, now_ms));

@@ -26,7 +26,7 @@ pub use self::wire::{
     digest_from_wire, digest_to_wire, held_from_wire, held_to_wire, list_version_from_wire, list_version_to_wire,
     public_key_from_wire, public_key_to_wire,
 };
-use pilothouse_domain::acceptance::{self, Content, Held, HeldList, Offer, Offerer, Refusal, Verdict};
+use pilothouse_domain::acceptance::{self, Content, Held, HeldList, Offer, OfferDecision, Offerer, Refusal};
 use pilothouse_domain::controller_list::{ControllerList, Digest, DigestScheme, LIST_BYTES_MAX};
 use pilothouse_domain::endorsement::{Rank, rank};
 use pilothouse_domain::ids::ControllerId;
@@ -307,7 +307,7 @@ fn check_encoding(
     signers: &BTreeSet<ControllerId>,
 ) -> Result<(), Refusal> {
     let offer = offer(&encoded.update(0), Offerer::Unidentified, signers.clone());
-    if let Verdict::Refuse(refusal) = acceptance::decide(held, &offer) {
+    if let OfferDecision::Refuse(refusal) = acceptance::decide(held, &offer) {
         return Err(refusal);
     }
     let same = match offer.content {

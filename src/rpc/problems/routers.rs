@@ -9,7 +9,7 @@ use super::{Findings, is_reported};
 use crate::fleet::RouterState;
 use crate::view::warning_of;
 use pilothouse_domain::acceptance::RefusalKind;
-use pilothouse_domain::certificates::grace::Standing;
+use pilothouse_domain::certificates::grace::CertificateStanding;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::text::routers_that;
 use pilothouse_ops::Problem;
@@ -185,17 +185,17 @@ fn add_conditions(fleet: &Fleet, findings: &mut Findings) {
 fn add_certificates(summary: &RouterSummary, findings: &mut Findings) {
     for (standing, severity, fault) in [
         (
-            Standing::Untrusted,
+            CertificateStanding::Untrusted,
             Severity::Error,
             "from a CA that the controllers no longer trust",
         ),
         (
-            Standing::Expired,
+            CertificateStanding::Expired,
             Severity::Warning,
             "that has expired, and can no longer be renewed",
         ),
         (
-            Standing::Expiring,
+            CertificateStanding::Expiring,
             Severity::Warning,
             "that soon can no longer be renewed",
         ),

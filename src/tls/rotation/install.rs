@@ -17,7 +17,7 @@ use crate::authority::{
 use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError, certificates};
 use crate::files::store::{CredentialStore, REPLACING};
 use crate::trust::statement::{Statement, is_pilothouse_issuer, newest_s};
-use pilothouse_domain::certificates::grace::Policy;
+use pilothouse_domain::certificates::grace::GracePolicy;
 use pilothouse_domain::principal::RoleKind;
 
 /// What to replace.
@@ -77,7 +77,7 @@ impl Credentials {
 
     /// Writes into `policy` the issuers of routers that this controller trusts, and those that were replaced. The
     /// policy decides whether a router may still renew its certificate.
-    pub fn name_router_issuers(&self, policy: &mut Policy) {
+    pub fn name_router_issuers(&self, policy: &mut GracePolicy) {
         self.anchors().router_issuers.name_in(policy);
     }
 

@@ -21,7 +21,7 @@ use x509_parser::extensions::ParsedExtension;
 use crate::authority::parsed;
 use crate::certificate::{read_leaf, since_s};
 use pilothouse_domain::access::Caller;
-use pilothouse_domain::certificates::grace::Policy;
+use pilothouse_domain::certificates::grace::GracePolicy;
 use pilothouse_domain::certificates::{Lapsed, RouterCertificate};
 use pilothouse_domain::principal::Role;
 
@@ -92,7 +92,7 @@ impl RouterIssuers {
     }
 
     /// Writes the issuers into `policy`, which names each by the time at which it became valid.
-    pub(crate) fn name_in(&self, policy: &mut Policy) {
+    pub(crate) fn name_in(&self, policy: &mut GracePolicy) {
         policy.issuers = self.trusted.iter().map(|issuer| issuer.since_s).collect();
         policy.former_issuers = self.former.iter().map(|issuer| issuer.since_s).collect();
     }

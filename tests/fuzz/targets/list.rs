@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::oracle::{MIB, Outcome, Refused, within};
 use super::transport::receive;
 use pilothouse_controller::router_service::ROUTER_MESSAGE_BYTES_MAX;
-use pilothouse_domain::acceptance::{HINTS_MAX, Held, HeldList, Offerer, Refusal, Verdict, decide};
+use pilothouse_domain::acceptance::{HINTS_MAX, Held, HeldList, OfferDecision, Offerer, Refusal, decide};
 use pilothouse_domain::controller_list::{CONTROLLERS_MAX, ControllerList};
 use pilothouse_domain::negotiation::ProtocolVersion;
 use pilothouse_proto::router::controller_message::Kind;
@@ -39,19 +39,19 @@ pub(super) fn decode(kind: u8, bytes: &[u8]) -> Outcome {
         );
     }
     match within(ALLOCATED_BYTES_MAX, || verdict(&Held::default(), &update)) {
-        Verdict::Adopt(held) => {
+        OfferDecision::Adopt(held) => {
             check(&held.list);
-            assert_eq!(verdict(&Held::of(held), &update), Verdict::Unchanged);
+            assert_eq!(verdict(&Held::of(held), &update), OfferDecision::Unchanged);
         }
-        Verdict::Merge(hints) => {
+        OfferDecision::Merge(hints) => {
             assert!((1..=HINTS_MAX).contains(&hints.len()));
             assert!(
                 hints.iter().all(|hint| hint.to_string().parse().as_ref() == Ok(hint)),
                 "{hints:?}"
             );
         }
-        Verdict::Unchanged => panic!("a router without a list must accept or refuse"),
-        Verdict::Refuse(refusal) => {
+        OfferDecision::Unchanged => panic!("a router without a list must accept or refuse"),
+        OfferDecision::Refuse(refusal) => {
             assert_eq!(Refusal::known_code(refusal.code()), Some(refusal.code()));
             assert!(!refusal.hint().is_empty());
             return Err(Refused::new(refusal.code(), refusal));
@@ -76,11 +76,11 @@ pub(super) fn check(list: &ControllerList) {
         ..ListUpdate::default()
     };
     match verdict(&Held::default(), &update) {
-        Verdict::Adopt(HeldList { list: again, .. }) => assert_eq!(*again, *list),
+        OfferDecision::Adopt(HeldList { list: again, .. }) => assert_eq!(*again, *list),
         other => panic!("an accepted list was encoded again: {other}"),
     }
 }
 
-fn verdict(held: &Held, update: &ListUpdate) -> Verdict {
+fn verdict(held: &Held, update: &ListUpdate) -> OfferDecision {
     decide(held, &list_codec::offer(update, Offerer::Unidentified, BTreeSet::new()))
 }

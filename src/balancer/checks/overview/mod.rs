@@ -24,7 +24,7 @@ use self::service::Service;
 use self::usage::join;
 use crate::REASON_CHARS_MAX;
 use crate::config::CHECKS_MAX;
-use pilothouse_balancer_rules::judgement::{MajorityResult, Problem, judge};
+use pilothouse_balancer_rules::judgement::{MajorityResult, ServiceFault, judge};
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::services::definitions::{Definition, Definitions};
 use pilothouse_domain::services::{Address, ServiceName, Services};
@@ -213,7 +213,7 @@ impl Overview {
             if service.has_lost_check {
                 service.health.add_lost_check();
             }
-            if !service.health.problems.contains(&Problem::RoutersCutOff) {
+            if !service.health.problems.contains(&ServiceFault::RoutersCutOff) {
                 service.cut_off = None;
             }
             for (listed, state) in service.addresses.iter_mut().zip(&service.health.servers) {

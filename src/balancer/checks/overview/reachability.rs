@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::usage::VIEWPOINTS_MAX;
 use pilothouse_balancer_rules::guard::UnusableServers;
-use pilothouse_balancer_rules::judgement::Port;
+use pilothouse_balancer_rules::judgement::PortResult;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_proto::admin::RouterGroup;
 use pilothouse_proto::relay::Applications;
@@ -25,18 +25,18 @@ pub(super) fn whole(sum: f64) -> u64 {
 
 /// What most controllers have found in their last probe of a port. Probes older than `within_ms` do not count. With a
 /// tie the port counts as open, as a tie of checks passes.
-pub(super) fn port(address: &str, within_ms: u64, known: &[&Applications]) -> Port {
+pub(super) fn port(address: &str, within_ms: u64, known: &[&Applications]) -> PortResult {
     let probes = known
         .iter()
         .filter_map(|applications| applications.ports.iter().find(|probe| probe.address == address));
     let probes: Vec<_> = probes.filter(|probe| probe.age_ms <= within_ms).collect();
     let failed = probes.iter().filter(|probe| !probe.connects).count();
     if probes.is_empty() {
-        Port::Unknown
+        PortResult::Unknown
     } else if 2 * failed > probes.len() {
-        Port::Closed
+        PortResult::Closed
     } else {
-        Port::Open
+        PortResult::Open
     }
 }
 

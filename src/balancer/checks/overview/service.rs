@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::reachability::{self, whole};
 use crate::REASON_CHARS_MAX;
 use pilothouse_balancer_rules::guard::UnusableServers;
-use pilothouse_balancer_rules::judgement::{Drain, MajorityResult, Port, ServerFacts, ServerState, ServiceHealth};
+use pilothouse_balancer_rules::judgement::{
+    Drain, MajorityResult, PortResult, ServerFacts, ServerState, ServiceHealth,
+};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::services::{Address, ServiceName, Services};
@@ -192,7 +194,7 @@ impl ListedServer {
             port,
             ..
         } = self.facts;
-        down > 0 || (up > 0 && (checked == Some(MajorityResult::NoResponse) || port != Port::Open))
+        down > 0 || (up > 0 && (checked == Some(MajorityResult::NoResponse) || port != PortResult::Open))
     }
 
     /// What the controllers and their routers see of an address.
@@ -222,7 +224,7 @@ impl ListedServer {
         let sum = |share: fn(&AddressUse) -> f64| whole(uses.iter().map(|used| share(used)).sum());
         let verdict_age_ms = agreeing.map(|verdict| verdict.age_ms).max().unwrap_or(0);
         Self {
-            is_still_open: reachability::port(&text, verdict_age_ms, known) == Port::Open,
+            is_still_open: reachability::port(&text, verdict_age_ms, known) == PortResult::Open,
             drained_since_ms: None,
             facts: ServerFacts {
                 checked: latest.map(checked),

@@ -6,7 +6,7 @@
 
 use super::Overview;
 use pilothouse_balancer_rules::guard::{Server, Situation};
-use pilothouse_balancer_rules::judgement::{Drain, Port, ServerFacts};
+use pilothouse_balancer_rules::judgement::{Drain, PortResult, ServerFacts};
 use pilothouse_domain::services::definitions::Definition;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_proto::admin::{AddressTrial, Recheck};
@@ -29,7 +29,7 @@ impl Overview {
             };
             // Where a firewall keeps the controllers from all servers, only routers know which of them connect.
             let has_clients = listed.is_some_and(|listed| listed.connections > 0);
-            let is_walled_off = none_connects && (facts.port == Port::Unknown || has_clients);
+            let is_walled_off = none_connects && (facts.port == PortResult::Unknown || has_clients);
             servers.push(Server {
                 address: address.clone(),
                 facts,

@@ -1,11 +1,11 @@
 //! Puts the judgement of a service into words, so that events and all views say the same. Nothing here does I/O.
 //!
 //! The judgement is `Service::health`: whether a new client would be served, and the problems, with the gravest first.
-//! The numbers in a `Problem` are indexes into `Service::addresses`. A mute server accepts connections but sends
+//! The numbers in a `ServiceFault` are indexes into `Service::addresses`. A mute server accepts connections but sends
 //! nothing.
 
 use super::service::{ListedServer, Service};
-use pilothouse_balancer_rules::judgement::{MajorityResult, Port, Problem, ServerState};
+use pilothouse_balancer_rules::judgement::{MajorityResult, PortResult, ServerState, ServiceFault};
 use pilothouse_balancer_rules::verdicts::Verdict;
 use pilothouse_domain::text::{counted, shell_word, time_span};
 use pilothouse_ops::events::{Event, Phase};
@@ -58,35 +58,35 @@ impl Service {
         }
     }
 
-    fn event(&self, problem: Problem) -> Event {
+    fn event(&self, problem: ServiceFault) -> Event {
         let service = self.name.to_string();
         match problem {
-            Problem::Down { blamed, spare } => Event::ServiceDown {
+            ServiceFault::Down { blamed, spare } => Event::ServiceDown {
                 service,
                 reason: self.outage(blamed, spare) + self.unconfirmed_suffix(),
             },
-            Problem::CheckLost => Event::CheckLost { service },
-            Problem::SeveralPrimaries => Event::SeveralPrimaries {
+            ServiceFault::CheckLost => Event::CheckLost { service },
+            ServiceFault::SeveralPrimaries => Event::SeveralPrimaries {
                 service,
                 addresses: self.passing(),
             },
-            Problem::OnlyPrimary(index) => Event::NoReplica {
+            ServiceFault::OnlyPrimary(index) => Event::NoReplica {
                 service,
                 address: self.addresses[index].address.to_string(),
             },
-            Problem::BackupInUse(index) => Event::BackupInUse {
+            ServiceFault::BackupInUse(index) => Event::BackupInUse {
                 service,
                 address: self.addresses[index].address.to_string(),
             },
-            Problem::PrimaryReturning(index) => Event::PrimaryReturning {
+            ServiceFault::PrimaryReturning(index) => Event::PrimaryReturning {
                 service,
                 address: self.addresses[index].address.to_string(),
             },
-            Problem::RoutersCutOff => Event::RoutersCutOff {
+            ServiceFault::RoutersCutOff => Event::RoutersCutOff {
                 service,
                 routers: self.cut_off_routers(),
             },
-            Problem::Faulty(index) => Event::AddressFailing {
+            ServiceFault::Faulty(index) => Event::AddressFailing {
                 service,
                 address: self.addresses[index].address.to_string(),
                 reason: self.addresses[index].fault() + self.unconfirmed_suffix(),
@@ -94,29 +94,29 @@ impl Service {
         }
     }
 
-    fn hint(&self, problem: Problem) -> String {
+    fn hint(&self, problem: ServiceFault) -> String {
         match problem {
-            Problem::Down { spare: Some(index), .. } => {
+            ServiceFault::Down { spare: Some(index), .. } => {
                 format!(
                     "run `pilothouse cluster services undrain {}`",
                     shell_word(&self.addresses[index].address)
                 )
             }
-            Problem::PrimaryReturning(index) => format!(
+            ServiceFault::PrimaryReturning(index) => format!(
                 "no action needed if that server has the backup's writes; otherwise run `pilothouse cluster services \
                  drain {}` now",
                 shell_word(&self.addresses[index].address)
             ),
-            Problem::BackupInUse(index) if self.awaits_operator() => format!(
+            ServiceFault::BackupInUse(index) if self.awaits_operator() => format!(
                 "once the regular server has the backup's writes, move the clients with `pilothouse cluster services drain \
                  {backup} && pilothouse cluster services undrain {backup}`",
                 backup = shell_word(&self.addresses[index].address)
             ),
-            Problem::BackupInUse(index) if self.addresses[index].facts.has_failback => {
+            ServiceFault::BackupInUse(index) if self.addresses[index].facts.has_failback => {
                 "the clients return by themselves once a regular server that is not drained has passed for 30 s"
                     .to_owned()
             }
-            Problem::CheckLost => self.event(problem).hint().replace("NAME", self.name.as_str()),
+            ServiceFault::CheckLost => self.event(problem).hint().replace("NAME", self.name.as_str()),
             _ => self.event(problem).hint().to_owned(),
         }
     }
@@ -131,8 +131,8 @@ impl Service {
     /// drained.
     fn summary(&self) -> String {
         let mut parts = match self.health.problems.first().copied() {
-            Some(Problem::Down { blamed, spare }) => return format!("has {}", self.outage(blamed, spare)),
-            Some(Problem::CheckLost) => match self.addresses.iter().find(|listed| listed.facts.is_primary) {
+            Some(ServiceFault::Down { blamed, spare }) => return format!("has {}", self.outage(blamed, spare)),
+            Some(ServiceFault::CheckLost) => match self.addresses.iter().find(|listed| listed.facts.is_primary) {
                 Some(last) => vec![format!(
                     "has lost its health check: its last primary is {}",
                     last.address
@@ -141,8 +141,8 @@ impl Service {
                     vec!["has lost its health check: a router that knows no primary refuses its clients".to_owned()]
                 }
             },
-            Some(Problem::SeveralPrimaries) => vec![format!("has several primaries: {}", self.passing())],
-            Some(Problem::OnlyPrimary(index)) => {
+            Some(ServiceFault::SeveralPrimaries) => vec![format!("has several primaries: {}", self.passing())],
+            Some(ServiceFault::OnlyPrimary(index)) => {
                 vec![format!(
                     "has no working replica: its clients reach the primary {}",
                     self.addresses[index].address
@@ -281,7 +281,7 @@ impl ListedServer {
         let routers = counted(self.routers, "router");
         let failure = format!("{} for {}", self.reason, time_span(self.verdict_age_ms));
         match self.state {
-            ServerState::Unreachable if facts.port == Port::Closed => {
+            ServerState::Unreachable if facts.port == PortResult::Closed => {
                 format!("the controllers and {} of {routers} cannot connect", facts.down)
             }
             ServerState::Unreachable => format!("it is down for {} of {routers}", facts.down),

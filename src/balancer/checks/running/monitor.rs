@@ -1,6 +1,6 @@
 //! Checks one address for as long as it is listed, in a task of its own, so that a check that hangs delays no other.
 //!
-//! An attempt is one run of the service's health check at the address. `History` turns the attempts into this
+//! An attempt is one run of the service's health check at the address. `AttemptHistory` turns the attempts into this
 //! controller's result, which goes from passing to failing, or back, when two attempts in a row agree.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::attempt::Attempts;
 use super::response::Response;
 use crate::config::{Check, Method};
-use pilothouse_balancer_rules::checks::{CheckOutcome, CheckResult, History};
+use pilothouse_balancer_rules::checks::{AttemptHistory, CheckOutcome, CheckResult};
 use pilothouse_domain::services::Address;
 use pilothouse_domain::timing::millis;
 use pilothouse_net::ServerName;
@@ -35,7 +35,7 @@ pub struct Monitor {
 struct Shared {
     attempts: Attempts,
     address: Address,
-    history: Mutex<History>,
+    history: Mutex<AttemptHistory>,
     began: Instant,
     changed: Arc<Notify>,
 }
@@ -133,7 +133,7 @@ impl Shared {
     }
 
     /// Records how the attempt that started at `began` has ended. The history's times count from the monitor's start.
-    fn record(&self, history: &mut History, response: &Response, began: Instant) {
+    fn record(&self, history: &mut AttemptHistory, response: &Response, began: Instant) {
         let now_ms = millis(self.began.elapsed());
         match response {
             Response::Result(result) => history.responded(result.clone(), now_ms),
@@ -144,8 +144,8 @@ impl Shared {
         }
     }
 
-    /// Changes the history, and wakes the task in `deciding` if that changes the result.
-    fn update<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {
+    /// Changes the history, and wakes the task in `controller/balancing` if that changes the result.
+    fn update<T>(&self, change: impl FnOnce(&mut AttemptHistory) -> T) -> T {
         let mut history = self.history.lock();
         let before = history.result();
         let returned = change(&mut history);

@@ -2,7 +2,7 @@
 //! belong to another host by now.
 //!
 //! A name is "denied" if the nameservers answer that it has no address, as opposed to failing to answer. The task in
-//! `deciding` looks at the names before each decision.
+//! The controller looks at the names before each decision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

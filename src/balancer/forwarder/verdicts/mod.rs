@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::routing::{Inputs, Received, Standing};
+use self::routing::{ControllerStanding, Inputs, Received};
 pub use self::routing::{PrimaryAddresses, Routing, Selection, addresses_of};
 use crate::client_dials::ClientDials;
 use pilothouse_balancer_rules::following::Primaries;
@@ -182,7 +182,7 @@ impl SessionView {
     }
 
     /// Notes a message of the controller, and what it changes about the controller's standing.
-    pub fn heard(&self, update: impl FnOnce(&mut Standing)) {
+    pub fn heard(&self, update: impl FnOnce(&mut ControllerStanding)) {
         let inputs = self.all.inputs.lock();
         let received = &inputs.sessions[self.key];
         let mut standing = received.standing;

@@ -7,7 +7,7 @@ use slab::Slab;
 use pilothouse_balancer_rules::first_verdict::is_conclusive;
 use pilothouse_balancer_rules::following::{Known, ListedService, Primaries, Source, agreeing_view, follow};
 use pilothouse_balancer_rules::steering::Mode;
-use pilothouse_balancer_rules::verdicts::View;
+use pilothouse_balancer_rules::verdicts::VerdictSet;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::controller_list::{Catalog, Digest};
 use pilothouse_domain::services::{Address, ServiceName};
@@ -28,7 +28,7 @@ pub struct Routing {
     /// `None` before the first list.
     pub selection: Option<Selection>,
     /// The merged verdicts of all sessions; `None` without any.
-    pub view: Option<View>,
+    pub view: Option<VerdictSet>,
     /// The services for which a controller has said where the clients belong.
     pub concluded: BTreeSet<ServiceName>,
     /// The services whose primary a controller has forgotten.
@@ -43,7 +43,7 @@ pub(super) struct Inputs {
     pub(super) primaries: Primaries,
     pub(super) sessions: Slab<Received>,
     /// The view of an earlier agent, which is used until a session has one.
-    pub(super) inherited: Option<View>,
+    pub(super) inherited: Option<VerdictSet>,
     /// The sessions end before a reload or an upgrade, but the forwarders still need their verdicts.
     pub(super) is_frozen: bool,
 }
@@ -51,15 +51,15 @@ pub(super) struct Inputs {
 /// What the controller of a session has sent so far. `Source` explains the fields.
 #[derive(Debug, Default)]
 pub(super) struct Received {
-    pub(super) view: Option<View>,
+    pub(super) view: Option<VerdictSet>,
     pub(super) plain: Option<BTreeSet<ServiceName>>,
-    pub(super) standing: Standing,
+    pub(super) standing: ControllerStanding,
     pub(super) is_fresh: bool,
 }
 
 /// What a session knows about its controller, beside the verdicts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct ControllerStanding {
     /// The list that the controller publishes; `None` if that is unknown.
     pub list: Option<Digest>,
     pub has_leader: bool,
@@ -137,7 +137,7 @@ impl Inputs {
             ..Routing::default()
         };
         for (name, service) in &self.listed {
-            let concludes = |view: &View| view.get(name).is_none_or(|view| is_conclusive(view, &service.servers));
+            let concludes = |view: &VerdictSet| view.get(name).is_none_or(|view| is_conclusive(view, &service.servers));
             if judged
                 .iter()
                 .any(|(source, is_judged)| *is_judged && concludes(source.view))

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::decision::Decision;
 use super::kinds::{Kinds, ServiceKind, remember};
 use super::primary::{Circumstances, TERM_STEP_MAX};
-use super::votes::{Rank, Votes};
+use super::votes::{PrimaryPreference, Votes};
 use super::{CheckOutcome, CheckResult, Policy, Report};
-use crate::verdicts::{Primary, ServiceView, View};
+use crate::verdicts::{Primary, ServiceView, VerdictSet};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::{Address, ServiceName};
 
@@ -116,7 +116,7 @@ impl CheckAggregator {
     /// services have a primary, because a new router must not spread writes over all servers meanwhile. The result is
     /// `None` if the controller still waits, and knows no such service.
     #[must_use]
-    pub fn view(&self) -> Option<View> {
+    pub fn view(&self) -> Option<VerdictSet> {
         if self.has_decided {
             return Some(
                 self.decisions
@@ -135,7 +135,7 @@ impl CheckAggregator {
             primary: true,
             ..ServiceView::default()
         };
-        let view: View = names
+        let view: VerdictSet = names
             .map(|name| (name.clone(), primary_without_verdicts.clone()))
             .collect();
         if view.is_empty() { None } else { Some(view) }
@@ -298,7 +298,7 @@ impl CheckAggregator {
         }
         let is_backup = scope.backups.get(name).is_some_and(|backups| backups.contains(address));
         Votes {
-            rank: Rank::of(is_backup, scope.drained.contains(address)),
+            rank: PrimaryPreference::of(is_backup, scope.drained.contains(address)),
             rank_may_be_outdated: scope.may_be_outdated,
             is_backup,
             router_term: self.router_terms.get(&(name.clone(), address.clone())).copied(),

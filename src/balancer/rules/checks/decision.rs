@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::primary::inheritance::Inheritance;
 use super::primary::{Circumstances, Succession};
-use super::votes::{Rank, Votes};
+use super::votes::{PrimaryPreference, Votes};
 use super::{CheckOutcome, Policy};
 use crate::judgement::MajorityResult;
 use crate::verdicts::{Primary, RoutingVerdict, ServiceView};
@@ -81,7 +81,9 @@ impl Decision {
             self.succession = Succession::default();
         }
         self.lost = self.lost_servers(now_ms);
-        let mut in_service = servers.iter().filter(|(_, votes)| votes.rank != Rank::Drained);
+        let mut in_service = servers
+            .iter()
+            .filter(|(_, votes)| votes.rank != PrimaryPreference::Drained);
         self.needs_fallback = !self.policy.primary
             && in_service.all(|(address, _)| {
                 self.addresses

@@ -3,12 +3,12 @@
 use super::CheckOutcome::{Dead, Passed, Rejected};
 use super::tests::{address, name, policy, scope};
 use super::*;
-use crate::verdicts::{Verdict, View, merged};
+use crate::verdicts::{Verdict, VerdictSet, merged};
 use pilothouse_domain::fixtures::id;
 
 /// The first server is the primary. Each round lasts five seconds, and has the controllers that are heard and what they
 /// find at the replicas.
-fn view_after(rounds: &[(u64, CheckOutcome)]) -> View {
+fn view_after(rounds: &[(u64, CheckOutcome)]) -> VerdictSet {
     let writers: ServiceName = "writers".parse().unwrap();
     let mut scope = scope(3);
     scope.services.insert(writers.clone(), vec![address(0)]);

@@ -12,7 +12,7 @@ pub const TIMEOUTS_UNTIL_DEAD: u32 = 3;
 
 /// What one controller remembers of its attempts at one address.
 #[derive(Debug, Clone, Default)]
-pub struct History {
+pub struct AttemptHistory {
     /// Whether the last attempt passed; `None` before the first attempt.
     last: Option<bool>,
     /// Whether the last two attempts that agreed passed.
@@ -27,7 +27,7 @@ pub struct History {
     silent_since_ms: Option<u64>,
 }
 
-impl History {
+impl AttemptHistory {
     /// Counts an attempt, at its end or at its timeout. Returns whether the next attempt should come early, to confirm
     /// a change.
     pub fn attempted(&mut self, passed: bool) -> bool {

@@ -12,7 +12,7 @@ use super::tests::{address, decide, name, policy, scope, view_since};
 use super::*;
 use crate::following::tests::ModelRouter;
 use crate::steering::Mode;
-use crate::verdicts::{Verdict, View};
+use crate::verdicts::{Verdict, VerdictSet};
 use CheckOutcome::{Dead, Passed, Rejected, Unreachable};
 use Incident::*;
 use pilothouse_domain::fixtures::effort::seeds;
@@ -145,10 +145,10 @@ struct Controller {
     new_check_ms: u64,
     started_ms: u64,
     aggregator: CheckAggregator,
-    histories: [History; 3],
+    histories: [AttemptHistory; 3],
     due_ms: [u64; 3],
     sent: Report,
-    view: Option<View>,
+    view: Option<VerdictSet>,
 }
 
 /// How long a router was wrong.

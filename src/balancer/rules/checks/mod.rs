@@ -37,11 +37,11 @@ use std::collections::BTreeMap;
 
 pub use self::aggregator::{CheckAggregator, REPORT_LASTS_MS, Scope};
 pub use self::decision::{Decision, ServerResult};
-pub use self::history::{History, TIMEOUTS_UNTIL_DEAD};
+pub use self::history::{AttemptHistory, TIMEOUTS_UNTIL_DEAD};
 pub use self::kinds::{Kinds, ServiceKind};
 pub use self::primary::RETURN_AFTER_MS;
 pub use self::primary::forecast::{Contender, PrimaryMove, forecast};
-pub use self::votes::Rank;
+pub use self::votes::PrimaryPreference;
 use super::verdicts::Primary;
 use pilothouse_domain::services::{Address, ServiceName};
 

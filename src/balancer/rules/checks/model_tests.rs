@@ -12,7 +12,7 @@ use super::tests::{address, decide, name, policy, scope, view_since};
 use super::*;
 use crate::following::tests::ModelRouter;
 use crate::steering::Mode;
-use crate::verdicts::{RoutingVerdict, ServiceView, Verdict, View, merged};
+use crate::verdicts::{RoutingVerdict, ServiceView, Verdict, VerdictSet, merged};
 use CheckOutcome::{Passed, Rejected, Unreachable};
 use pilothouse_domain::fixtures::effort::seeds;
 use pilothouse_domain::fixtures::id;
@@ -63,11 +63,11 @@ struct Controller {
     odd_ms: std::ops::Range<u64>,
     started_ms: u64,
     aggregator: CheckAggregator,
-    histories: [History; 3],
+    histories: [AttemptHistory; 3],
     due_ms: [u64; 3],
     sent: Report,
     /// What its sessions have, on the model's clock.
-    view: Option<View>,
+    view: Option<VerdictSet>,
 }
 
 impl Controller {

@@ -1,7 +1,7 @@
 //! The rules one by one. `model_tests` runs them together under random schedules.
 
 use super::*;
-use crate::verdicts::{RoutingVerdict, View};
+use crate::verdicts::{RoutingVerdict, VerdictSet};
 use pilothouse_domain::fixtures::id;
 
 pub(crate) fn name() -> ServiceName {
@@ -50,7 +50,7 @@ pub(crate) fn decide(
 }
 
 /// The view of a controller that started at this time, on a model's clock.
-pub(crate) fn view_since(aggregator: &CheckAggregator, started_ms: u64) -> Option<View> {
+pub(crate) fn view_since(aggregator: &CheckAggregator, started_ms: u64) -> Option<VerdictSet> {
     let mut view = aggregator.view()?;
     for (_, changed_ms) in view.values_mut().flat_map(|service| service.verdicts.values_mut()) {
         *changed_ms += started_ms.cast_signed();
@@ -301,7 +301,7 @@ fn a_majority_outbids_a_controller_that_keeps_another_primary() {
 
 #[test]
 fn two_attempts_in_a_row_change_a_result() {
-    let mut history = History::default();
+    let mut history = AttemptHistory::default();
     let mut seen = Vec::new();
     for passed in [true, true, false, true, false, false] {
         let repeats_early = history.attempted(passed);
@@ -323,7 +323,7 @@ fn two_attempts_in_a_row_change_a_result() {
 
 #[test]
 fn a_late_response_disproves_death_and_its_status_counts() {
-    let mut history = History::default();
+    let mut history = AttemptHistory::default();
     history.attempted(false);
     history.attempted(false);
     history.unanswered(String::new(), 0, 2_999, 1_000);

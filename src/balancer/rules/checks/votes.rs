@@ -9,14 +9,14 @@ use crate::verdicts::RoutingVerdict;
 
 /// The order of preference for a primary. The least value is the best.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rank {
+pub enum PrimaryPreference {
     #[default]
     Regular,
     Backup,
     Drained,
 }
 
-impl Rank {
+impl PrimaryPreference {
     #[must_use]
     pub const fn of(is_backup: bool, is_drained: bool) -> Self {
         if is_drained {
@@ -41,7 +41,7 @@ pub(super) struct Votes<'a> {
     /// How many heard controllers name the server as the primary, and see it pass.
     pub(super) backers: usize,
     /// The rank of the server.
-    pub(super) rank: Rank,
+    pub(super) rank: PrimaryPreference,
     /// Whether this controller may have missed a drain or a change of the backups, because it follows no leader's log.
     pub(super) rank_may_be_outdated: bool,
     /// Unlike the rank, this also holds while the server is drained.

@@ -6,7 +6,7 @@ pub(super) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::verdicts::{Primary, ServiceView, Verdict, View, merged};
+use super::verdicts::{Primary, ServiceView, Verdict, VerdictSet, merged};
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::services::{Address, ServiceName};
 
@@ -34,7 +34,7 @@ pub struct ListedService {
 /// What one controller has sent, and how far the router can rely on it.
 #[derive(Debug, Clone, Copy)]
 pub struct Source<'a> {
-    pub view: &'a View,
+    pub view: &'a VerdictSet,
     /// The services that an operator has defined without a primary; `None` if the controller is older than 0.13.
     pub plain: Option<&'a BTreeSet<ServiceName>>,
     /// Whether the controller publishes the router's list. If it does not, it may be behind or restored.
@@ -161,7 +161,7 @@ pub fn agreeing_view(
     primaries: &Primaries,
     listed: &BTreeMap<ServiceName, ListedService>,
     sources: &[Source<'_>],
-) -> Option<View> {
+) -> Option<VerdictSet> {
     let mut views = Vec::new();
     for source in sources {
         let mut view = source.view.clone();

@@ -15,10 +15,10 @@ impl ModelRouter {
     }
 
     /// Follows the views of its sessions, and returns the verdicts that it then uses.
-    pub(crate) fn hear(&mut self, servers: &[Address], views: &[View]) -> Option<ServiceView> {
+    pub(crate) fn hear(&mut self, servers: &[Address], views: &[VerdictSet]) -> Option<ServiceView> {
         let mut views = views.to_vec();
         // A controller that names no primary is too old to say how sure it is.
-        for view in views.iter_mut().flat_map(View::values_mut) {
+        for view in views.iter_mut().flat_map(VerdictSet::values_mut) {
             view.is_confirmed |= view.named.is_none();
         }
         let sources = Vec::from_iter(views.iter().map(current));
@@ -34,7 +34,7 @@ impl ModelRouter {
     }
 }
 
-fn current(view: &View) -> Source<'_> {
+fn current(view: &VerdictSet) -> Source<'_> {
     Source {
         view,
         plain: None,
@@ -72,7 +72,7 @@ fn using(server: usize, term: u64) -> Primaries {
 }
 
 /// The view of a controller that names this server, and sees it pass.
-fn naming(server: usize, term: u64) -> View {
+fn naming(server: usize, term: u64) -> VerdictSet {
     let mut view = ServiceView {
         primary: true,
         named: using(server, term)[&name()].primary.clone(),
@@ -165,7 +165,7 @@ fn a_refused_controller_yields_to_one_with_the_list_and_names_no_first_primary()
 
 #[test]
 fn only_a_current_controller_that_calls_a_service_plain_ends_its_primary() {
-    let view = View::new();
+    let view = VerdictSet::new();
     let named = BTreeSet::from([name()]);
     let unnamed = BTreeSet::new();
     for bits in 0..16 {
@@ -207,7 +207,7 @@ fn a_new_router_takes_the_named_primary_even_while_it_fails() {
 #[test]
 fn a_snapshot_from_before_a_service_had_a_primary_does_not_end_it() {
     let restored = Epoch::new(2).unwrap();
-    let hear = |before: &Primaries, view: &View, plain: &[ServiceName]| {
+    let hear = |before: &Primaries, view: &VerdictSet, plain: &[ServiceName]| {
         let plain = BTreeSet::from_iter(plain.iter().cloned());
         let source = Source {
             plain: Some(&plain),
@@ -215,10 +215,10 @@ fn a_snapshot_from_before_a_service_had_a_primary_does_not_end_it() {
         };
         super::follow(before, &two_servers(), restored, &[source])
     };
-    assert_eq!(hear(&using(1, 5), &View::new(), &[name()]), using(1, 5));
+    assert_eq!(hear(&using(1, 5), &VerdictSet::new(), &[name()]), using(1, 5));
     // The cluster gives the service a primary, or only knows it from a file. Then the operator ends the primary.
-    for view in [naming(1, 5), View::new()] {
+    for view in [naming(1, 5), VerdictSet::new()] {
         let next = hear(&using(1, 5), &view, &[]);
-        assert_eq!(hear(&next, &View::new(), &[name()]), Primaries::new());
+        assert_eq!(hear(&next, &VerdictSet::new(), &[name()]), Primaries::new());
     }
 }

@@ -16,7 +16,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use super::judgement::{Drain, MajorityResult, Problem, ServerFacts, judge};
+use super::judgement::{Drain, MajorityResult, ServerFacts, ServiceFault, judge};
 use pilothouse_domain::services::Address;
 
 /// Most servers that a refusal names as examples.
@@ -278,7 +278,7 @@ impl Situation {
         if !self.has_primary {
             // Clients that fall back to the primary of another service count as served.
             return servers.iter().any(ServerFacts::takes_clients)
-                || matches!(judge(servers, false).problems[..], [Problem::OnlyPrimary(_), ..]);
+                || matches!(judge(servers, false).problems[..], [ServiceFault::OnlyPrimary(_), ..]);
         }
         // The controllers keep a primary that passes, and otherwise may name any server that does.
         let mut choices: Vec<_> = servers.iter().filter(|server| server.passes()).collect();

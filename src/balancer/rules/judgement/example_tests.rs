@@ -17,8 +17,8 @@ pub(crate) fn facts<'a>(words: impl Iterator<Item = &'a str>) -> ServerFacts {
             "fallback" => facts.is_fallback = true,
             "backup" => facts.is_backup = true,
             "failback" => facts.has_failback = true,
-            "open" => facts.port = Port::Open,
-            "closed" => facts.port = Port::Closed,
+            "open" => facts.port = PortResult::Open,
+            "closed" => facts.port = PortResult::Closed,
             "up" => facts.up += 1,
             "down" => facts.down += 1,
             "mute" => facts.mute += 1,
@@ -37,7 +37,7 @@ fn judged(servers: &str) -> ServiceHealth {
 
 #[test]
 fn cut_off_routers_degrade_a_service_unless_all_routers_suffer() {
-    use Problem::*;
+    use ServiceFault::*;
     for (servers, problems) in [
         ("passes", &[RoutersCutOff][..]),
         ("passes, dead", &[RoutersCutOff, Faulty(1)]),
@@ -101,9 +101,9 @@ fn the_state_of_a_server_joins_its_check_and_its_routers() {
 
 #[test]
 fn a_service_has_its_state_and_its_problems_in_order() {
-    use Problem::{BackupInUse, Faulty, OnlyPrimary, PrimaryReturning, SeveralPrimaries};
+    use ServiceFault::{BackupInUse, Faulty, OnlyPrimary, PrimaryReturning, SeveralPrimaries};
     use ServiceState::*;
-    let outage = |blamed, spare| [Problem::Down { blamed, spare }];
+    let outage = |blamed, spare| [ServiceFault::Down { blamed, spare }];
     for (servers, state, problems) in [
         ("passes, passes", Working, &[][..]),
         ("passes, dead drained", Working, &[]),

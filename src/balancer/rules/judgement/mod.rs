@@ -39,7 +39,7 @@ pub enum Drain {
 /// What most controllers have last found at the port that clients use. A firewall may always keep a controller out, so
 /// a controller counts only if it has reached the port before.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Port {
+pub enum PortResult {
     Open,
     Closed,
     #[default]
@@ -64,7 +64,7 @@ pub struct ServerFacts {
     pub is_backup: bool,
     /// Whether the service lets its clients return from a backup by themselves.
     pub has_failback: bool,
-    pub port: Port,
+    pub port: PortResult,
     /// The routers whose last client got through, however long ago.
     pub up: u64,
     /// The routers that cannot connect.
@@ -105,7 +105,7 @@ pub enum ServiceState {
 
 /// Something to report. The numbers are indexes of servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Problem {
+pub enum ServiceFault {
     /// A new client would not be served.
     Down {
         /// The server that the report names. A faulty and undrained server is preferred.
@@ -137,7 +137,7 @@ pub struct ServiceHealth {
     /// The number of servers in service that are known to take clients.
     pub serving: usize,
     /// The gravest comes first.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<ServiceFault>,
 }
 
 impl ServerState {
@@ -150,7 +150,7 @@ impl ServerState {
 impl ServiceHealth {
     pub fn add_lost_check(&mut self) {
         let is_down = self.state == ServiceState::Down;
-        self.problems.insert(usize::from(is_down), Problem::CheckLost);
+        self.problems.insert(usize::from(is_down), ServiceFault::CheckLost);
         if !is_down {
             self.state = ServiceState::Degraded;
         }
@@ -160,12 +160,12 @@ impl ServiceHealth {
     pub fn add_cut_off_routers(&mut self) {
         if matches!(
             self.problems.first(),
-            Some(Problem::Down { .. } | Problem::OnlyPrimary(_))
+            Some(ServiceFault::Down { .. } | ServiceFault::OnlyPrimary(_))
         ) {
             return;
         }
-        let graver = usize::from(self.problems.contains(&Problem::SeveralPrimaries));
-        self.problems.insert(graver, Problem::RoutersCutOff);
+        let graver = usize::from(self.problems.contains(&ServiceFault::SeveralPrimaries));
+        self.problems.insert(graver, ServiceFault::RoutersCutOff);
         self.state = ServiceState::Degraded;
     }
 }
@@ -182,9 +182,9 @@ impl ServerFacts {
     pub const fn is_down_for_all(&self) -> bool {
         // These are the routers that may still reach the server.
         let vouching = match self.port {
-            Port::Closed => 0,
-            Port::Unknown => self.up + self.mute,
-            Port::Open => self.up + self.mute + self.untried,
+            PortResult::Closed => 0,
+            PortResult::Unknown => self.up + self.mute,
+            PortResult::Open => self.up + self.mute + self.untried,
         };
         self.down > 0 && vouching == 0
     }
@@ -254,9 +254,9 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     };
     // This is `Down`, or `OnlyPrimary` if the clients are served by another service's primary. The second is no outage.
     let notice = fallback(all)
-        .map(Problem::OnlyPrimary)
+        .map(ServiceFault::OnlyPrimary)
         .or_else(|| outage(all, &servers, &usable, has_primary));
-    let is_down = matches!(notice, Some(Problem::Down { .. }));
+    let is_down = matches!(notice, Some(ServiceFault::Down { .. }));
 
     let mut problems = Vec::from_iter(notice);
     // In a service with a backup, a drained server is the last resort, and does not count as a second primary.
@@ -264,12 +264,12 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
         .iter()
         .filter(|server| server.passes() && !server.is_backup && !(has_backup && server.drain.is_some()));
     if has_primary && possible_primaries.count() > 1 {
-        problems.push(Problem::SeveralPrimaries);
+        problems.push(ServiceFault::SeveralPrimaries);
     }
     // An outage already covers the faults of the usable servers, so those are not reported again.
     for (index, server) in all.iter().enumerate() {
         if servers[index].is_faulty() && server.drain.is_none() && !(is_down && usable.contains(&index)) {
-            problems.push(Problem::Faulty(index));
+            problems.push(ServiceFault::Faulty(index));
         }
     }
 
@@ -285,7 +285,10 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
         ServiceState::Degraded
     } else if notice.is_none() && working.is_empty() {
         ServiceState::Unknown
-    } else if problems.iter().all(|problem| *problem == Problem::SeveralPrimaries) {
+    } else if problems
+        .iter()
+        .all(|problem| *problem == ServiceFault::SeveralPrimaries)
+    {
         // There is no problem, or only that of several primaries, in which clients are still served by one of them.
         ServiceState::Working
     } else {
@@ -293,11 +296,11 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     };
     // Clients are served as the operator has planned, so the following problems do not change the state.
     if let Some(backup) = primary.filter(|index| all[*index].is_backup && !is_down) {
-        problems.push(Problem::BackupInUse(backup));
+        problems.push(ServiceFault::BackupInUse(backup));
         problems.extend(
             all.iter()
                 .position(|server| server.has_failback && server.can_relieve_backup())
-                .map(Problem::PrimaryReturning),
+                .map(ServiceFault::PrimaryReturning),
         );
     }
     ServiceHealth {
@@ -330,7 +333,7 @@ fn fallback(all: &[ServerFacts]) -> Option<usize> {
 }
 
 /// The problem of a service in which a client would fail at each `usable` server; `None` if some server may work.
-fn outage(all: &[ServerFacts], states: &[ServerState], usable: &[usize], has_primary: bool) -> Option<Problem> {
+fn outage(all: &[ServerFacts], states: &[ServerState], usable: &[usize], has_primary: bool) -> Option<ServiceFault> {
     if !usable.iter().all(|index| all[*index].is_lost()) {
         return None;
     }
@@ -344,7 +347,7 @@ fn outage(all: &[ServerFacts], states: &[ServerState], usable: &[usize], has_pri
         reached.retain(|index| all[*index].drain.is_none());
     }
     if !has_primary && !reached.is_empty() && reached.iter().all(|index| all[*index].is_primary_elsewhere) {
-        return Some(Problem::OnlyPrimary(reached[0]));
+        return Some(ServiceFault::OnlyPrimary(reached[0]));
     }
     let blamed = usable
         .iter()
@@ -352,5 +355,5 @@ fn outage(all: &[ServerFacts], states: &[ServerState], usable: &[usize], has_pri
         .min_by_key(|index| (!states[*index].is_faulty(), all[*index].drain.is_some()))?;
     // Every usable server is lost at this point. So without a primary, a server that is not lost must be drained.
     let spare = all.iter().position(|server| !has_primary && !server.is_lost());
-    Some(Problem::Down { blamed, spare })
+    Some(ServiceFault::Down { blamed, spare })
 }

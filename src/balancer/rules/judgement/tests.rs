@@ -238,7 +238,7 @@ impl World<'_> {
             return Some("it is down exactly when a new client would fail");
         } else if (judgement.state == ServiceState::Unknown) != (!all_fail && !has_proof) {
             return Some("without evidence it is unknown");
-        } else if judgement.problems.contains(&Problem::OnlyPrimary(0)) != is_warning {
+        } else if judgement.problems.contains(&ServiceFault::OnlyPrimary(0)) != is_warning {
             return Some("readers at the primary are a warning");
         }
         for (at, state) in judgement.servers.iter().enumerate() {
@@ -254,12 +254,12 @@ impl World<'_> {
             }
         }
         match judgement.problems.first() {
-            Some(Problem::Down { blamed, .. })
+            Some(ServiceFault::Down { blamed, .. })
                 if !tried.contains(blamed) || !judgement.servers[*blamed].is_faulty() =>
             {
                 Some("the blamed server is a broken one that clients get")
             }
-            Some(Problem::Down { spare: Some(at), .. })
+            Some(ServiceFault::Down { spare: Some(at), .. })
                 if self.is_broken(*at) || self.facts[*at].drain != Some(Drain::Address) =>
             {
                 Some("an undrain of the spare server helps")

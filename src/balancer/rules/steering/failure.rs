@@ -1,7 +1,7 @@
 //! Decides when a failed health check ends the open connections of an address. A failing server is not necessarily
 //! dead, and a server that still responds may finish its work.
 //!
-//! A router keeps one `Failure` for each address of a forwarder. The *grace* is the forwarder's `grace_s`, the time
+//! A router keeps one `ServerFailure` for each address of a forwarder. The *grace* is the forwarder's `grace_s`, the time
 //! that open connections get to finish. The *liveness check* is a second URL, which tells a broken server from one that
 //! shuts down.
 
@@ -38,7 +38,7 @@ pub enum ResetReason {
 
 /// The course of one address's failure, as a router sees it. Times are since any fixed moment.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Failure {
+pub struct ServerFailure {
     /// Since when the address has failed while another address passes.
     since: Option<Duration>,
     not_live_since: Option<Duration>,
@@ -47,7 +47,7 @@ pub struct Failure {
     is_shared: bool,
 }
 
-impl Failure {
+impl ServerFailure {
     /// Records the address's current verdict, and whether any address of the service passes. `status` is `None` without
     /// a verdict, which ends the failure as a pass does.
     pub fn follow(&mut self, status: Option<RoutingVerdict>, any_passes: bool, now: Duration) {

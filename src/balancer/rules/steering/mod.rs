@@ -9,7 +9,7 @@ mod reasons;
 
 use std::time::Duration;
 
-pub use self::failure::{Failure, ResetReason};
+pub use self::failure::{ResetReason, ServerFailure};
 use super::forwarding::{Health, in_turn};
 use super::verdicts::Verdict;
 use pilothouse_domain::controller_list::Backend;

@@ -146,7 +146,7 @@ fn a_failing_server_keeps_its_connections_for_the_grace() {
         (DEAD, 9, 0..99, None),
         (RoutingVerdict::Reset, 9, 0..99, None),
     ] {
-        let mut failure = Failure::default();
+        let mut failure = ServerFailure::default();
         let first_reset = (0..99).find_map(|second| {
             let now = Duration::from_secs(second);
             failure.follow(Some(status), !none_passes_s.contains(&second), now);

@@ -7,7 +7,7 @@ use std::fmt;
 
 use super::hosts::hosts;
 use pilothouse_balancer_rules::checks::forecast;
-use pilothouse_balancer_rules::checks::{Contender, PrimaryMove, RETURN_AFTER_MS, Rank};
+use pilothouse_balancer_rules::checks::{Contender, PrimaryMove, PrimaryPreference, RETURN_AFTER_MS};
 use pilothouse_balancer_rules::judgement::MajorityResult;
 use pilothouse_balancer_rules::verdicts::Verdict;
 use pilothouse_console::output::console::Console;
@@ -75,7 +75,7 @@ fn move_of<'a>(before: &'a ServiceStatus, after: &StatusResponse) -> Option<Move
         .find(|service| service.name == before.name && service.primary)?
         .addresses;
     let contenders = servers.iter().map(|server| Contender {
-        rank: Rank::of(server.backup, is_drained(server, after)),
+        rank: PrimaryPreference::of(server.backup, is_drained(server, after)),
         passes: verdicts::named(&server.verdict) == Some(Verdict::Passing),
         is_primary: server.address == from.address,
     });

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::arguments::Check;
+use super::arguments::CheckArguments;
 use crate::cluster::render::services::conditions;
 use crate::cluster::status::inspect_members;
 use pilothouse_console::flags::Reach;
@@ -25,7 +25,7 @@ use pilothouse_console::output::progress::Progress;
 use pilothouse_console::output::report::report;
 use pilothouse_console::output::staleness::check_formed;
 use pilothouse_console::reach::{ANSWER_MAX, REPEAT_EVERY, request};
-use pilothouse_daemon::config::arguments::Role;
+use pilothouse_daemon::config::arguments::DaemonKind;
 use pilothouse_daemon::config::detect_role;
 use pilothouse_daemon::{controller, router};
 use pilothouse_ops::Problem;
@@ -43,19 +43,19 @@ const PASSES_WITHIN: Duration = Duration::from_secs(300);
 /// A member that has just started gets its first hash with the leader's next announcement, within about 5 s.
 const FIRST_HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn dispatch(mut asked: Check, console: Console) -> Result<ExitStatus, Failure> {
+pub(crate) async fn dispatch(mut asked: CheckArguments, console: Console) -> Result<ExitStatus, Failure> {
     // A router's file cannot say how to reach a controller, so it implies `--pre`. A pipe is not examined, because it
     // can be read only once.
     let file = asked.reach.config.as_deref().filter(|file| file.is_file());
-    asked.pre |= !asked.routers && matches!(detect_role(file), Ok(Role::Router));
+    asked.pre |= !asked.routers && matches!(detect_role(file), Ok(DaemonKind::Router));
     let deadline = Instant::now() + asked.reach.deadline_or(PASSES_WITHIN);
     let progress = Progress::begin(console, "checking …");
     let mut failed_at = Instant::now();
     loop {
         let findings = match asked {
-            Check { pre: true, .. } => or_failed("configuration", of_host(&asked.reach).await),
-            Check { routers: true, .. } => of_routers(&asked.reach).await,
-            Check { wait: true, .. } => between_restarts(of_cluster(&asked.reach).await),
+            CheckArguments { pre: true, .. } => or_failed("configuration", of_host(&asked.reach).await),
+            CheckArguments { routers: true, .. } => of_routers(&asked.reach).await,
+            CheckArguments { wait: true, .. } => between_restarts(of_cluster(&asked.reach).await),
             _ => of_cluster(&asked.reach).await,
         };
         if findings.worst() == Severity::Error {
@@ -115,9 +115,9 @@ async fn of_host(reach: &Reach) -> Result<Findings, Failure> {
         .clone()
         .or_else(pilothouse_console::host::homes::any_config);
     // If the role is unclear, the errors of a controller's configuration say why.
-    match detect_role(file.as_deref()).unwrap_or(Role::Controller) {
-        Role::Controller => controller::check(file, Vec::new()).await,
-        Role::Router => router::check(file, Vec::new()).await,
+    match detect_role(file.as_deref()).unwrap_or(DaemonKind::Controller) {
+        DaemonKind::Controller => controller::check(file, Vec::new()).await,
+        DaemonKind::Router => router::check(file, Vec::new()).await,
     }
 }
 

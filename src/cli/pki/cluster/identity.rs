@@ -20,14 +20,14 @@ use pilothouse_tls::config::file_names::{CERTIFICATE, KEY};
 use pilothouse_tls::store::unix_now;
 
 /// The owner of a certificate.
-pub(super) struct Identity {
+pub(super) struct CertificateOwner {
     principal: Principal,
     /// The name of its folder, and for a controller also its DNS name.
     pub(super) name: String,
     pub(super) folder: PathBuf,
 }
 
-impl Identity {
+impl CertificateOwner {
     pub(super) fn all(asked: &PkiCluster) -> Result<Vec<Self>, Failure> {
         let mut identities = Vec::new();
         for id in 1..=asked.controllers {

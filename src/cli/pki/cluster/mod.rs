@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use self::folder::is_filled;
-use self::identity::Identity;
+use self::identity::CertificateOwner;
 use super::arguments::PkiCluster;
 use pilothouse_console::authority_dir::AuthorityDir;
 use pilothouse_console::lifetimes::issuer_lifetime;
@@ -19,7 +19,7 @@ use pilothouse_domain::principal::RoleKind;
 use pilothouse_tls::authority::ValidityPeriod;
 
 pub(super) fn cluster(asked: &PkiCluster, console: Console) -> Result<ExitStatus, Failure> {
-    let identities = Identity::all(asked)?;
+    let identities = CertificateOwner::all(asked)?;
     if let Some(shared) = &asked.shared_volume {
         take_over(shared, &identities)?;
     }
@@ -49,7 +49,7 @@ pub(super) fn cluster(asked: &PkiCluster, console: Console) -> Result<ExitStatus
 
 /// Migrates a Compose cluster of 0.12 or older, which kept all keys in one volume. The originals stay, because during a
 /// rolling upgrade the older containers still read them.
-fn take_over(shared_volume: &Path, identities: &[Identity]) -> Result<(), Failure> {
+fn take_over(shared_volume: &Path, identities: &[CertificateOwner]) -> Result<(), Failure> {
     for identity in identities {
         let former = shared_volume.join(&identity.name);
         if is_filled(&former) && !is_filled(&identity.folder) {

@@ -21,14 +21,14 @@ use super::Rotation;
 use super::host::Host;
 use crate::pki::arguments::RotationRisk;
 use crate::routers::render_fleet::some_routers;
-use crate::routers::selection::Selection;
+use crate::routers::selection::RouterSelection;
 use pilothouse_console::lifetimes::issuer_lifetime;
 use pilothouse_console::output::failure::Failure;
 use pilothouse_console::output::progress::Progress;
 use pilothouse_console::output::text::listed;
 use pilothouse_console::output::view::View;
 use pilothouse_console::reach::{REPEAT_EVERY, request};
-use pilothouse_domain::certificates::grace::Standing;
+use pilothouse_domain::certificates::grace::CertificateStanding;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_domain::text::counted;
 use pilothouse_proto::admin::{
@@ -324,7 +324,7 @@ impl Rotation<'_> {
         loop {
             let mut routers = Vec::new();
             let keep = |router: RouterStatus| routers.extend((!router.banned && meets(&router)).then_some(router));
-            let mut found = Selection::default().scan(reach, keep).await?;
+            let mut found = RouterSelection::default().scan(reach, keep).await?;
             found.routers = routers;
             let is_current = View::of(&found).current;
             let ids = found
@@ -370,7 +370,10 @@ fn is_away_with_grace(router: &RouterStatus) -> bool {
 /// the time at which it became valid, and `new_s` is `None` if the new issuer does not exist yet. An `issuer_s` of 0
 /// means that the certificate's issuer is not an anchor.
 fn needs_old(known: &RouterCertificate, new_s: Option<u64>) -> bool {
-    let is_lost = matches!(known.state.parse(), Ok(Standing::Untrusted | Standing::Expired));
+    let is_lost = matches!(
+        known.state.parse(),
+        Ok(CertificateStanding::Untrusted | CertificateStanding::Expired)
+    );
     !is_lost && known.issuer_s != 0 && Some(known.issuer_s) != new_s
 }
 

@@ -13,7 +13,7 @@ use tonic::Code;
 
 use self::copy::{FleetCopy, Update};
 use self::printer::Printer;
-use super::selection::Selection;
+use super::selection::RouterSelection;
 use pilothouse_console::flags::Reach;
 use pilothouse_console::output::console::Console;
 use pilothouse_console::output::exit::ExitStatus;
@@ -35,7 +35,7 @@ enum Interruption {
 }
 
 struct Watch<'a> {
-    selection: &'a Selection,
+    selection: &'a RouterSelection,
     reach: &'a Reach,
     copy: FleetCopy,
     /// Empty until the copy has been complete once.
@@ -46,7 +46,7 @@ struct Watch<'a> {
 }
 
 /// Runs until stdout is closed. It gives up only if it gets no first list, or if the cluster refuses it.
-pub(super) async fn watch(selection: &Selection, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
+pub(super) async fn watch(selection: &RouterSelection, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let mut watch = Watch {
         selection,
         reach,
@@ -159,7 +159,7 @@ fn messages(stream: RouterStream) -> impl Stream<Item = Result<RouterChanges, In
     })
 }
 
-fn is_selected(selection: &Selection, router: &RouterEntry) -> bool {
+fn is_selected(selection: &RouterSelection, router: &RouterEntry) -> bool {
     let version = &selection.filter.software_version;
     selection.matches_name(&router.id, &router.labels) && (version.is_empty() || *version == router.software_version)
 }
@@ -173,7 +173,7 @@ fn needs_sessions(filter: &RouterFilter) -> bool {
 }
 
 /// The ids that match the filter, again and again. It is empty if the stream suffices, and skips a failed request.
-fn polled_matches(selection: &Selection, reach: &Reach) -> impl Stream<Item = BTreeSet<String>> {
+fn polled_matches(selection: &RouterSelection, reach: &Reach) -> impl Stream<Item = BTreeSet<String>> {
     let rounds = stream::repeat(()).take_while(|()| std::future::ready(needs_sessions(&selection.filter)));
     rounds.filter_map(move |()| async move {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -181,7 +181,7 @@ fn polled_matches(selection: &Selection, reach: &Reach) -> impl Stream<Item = BT
     })
 }
 
-async fn matching_ids(selection: &Selection, reach: &Reach) -> Result<BTreeSet<String>, Failure> {
+async fn matching_ids(selection: &RouterSelection, reach: &Reach) -> Result<BTreeSet<String>, Failure> {
     let mut ids = BTreeSet::new();
     selection.scan(reach, |router| _ = ids.insert(router.id)).await?;
     Ok(ids)

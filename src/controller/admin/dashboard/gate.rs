@@ -13,7 +13,7 @@ use http::uri::Authority;
 use http::{Extensions, StatusCode};
 use sha2::{Digest, Sha256};
 
-use super::problem::Problem;
+use super::api_error::ApiError;
 use crate::transport::guard::caller;
 use pilothouse_domain::access::{self, Access, Denial};
 use pilothouse_raft::Node;
@@ -74,7 +74,7 @@ impl Gate {
             || self.hosts.iter().any(|own| own.eq_ignore_ascii_case(host))
     }
 
-    fn check(&self, request: &Request) -> Result<(), Problem> {
+    fn check(&self, request: &Request) -> Result<(), ApiError> {
         let host = header_text(request.headers(), "host").unwrap_or_default();
         if !host
             .parse::<Authority>()
@@ -117,8 +117,8 @@ impl Gate {
     }
 }
 
-fn forbidden(reason: &str, message: &str, hint: &str) -> Problem {
-    Problem::new(StatusCode::FORBIDDEN, reason, message, hint)
+fn forbidden(reason: &str, message: &str, hint: &str) -> ApiError {
+    ApiError::new(StatusCode::FORBIDDEN, reason, message, hint)
 }
 
 fn header_text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {

@@ -4,9 +4,9 @@
 //! They call it within this process, after `gate` has checked the caller's access. The *fleet* is the routers of the
 //! cluster.
 
+mod api_error;
 mod gate;
 mod live;
-mod problem;
 mod reports;
 
 use std::convert::Infallible;
@@ -29,9 +29,9 @@ use tokio_util::sync::CancellationToken;
 use tonic::Request;
 use tonic::metadata::MetadataMap;
 
+use self::api_error::ApiError;
 use self::gate::Gate;
 use self::live::Feed;
-use self::problem::Problem;
 use self::reports::Reports;
 use super::service::AdminService;
 use crate::config::ControllerConfig;
@@ -79,7 +79,7 @@ struct Dashboard {
 }
 
 type Shared = State<Arc<Dashboard>>;
-type Answer = Result<Json<Value>, Problem>;
+type Answer = Result<Json<Value>, ApiError>;
 
 pub(crate) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: CancellationToken) -> Router {
     let gate = Arc::new(Gate::new(admin.leader.node().clone(), config.dashboard_hosts.clone()));
@@ -142,7 +142,7 @@ async fn fleet(dashboard: Shared) -> Answer {
 
 fn report_as_json(report: Result<Value, tonic::Status>) -> String {
     report
-        .unwrap_or_else(|status| json!({ "problem": Problem::from(status) }))
+        .unwrap_or_else(|status| json!({ "problem": ApiError::from(status) }))
         .to_string()
 }
 
@@ -185,9 +185,9 @@ struct Discovery {
     address_label: String,
 }
 
-async fn discover_routers(dashboard: Shared, Query(asked): Query<Discovery>) -> Result<Response, Problem> {
+async fn discover_routers(dashboard: Shared, Query(asked): Query<Discovery>) -> Result<Response, ApiError> {
     if asked.address_label.is_empty() {
-        return Err(Problem::new(
+        return Err(ApiError::new(
             StatusCode::BAD_REQUEST,
             "invalid",
             "the cluster knows no address of a router",
@@ -218,14 +218,14 @@ async fn events(dashboard: Shared, Query(filter): Query<EventFilter>) -> Answer 
     Ok(Json(json!(all)))
 }
 
-async fn stream_events(dashboard: Shared, Query(filter): Query<EventFilter>) -> Result<Response, Problem> {
+async fn stream_events(dashboard: Shared, Query(filter): Query<EventFilter>) -> Result<Response, ApiError> {
     dashboard.stream(dashboard.events(filter, true).await?.map(as_event).boxed())
 }
 
 const EVENTS_RETRY: Duration = Duration::from_secs(1);
 
 /// The one stream of an open page, which merges both feeds with the cluster's events.
-async fn stream_live_updates(dashboard: Shared) -> Result<Response, Problem> {
+async fn stream_live_updates(dashboard: Shared) -> Result<Response, ApiError> {
     // The rest of the page works without events, for example while this controller is no member yet.
     let subscriber = dashboard.0.clone();
     let subscribed = async move {
@@ -247,7 +247,7 @@ fn as_event(page: EventsResponse) -> Event {
 
 impl Dashboard {
     /// The cluster's events that match the filter. With `follow`, the stream stays open for new events.
-    async fn events(&self, filter: EventFilter, follow: bool) -> Result<BoxStream<'static, EventsResponse>, Problem> {
+    async fn events(&self, filter: EventFilter, follow: bool) -> Result<BoxStream<'static, EventsResponse>, ApiError> {
         let pages = self
             .admin
             .events(Request::new(EventsRequest { follow }))
@@ -267,10 +267,10 @@ impl Dashboard {
     }
 
     /// Responds with a stream of server-sent events, which ends when the controller stops.
-    fn stream(&self, events: BoxStream<'static, Event>) -> Result<Response, Problem> {
+    fn stream(&self, events: BoxStream<'static, Event>) -> Result<Response, ApiError> {
         let Ok(place) = self.streams.clone().try_acquire_owned() else {
             let message = format!("{STREAMS_MAX} clients follow this controller, which is its limit");
-            return Err(Problem::new(
+            return Err(ApiError::new(
                 StatusCode::TOO_MANY_REQUESTS,
                 "too_many_streams",
                 &message,
@@ -312,7 +312,7 @@ async fn act(
         controller,
         dry_run,
     }): Json<Action>,
-) -> Result<Json<Option<ChangePlan>>, Problem> {
+) -> Result<Json<Option<ChangePlan>>, ApiError> {
     // The request keeps the extensions, because they hold the caller whom the audit trail names.
     let request = Request::from_parts(MetadataMap::new(), extensions, ());
     let change = match action {

@@ -30,7 +30,7 @@ use self::routing::{hops, origin};
 use super::backup::Snapshots;
 use super::cluster_status::ClusterStatus;
 use super::coalesced::Coalesced;
-use super::fleet::Fleet;
+use super::fleet::FleetCounter;
 use super::membership::{MembershipChanges, services};
 use super::registry::Registry;
 use super::trust_resets;
@@ -85,7 +85,7 @@ pub(crate) struct AdminService {
     pub(crate) statuses: Arc<Coalesced<StatusResponse>>,
     pub(crate) sessions: Sessions,
     /// Lists and counts the routers.
-    pub(crate) fleet: Fleet,
+    pub(crate) fleet: FleetCounter,
     pub(crate) registry: Registry,
     pub(crate) inspector: Inspector,
     pub(crate) events: ClusterEvents,

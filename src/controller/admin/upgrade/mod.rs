@@ -32,7 +32,7 @@ use pilothouse_domain::feature::{Announcement, FeatureLevel};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Member;
 use pilothouse_domain::state::ClusterState;
-use pilothouse_domain::state_digest::{Agreement, Checkpoint, Checkpoints, compare};
+use pilothouse_domain::state_digest::{Agreement, Checkpoints, HashAtIndex, compare};
 use pilothouse_domain::upgrade::MemberObservation;
 use pilothouse_ops::events::Events;
 use pilothouse_ops::join_all;
@@ -77,7 +77,7 @@ impl Upgrade {
 
     /// Observes every member, but compares its state at the position of this controller's checkpoint `own`. A member
     /// that has no hash there yet is asked again until the deadline `until`.
-    pub(crate) async fn observations_at(&self, own: Checkpoint, until: Instant) -> Observations {
+    pub(crate) async fn observations_at(&self, own: HashAtIndex, until: Instant) -> Observations {
         self.observe(&Checkpoints::from_iter([own]), |id| async move {
             let checkpoint = tokio::time::timeout_at(until, self.await_checkpoint(id, own.position))
                 .await
@@ -88,7 +88,7 @@ impl Upgrade {
     }
 
     /// Asks a member until it has a hash at this position. The caller sets the deadline.
-    async fn await_checkpoint(&self, id: ControllerId, position: LogPosition) -> Checkpoint {
+    async fn await_checkpoint(&self, id: ControllerId, position: LogPosition) -> HashAtIndex {
         loop {
             if let Ok(checkpoints) = peers::checkpoints(self.node(), id, HASHES_WITHIN).await
                 && let Some(checkpoint) = checkpoints.at(position)

@@ -2,7 +2,7 @@
 //!
 //! A *monitor* is the task that checks one server, and a *reporter* is the task that exchanges this controller's report
 //! of its results with one other member. The *scope* says which servers are checked, and which controllers have a vote.
-//! The decisions reach the routers as a `View`: the verdict on each server, and the primary of each service.
+//! The decisions reach the routers as a `VerdictSet`: the verdict on each server, and the primary of each service.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use pilothouse_balancer_checks::running::ports::ProbeTasks;
 use pilothouse_balancer_checks::wire;
 use pilothouse_balancer_rules::checks::{CheckAggregator, CheckOutcome, REPORT_LASTS_MS, Report, Scope, ServiceKind};
 use pilothouse_balancer_rules::judgement::MajorityResult;
-use pilothouse_balancer_rules::verdicts::View;
+use pilothouse_balancer_rules::verdicts::VerdictSet;
 use pilothouse_domain::controller_list::{Catalog, ControllerList, Epoch};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::membership::Role;
@@ -319,7 +319,7 @@ impl Deciding {
     }
 
     /// Logs each changed verdict, and raises an event for each service whose primary has moved to another server.
-    fn log_changes(&self, before: &View, view: &View, aggregator: &CheckAggregator) {
+    fn log_changes(&self, before: &VerdictSet, view: &VerdictSet, aggregator: &CheckAggregator) {
         for (service, now) in view {
             let before = before.get(service).cloned().unwrap_or_default();
             for (address, (status, _)) in &now.verdicts {

@@ -32,7 +32,7 @@ use pilothouse_balancer_checks::config::stored_checks::effective;
 use pilothouse_balancer_checks::running::ports::Ports;
 use pilothouse_balancer_checks::wire;
 use pilothouse_balancer_rules::checks::CheckAggregator;
-use pilothouse_balancer_rules::verdicts::{Primary, View};
+use pilothouse_balancer_rules::verdicts::{Primary, VerdictSet};
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::ServiceName;
@@ -55,7 +55,7 @@ pub(crate) type Checks = BTreeMap<ServiceName, Check>;
 struct Announced {
     /// Rises with each change. It is 0 before the first decision.
     number: u64,
-    view: View,
+    view: VerdictSet,
     /// The services that an operator has defined without a primary.
     plain: Vec<String>,
 }

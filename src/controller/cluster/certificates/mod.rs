@@ -18,7 +18,7 @@ pub(crate) use self::notes::{PendingNotes, write_notes};
 use crate::config::CertificatesConfig;
 use crate::transport::accept::{Gate, SecuredTcp};
 use pilothouse_domain::access::Caller;
-use pilothouse_domain::certificates::grace::Policy;
+use pilothouse_domain::certificates::grace::GracePolicy;
 use pilothouse_domain::certificates::{RouterNotes, Upkeep};
 use pilothouse_domain::principal::Role;
 use pilothouse_ops::blocking;
@@ -52,8 +52,8 @@ impl Certificates {
     }
 
     /// The current time, grace and issuers, by which a router's certificate is judged.
-    pub(crate) fn policy(&self) -> Policy {
-        let mut policy = Policy::default();
+    pub(crate) fn policy(&self) -> GracePolicy {
+        let mut policy = GracePolicy::default();
         policy.now_s = self.node.clock_ms() / 1_000;
         policy.grace_s = self.config.grace.as_secs();
         if let Some(store) = self.security.store() {

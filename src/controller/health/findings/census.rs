@@ -13,7 +13,7 @@ use std::time::Duration;
 use crate::cluster::all_sessions::count_routers_that;
 use crate::cluster::presence::{ClusterSessions, RouterPresence, last_seen};
 use pilothouse_domain::absence::{ContactWindow, LastSeen};
-use pilothouse_domain::certificates::grace::{Policy, Standing};
+use pilothouse_domain::certificates::grace::{CertificateStanding, GracePolicy};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::state::{ForgetRules, RouterRecord, RouterTable};
 use pilothouse_ops::events::Event;
@@ -34,7 +34,7 @@ pub(super) struct Census {
     /// A router that first registered after this time may still be opening its first session.
     pub(super) settled_ms: u64,
     /// The rules that say whether a router can still connect with its certificate, or renew it.
-    pub(super) policy: Policy,
+    pub(super) policy: GracePolicy,
     pub(super) forget_rules: ForgetRules,
     /// The users of those rules' tokens that have not registered, each with the time at which a search first found that.
     pub(super) unregistered_since_ms: HashMap<RouterId, u64>,
@@ -131,7 +131,10 @@ impl Census {
             // it were disconnected.
             let is_unsaved = self.seen(record).is_some_and(RouterPresence::has_unsaved_certificate);
             let standing = self.policy.standing(record, self.is_connected(record) && !is_unsaved);
-            !matches!(standing, None | Some((Standing::Valid | Standing::Renewable, _)))
+            !matches!(
+                standing,
+                None | Some((CertificateStanding::Valid | CertificateStanding::Renewable, _))
+            )
         })?;
         Some(Event::RouterCertificatesEnd { routers, examples })
     }

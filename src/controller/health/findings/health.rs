@@ -81,9 +81,9 @@ impl MemberDebounces {
 
 /// The members that this controller watches.
 #[derive(Debug)]
-pub(super) struct Health(BTreeMap<ControllerId, MemberDebounces>);
+pub(super) struct WatchedMembers(BTreeMap<ControllerId, MemberDebounces>);
 
-impl Health {
+impl WatchedMembers {
     /// Resumes the conditions that this controller had reported before it restarted; they may have ended meanwhile.
     pub(super) fn resuming(reported: &[EventRecord]) -> Self {
         let mut members = BTreeMap::new();

@@ -22,14 +22,14 @@ const BACKUPS_MISSED: u32 = 2;
 const LOG_GARBAGE_BYTES_MAX: u64 = 2 * PINNED_BYTES_MAX;
 
 /// A name, the number in use, its limit, and the remedy.
-pub(crate) type Usage = (&'static str, u64, u64, &'static str);
+pub(crate) type LimitUsage = (&'static str, u64, u64, &'static str);
 
 /// The use of the cluster's limits, and of this controller's own. The gauges show these numbers too.
-pub(crate) fn usage(sessions: &Sessions) -> Vec<Usage> {
+pub(crate) fn usage(sessions: &Sessions) -> Vec<LimitUsage> {
     cluster_usage(sessions).into_iter().chain(own_usage(sessions)).collect()
 }
 
-fn cluster_usage(sessions: &Sessions) -> [Usage; 6] {
+fn cluster_usage(sessions: &Sessions) -> [LimitUsage; 6] {
     let node = sessions.serving.node();
     let publisher = &sessions.publisher;
     let list_bytes = publisher
@@ -79,7 +79,7 @@ fn cluster_usage(sessions: &Sessions) -> [Usage; 6] {
     replicated.map(|(what, used, limit, hint)| (what, used as u64, limit as u64, hint))
 }
 
-fn own_usage(sessions: &Sessions) -> [Usage; 3] {
+fn own_usage(sessions: &Sessions) -> [LimitUsage; 3] {
     let node = sessions.serving.node();
     let publisher = &sessions.publisher;
     [

@@ -3,7 +3,7 @@
 //! A *condition* is a problem that lasts, and is reported when it starts and when it ends. A `Event` says that a
 //! condition is present now. These checks are not the health checks of servers, which are in `balancer/checks`.
 //!
-//! Once a second, `Checks::run_regularly` calls the submodules, mostly through a method `look` that also updates the
+//! Once a second, `CheckInput::run_regularly` calls the submodules, mostly through a method `look` that also updates the
 //! submodule's state. Their parameter `now` is the time since that loop began. A condition that is no longer found is
 //! resolved. The loop also raises some events that do not last, such as the publication of a list.
 
@@ -69,7 +69,7 @@ impl Default for Patience {
 }
 
 /// The input of the checks.
-pub(crate) struct Checks {
+pub(crate) struct CheckInput {
     pub(crate) serving: Serving,
     pub(crate) sessions: Sessions,
     pub(crate) events: Events,
@@ -83,14 +83,14 @@ pub(crate) struct Checks {
     pub(crate) arrivals: Arrivals,
 }
 
-impl Checks {
+impl CheckInput {
     /// Runs the checks until the controller stops.
     pub(crate) async fn run_regularly(self) {
         let node = self.serving.node();
         let publisher = self.sessions.publisher();
         let began = Instant::now();
         let mut leadership = leadership::Leadership::default();
-        let mut health = health::Health::resuming(&self.reported);
+        let mut health = health::WatchedMembers::resuming(&self.reported);
         let mut publication = publication::LastPublication::default();
         let mut room = disk::Room::default();
         let mut limits = limits::NearLimits::default();

@@ -23,7 +23,7 @@ use tonic::{Code, Status, Streaming};
 
 use self::decisions::session_span;
 use self::offers::Offers;
-use self::opening::{Opened, Refusal, open, unreadable};
+use self::opening::{Opened, SessionRefusal, open, unreadable};
 use self::verdicts::SentVerdicts;
 use super::Routers;
 use super::traces::Span;
@@ -66,12 +66,12 @@ pub(crate) async fn run(
     // Boxed, so that its memory is not reserved for the whole session.
     let opened = match Box::pin(open(&service, &caller, &mut incoming)).await {
         Ok(opened) => opened,
-        Err(Refusal::Message(refused)) => {
+        Err(SessionRefusal::Message(refused)) => {
             // The router may be gone already.
             let _ = send(&mut replies, *refused, &service).await;
             return;
         }
-        Err(Refusal::Error(error)) => return replies.fail(error),
+        Err(SessionRefusal::Error(error)) => return replies.fail(error),
     };
     let Opened {
         cluster,

@@ -39,19 +39,19 @@ pub(super) struct Opened {
 }
 
 /// The last message to a router whose session is not accepted.
-pub(super) enum Refusal {
+pub(super) enum SessionRefusal {
     /// The protocol has a message for this case.
     Message(Box<Kind>),
     Error(Status),
 }
 
-impl From<Kind> for Refusal {
+impl From<Kind> for SessionRefusal {
     fn from(message: Kind) -> Self {
         Self::Message(Box::new(message))
     }
 }
 
-impl Refusal {
+impl SessionRefusal {
     fn log(&self) {
         let reason = match self {
             Self::Message(message) => match &**message {
@@ -69,37 +69,37 @@ pub(super) async fn open(
     service: &Routers,
     caller: &Caller,
     incoming: &mut Streaming<RouterMessage>,
-) -> Result<Opened, Refusal> {
+) -> Result<Opened, SessionRefusal> {
     let hello = receive_hello(service.timeouts.hello, incoming)
         .await
-        .inspect_err(Refusal::log)?;
+        .inspect_err(SessionRefusal::log)?;
     // A malformed id stays out of the span. The refusal quotes it.
     let span = RouterId::new(hello.router_id.as_str()).map_or_else(|_| Span::none(), |router| session_span(&router));
-    let accepting = async { accept(service, caller, hello).await.inspect_err(Refusal::log) };
+    let accepting = async { accept(service, caller, hello).await.inspect_err(SessionRefusal::log) };
     accepting.instrument(span).await
 }
 
-async fn receive_hello(timeout: Duration, incoming: &mut Streaming<RouterMessage>) -> Result<Hello, Refusal> {
+async fn receive_hello(timeout: Duration, incoming: &mut Streaming<RouterMessage>) -> Result<Hello, SessionRefusal> {
     let problem = match tokio::time::timeout(timeout, incoming.message()).await {
         Ok(Ok(Some(RouterMessage {
             kind: Some(FromRouter::Hello(hello)),
         }))) => return Ok(hello),
         Err(_) => return Err(convert::hello_missing(timeout).into()),
-        Ok(Err(status)) => return Err(Refusal::Error(unreadable(&status))),
+        Ok(Err(status)) => return Err(SessionRefusal::Error(unreadable(&status))),
         Ok(Ok(None)) => "the stream ended before a hello",
         Ok(Ok(Some(_))) => "the first message is not a hello",
     };
     Err(convert::invalid(problem, "send Hello first").into())
 }
 
-async fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened, Refusal> {
+async fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<Opened, SessionRefusal> {
     let outputs = hello.outputs.take().map(bounded);
     let zone = hello.zone.parse().ok();
     let used_primaries = std::mem::take(&mut hello.primaries);
     let opening: Opening =
         convert::opening(hello).map_err(|why| convert::invalid(&why.to_string(), "correct the hello"))?;
     if !caller.may_speak_for_router(&opening.router) {
-        return Err(Refusal::Error(wrong_identity(
+        return Err(SessionRefusal::Error(wrong_identity(
             caller,
             &format!("router {}", opening.router),
         )));

@@ -25,9 +25,9 @@ pub const WAITS_MAX: Duration = Duration::from_secs(1);
 
 /// The source of a connection: an IPv4 address, or an IPv6 /64 network, which belongs to one customer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Source(Option<IpAddr>);
+pub(super) struct SourceAddress(Option<IpAddr>);
 
-impl From<Option<IpAddr>> for Source {
+impl From<Option<IpAddr>> for SourceAddress {
     fn from(address: Option<IpAddr>) -> Self {
         const NETWORK: u128 = !0 << 64;
         Self(address.map(|address| match address.to_canonical() {
@@ -37,7 +37,7 @@ impl From<Option<IpAddr>> for Source {
     }
 }
 
-impl Source {
+impl SourceAddress {
     pub(super) fn is_loopback(self) -> bool {
         // `::1` has lost its last bits.
         self.0
@@ -45,7 +45,7 @@ impl Source {
     }
 }
 
-impl std::fmt::Display for Source {
+impl std::fmt::Display for SourceAddress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 {
             Some(IpAddr::V4(address)) => address.fmt(f),
@@ -60,9 +60,9 @@ impl std::fmt::Display for Source {
 struct Queues<T> {
     /// The number of turns that nobody holds.
     free: usize,
-    queues: BTreeMap<Source, VecDeque<T>>,
+    queues: BTreeMap<SourceAddress, VecDeque<T>>,
     /// Sources that have a queue, the next one first.
-    order: VecDeque<Source>,
+    order: VecDeque<SourceAddress>,
 }
 
 impl<T> Queues<T> {
@@ -75,7 +75,7 @@ impl<T> Queues<T> {
     }
 
     /// Admits a connection, or lets it wait.
-    fn arrive(&mut self, source: Source, step: Step, waiter: T) -> Arrival {
+    fn arrive(&mut self, source: SourceAddress, step: Step, waiter: T) -> Arrival {
         if self.free > 0 {
             self.free -= 1;
             return Arrival::Admitted;
@@ -122,7 +122,7 @@ enum Arrival {
 
 /// The handshakes of one port.
 #[derive(Debug, Clone)]
-pub(super) struct Admission(Arc<Mutex<Queues<oneshot::Sender<Turn>>>>);
+pub(super) struct Admission(Arc<Mutex<Queues<oneshot::Sender<HandshakePermit>>>>);
 
 impl Admission {
     /// `at_work` is the number of turns that can be held at the same time.
@@ -131,14 +131,19 @@ impl Admission {
     }
 
     /// Waits for the first turn of a handshake; `None` if that takes too long.
-    pub(super) async fn turn(&self, source: Source) -> Option<Turn> {
+    pub(super) async fn turn(&self, source: SourceAddress) -> Option<HandshakePermit> {
         tokio::time::timeout(WAITS_MAX, self.wait(source, Step::First))
             .await
             .ok()
     }
 
     /// Runs a handshake to its end, with a turn for each step. The caller sets the deadline.
-    pub(super) async fn run<T>(&self, source: Source, mut turn: Turn, handshake: impl Future<Output = T>) -> T {
+    pub(super) async fn run<T>(
+        &self,
+        source: SourceAddress,
+        mut turn: HandshakePermit,
+        handshake: impl Future<Output = T>,
+    ) -> T {
         let mut handshake = pin!(handshake);
         let can_advance = Arc::new(CanAdvance::default());
         let waker = Waker::from(Arc::clone(&can_advance));
@@ -156,17 +161,17 @@ impl Admission {
     }
 
     /// Waits for a turn. This is cancel safe: a connection that gives up is skipped.
-    async fn wait(&self, source: Source, step: Step) -> Turn {
+    async fn wait(&self, source: SourceAddress, step: Step) -> HandshakePermit {
         let (admit, admitted) = oneshot::channel();
         if self.0.lock().arrive(source, step, admit) == Arrival::Admitted {
-            return Turn(Some(self.clone()));
+            return HandshakePermit(Some(self.clone()));
         }
         admitted.await.expect("the queue drops a sender only by sending")
     }
 
     fn pass_turn_on(&self) {
         while let Some(next) = { self.0.lock().leave() } {
-            match next.send(Turn(Some(self.clone()))) {
+            match next.send(HandshakePermit(Some(self.clone()))) {
                 Ok(()) => return,
                 // This connection has stopped waiting. The returned turn is emptied, so that dropping it passes nothing
                 // on, and the loop tries the next connection.
@@ -188,9 +193,9 @@ impl Wake for CanAdvance {
 
 /// The right to one step of a handshake. Dropping it passes it on, unless it holds `None`.
 #[derive(Debug)]
-pub(super) struct Turn(Option<Admission>);
+pub(super) struct HandshakePermit(Option<Admission>);
 
-impl Drop for Turn {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
         if let Some(admission) = self.0.take() {
             admission.pass_turn_on();
@@ -202,7 +207,7 @@ impl Drop for Turn {
 mod tests {
     use super::*;
 
-    fn source(last: u8) -> Source {
+    fn source(last: u8) -> SourceAddress {
         Some(IpAddr::from([192, 0, 2, last])).into()
     }
 
@@ -232,7 +237,7 @@ mod tests {
 
     #[test]
     fn an_ipv6_network_is_one_source() {
-        let source = |text: &str| Source::from(Some(text.parse().unwrap()));
+        let source = |text: &str| SourceAddress::from(Some(text.parse().unwrap()));
         assert_eq!(source("2001:db8:1:2::1"), source("2001:db8:1:2:ffff::9"));
         assert_ne!(source("2001:db8:1:2::1"), source("2001:db8:1:3::1"));
         assert_eq!(source("::ffff:192.0.2.1"), source("192.0.2.1"));

@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, unconstrained};
 use tokio::time::sleep;
 
-use self::admission::{Admission, Source};
+use self::admission::{Admission, SourceAddress};
 pub use self::connection::Connection;
 pub(crate) use self::gates::check_present;
 pub use self::gates::{Gate, Listen, LocalSocket, SecuredTcp};
@@ -398,7 +398,7 @@ struct Rejections {
 
 impl Rejections {
     /// Each kind is logged at its own rate, so that a flood of one does not hide another.
-    fn log(&self, kind: &'static str, from: Source, reason: &dyn std::fmt::Display) {
+    fn log(&self, kind: &'static str, from: SourceAddress, reason: &dyn std::fmt::Display) {
         self.refused.inc();
         if let Some(count) = self.throttle.allow(kind) {
             tracing::warn!(%from, %reason, count, "refused a connection");

@@ -14,7 +14,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::admission::Source;
+use super::admission::SourceAddress;
 use super::{Limits, PACED_IDENTITIES_MAX};
 use pilothouse_domain::access::{Bearer, Caller};
 use pilothouse_domain::rate_limit::KeyedLimiter;
@@ -58,19 +58,19 @@ pub(super) enum Stage {
 #[derive(Debug, Default)]
 struct Displaceable {
     /// For each source, the numbers of its connections, keyed by the order in which they entered the stage.
-    by_source: BTreeMap<Source, BTreeMap<u64, u64>>,
+    by_source: BTreeMap<SourceAddress, BTreeMap<u64, u64>>,
     count: usize,
 }
 
 impl Displaceable {
-    fn insert(&mut self, source: Source, since: u64, number: u64) {
+    fn insert(&mut self, source: SourceAddress, since: u64, number: u64) {
         let theirs = self.by_source.entry(source).or_default();
         if theirs.insert(since, number).is_none() {
             self.count += 1;
         }
     }
 
-    fn remove(&mut self, source: Source, since: u64) {
+    fn remove(&mut self, source: SourceAddress, since: u64) {
         let Some(theirs) = self.by_source.get_mut(&source) else {
             return;
         };
@@ -107,7 +107,7 @@ struct Handle {
 
 impl Registry {
     /// Takes a connection out of its stage, so that it can no longer be displaced.
-    fn settle(&mut self, source: Source, number: u64) {
+    fn settle(&mut self, source: SourceAddress, number: u64) {
         if let Some(handle) = self.handles.get(&number) {
             self.stages
                 .iter_mut()
@@ -116,7 +116,7 @@ impl Registry {
     }
 
     /// Moves a connection into a stage. If that exceeds the stage's limit, one of its connections is closed.
-    fn enter_stage(&mut self, stage: Stage, source: Source, number: u64, limits: &Limits) {
+    fn enter_stage(&mut self, stage: Stage, source: SourceAddress, number: u64, limits: &Limits) {
         self.settle(source, number);
         let most = if matches!(stage, Stage::Silent) {
             limits.silent
@@ -180,7 +180,7 @@ impl Open {
     }
 
     /// Registers a connection whose peer is not known yet, as silent. That may displace another silent connection.
-    pub(super) fn enter(self: &Arc<Self>, place: OwnedSemaphorePermit, source: Source) -> Entry {
+    pub(super) fn enter(self: &Arc<Self>, place: OwnedSemaphorePermit, source: SourceAddress) -> Entry {
         let mut registry = self.lock();
         let number = registry.next;
         registry.next += 1;
@@ -241,7 +241,7 @@ impl Open {
 pub(super) struct Entry {
     open: Arc<Open>,
     number: u64,
-    source: Source,
+    source: SourceAddress,
     close: CancellationToken,
     _place: OwnedSemaphorePermit,
 }
@@ -275,7 +275,7 @@ impl Entry {
         registry.cancel(oldest);
     }
 
-    pub(super) const fn source(&self) -> Source {
+    pub(super) const fn source(&self) -> SourceAddress {
         self.source
     }
 

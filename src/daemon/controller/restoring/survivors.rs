@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::controller::invitation::accept::CALLED_WITHIN;
 use pilothouse_console::restoring::answers::ANSWER_TIMEOUT;
-use pilothouse_console::restoring::answers::Answer;
+use pilothouse_console::restoring::answers::LivingController;
 use pilothouse_controller::Dialer;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::endpoint::Endpoint;
@@ -32,7 +32,7 @@ const CALLS_MAX: usize = 512;
 pub(super) struct Survivors {
     /// The controllers that have responded as members of a cluster, or have dialed this host. The caller decides
     /// whether they forbid the restore.
-    pub(super) answers: Vec<Answer>,
+    pub(super) answers: Vec<LivingController>,
     /// A sign that a cluster knows the id of this invitation, which must then have been used before.
     pub(super) earlier_use: Option<String>,
     /// The controllers that have named their cluster.
@@ -79,7 +79,7 @@ pub(super) async fn find(security: &Security, peers: BTreeSet<Endpoint>, peer_po
     survivors.add(ask_all(security, &return_addresses.collect()).await);
     for (caller, address) in callers {
         if !survivors.identified.contains(&caller) {
-            survivors.answers.push(Answer {
+            survivors.answers.push(LivingController {
                 sign: format!("controller {caller} dials this host from {}", address.ip()),
                 cluster: None,
             });
@@ -94,7 +94,7 @@ impl Survivors {
             match response {
                 Response::Member(id, cluster) => {
                     self.identified.insert(id);
-                    self.answers.push(Answer {
+                    self.answers.push(LivingController {
                         sign: format!("controller {id} answers at {peer}"),
                         cluster: Some(cluster),
                     });

@@ -20,7 +20,7 @@ use std::time::{Duration, SystemTime};
 use self::first_cluster::FirstCluster;
 use self::locations::{RouterPaths, places};
 use self::report::report;
-use self::second::Attempt;
+use self::second::StartFlags;
 use self::settings::with_seeds;
 pub(crate) use self::settings::{before_run, foreign_token};
 use crate::arguments::RouterFlags;
@@ -166,8 +166,8 @@ async fn write_files(
     Ok((token, places, file.validate().map_err(Failure::of)?))
 }
 
-fn attempt_of(asked: &RouterEnroll) -> Attempt<'_> {
-    Attempt {
+fn attempt_of(asked: &RouterEnroll) -> StartFlags<'_> {
+    StartFlags {
         data_dir: &asked.data_dir,
         token_file: asked.token_file.as_deref(),
         id: asked.id.as_ref(),

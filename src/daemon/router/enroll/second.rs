@@ -16,13 +16,13 @@ use pilothouse_rpc::join_token::JoinToken;
 const SUGGESTED_NUMBER_MAX: u32 = 100;
 
 /// The flags with which the user tried to start a router.
-pub(crate) struct Attempt<'a> {
+pub(crate) struct StartFlags<'a> {
     pub(crate) data_dir: &'a Path,
     pub(crate) token_file: Option<&'a Path>,
     pub(crate) id: Option<&'a RouterId>,
 }
 
-impl Attempt<'_> {
+impl StartFlags<'_> {
     /// The hint for an attempt in the directory of the router `taken`.
     pub(crate) fn hint_for_taken_home(&self, taken: &str) -> String {
         let home = self.data_dir.parent().unwrap_or(self.data_dir);

@@ -95,7 +95,7 @@ pub enum Content {
 
 /// What the router does with an offer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum OfferDecision {
     /// Replace the held list by this one.
     Adopt(HeldList),
     /// Keep the held list, and store these addresses as hints (protocol 1).
@@ -106,7 +106,7 @@ pub enum Verdict {
     Refuse(Refusal),
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for OfferDecision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Adopt(held) => write!(f, "adopt version {}", held.list.version()),
@@ -119,11 +119,11 @@ impl fmt::Display for Verdict {
 
 /// Decides about an offer. After the router has adopted a list, the same offer is unchanged.
 #[must_use]
-pub fn decide(held: &Held, offer: &Offer) -> Verdict {
-    judge(held, offer).unwrap_or_else(Verdict::Refuse)
+pub fn decide(held: &Held, offer: &Offer) -> OfferDecision {
+    judge(held, offer).unwrap_or_else(OfferDecision::Refuse)
 }
 
-fn judge(held: &Held, offer: &Offer) -> Result<Verdict, Refusal> {
+fn judge(held: &Held, offer: &Offer) -> Result<OfferDecision, Refusal> {
     if offer.encoded_bytes > LIST_BYTES_MAX {
         return Err(Refusal::Oversized {
             bytes: offer.encoded_bytes,
@@ -143,7 +143,7 @@ fn judge(held: &Held, offer: &Offer) -> Result<Verdict, Refusal> {
 }
 
 /// Decides about a valid list of protocol 2.
-fn judge_list(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) -> Result<Verdict, Refusal> {
+fn judge_list(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Digest) -> Result<OfferDecision, Refusal> {
     let identity = list.identity();
     if let Some(cluster) = held.cluster.filter(|cluster| *cluster != identity.cluster) {
         return Err(Refusal::ForeignCluster {
@@ -184,7 +184,7 @@ fn judge_list(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Dig
         && floor.version == offered.list.version()
         && floor.rank >= rank
     {
-        return Ok(Verdict::Unchanged);
+        return Ok(OfferDecision::Unchanged);
     }
     // If a majority of its voters signed the list, it does not matter which controller sends it.
     if rank < Rank::Majority {
@@ -192,7 +192,7 @@ fn judge_list(held: &Held, offer: &Offer, list: Arc<ControllerList>, digest: Dig
     } else {
         unsigned::check_distance(held, current, &offered.list)?;
     }
-    Ok(Verdict::Adopt(offered))
+    Ok(OfferDecision::Adopt(offered))
 }
 
 /// Raises the rank that a list's signatures give it, in two cases. A list that was adopted before keeps its rank,
@@ -256,7 +256,7 @@ fn unendorsed(floor: &Floor, offered: &HeldList) -> Refusal {
 ///
 /// A sender of protocol 1 cannot identify itself. Its addresses replace nothing and are tried last, so they are
 /// accepted even while members respond. A sender that does identify itself must pass the usual checks.
-fn judge_hints(held: &Held, from: Offerer, addresses: &[String]) -> Result<Verdict, Refusal> {
+fn judge_hints(held: &Held, from: Offerer, addresses: &[String]) -> Result<OfferDecision, Refusal> {
     if addresses.is_empty() {
         return Err(Defect::Empty.into());
     }
@@ -282,9 +282,9 @@ fn judge_hints(held: &Held, from: Offerer, addresses: &[String]) -> Result<Verdi
     let kept: Vec<_> = held.hints.difference(&offered).take(room).cloned().collect();
     let hints: BTreeSet<_> = offered.into_iter().chain(kept).collect();
     Ok(if hints == held.hints {
-        Verdict::Unchanged
+        OfferDecision::Unchanged
     } else {
-        Verdict::Merge(hints)
+        OfferDecision::Merge(hints)
     })
 }
 

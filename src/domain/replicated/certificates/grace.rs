@@ -38,7 +38,7 @@ pub enum GraceRefusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr, strum::EnumString)]
 #[strum(serialize_all = "lowercase")]
 #[non_exhaustive]
-pub enum Standing {
+pub enum CertificateStanding {
     /// Nothing speaks against the certificate.
     Valid,
     /// The certificate has lapsed, and the router renews it when it returns.
@@ -54,7 +54,7 @@ pub enum Standing {
 /// What a controller judges certificates by. Times are in seconds.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct Policy {
+pub struct GracePolicy {
     /// The current time, since 1970.
     pub now_s: u64,
     /// How long after its end a certificate is renewed; 0 switches the grace off.
@@ -77,7 +77,7 @@ impl GraceRefusal {
     }
 }
 
-impl Policy {
+impl GracePolicy {
     /// Decides whether a lapsed certificate is renewed for the key of a request.
     pub fn renews(&self, state: &ClusterState, lapsed: &Lapsed, key_sha256: [u8; 32]) -> Result<(), GraceRefusal> {
         let shown = &lapsed.certificate;
@@ -107,7 +107,7 @@ impl Policy {
     /// Returns the standing of a router's certificate, and until when the router can return, in seconds since 1970.
     /// Returns `None` if the router has not shown a certificate yet.
     #[must_use]
-    pub fn standing(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<(Standing, u64)> {
+    pub fn standing(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<(CertificateStanding, u64)> {
         let known = record.notes.certificate.filter(|known| known.not_after_s > 0)?;
         // Only a router that is known to renew its certificate by itself can use the grace.
         let grace_s = if record.notes.upkeep.anchors().is_some() {
@@ -121,18 +121,18 @@ impl Policy {
         let warned_s = WARNED_BEFORE_S.min(until_s.saturating_sub(known.made_s) / 6);
         let is_renewable = grace_s > 0 && self.former_issuers.contains(&known.issuer_s);
         let standing = if !is_trusted && !is_renewable {
-            Standing::Untrusted
+            CertificateStanding::Untrusted
         } else if is_connected && is_trusted {
             // The router may have a newer file than its session has shown, and itself reports when that file expires.
-            Standing::Valid
+            CertificateStanding::Valid
         } else if self.now_s > until_s {
-            Standing::Expired
+            CertificateStanding::Expired
         } else if self.now_s > until_s - warned_s {
-            Standing::Expiring
+            CertificateStanding::Expiring
         } else if self.now_s > known.not_after_s || !is_trusted {
-            Standing::Renewable
+            CertificateStanding::Renewable
         } else {
-            Standing::Valid
+            CertificateStanding::Valid
         };
         Some((standing, until_s))
     }

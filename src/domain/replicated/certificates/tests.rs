@@ -1,6 +1,6 @@
 //! Who may return with a lapsed certificate, and what operators see.
 
-use super::grace::{GraceRefusal, Policy, Standing};
+use super::grace::{CertificateStanding, GracePolicy, GraceRefusal};
 use super::*;
 use crate::identity::ids::{BootId, RouterId, TokenId};
 use crate::identity::principal::RoleKind;
@@ -54,8 +54,8 @@ fn registered() -> ClusterState {
     state
 }
 
-fn policy(day: u64) -> Policy {
-    Policy {
+fn policy(day: u64) -> GracePolicy {
+    GracePolicy {
         now_s: day * DAY,
         grace_s: 365 * DAY,
         issuers: vec![ISSUER],
@@ -179,8 +179,8 @@ fn forgotten_id_is_free_for_a_shared_token_from_level_7() {
 
 #[test]
 fn standing_follows_the_time_and_the_issuers() {
-    use Standing::{Expired, Expiring, Renewable, Untrusted, Valid};
-    let of = |upkeep, policy: &Policy, is_connected| {
+    use CertificateStanding::{Expired, Expiring, Renewable, Untrusted, Valid};
+    let of = |upkeep, policy: &GracePolicy, is_connected| {
         let mut state = registered();
         note(&mut state, certificate(1, 1), upkeep);
         let record = state.routers.get(router()).unwrap();
@@ -200,7 +200,7 @@ fn standing_follows_the_time_and_the_issuers() {
     rotated.former_issuers = std::mem::take(&mut rotated.issuers);
     let both = |policy| [Upkeep::Manual, Upkeep::Follows(0)].map(|upkeep| of(upkeep, policy, true));
     assert_eq!(both(&rotated), [Untrusted, Renewable]);
-    let dropped = Policy::default();
+    let dropped = GracePolicy::default();
     assert_eq!(both(&dropped), [Untrusted; 2]);
 }
 
@@ -216,7 +216,7 @@ fn short_certificate_is_expiring_in_its_last_sixth() {
         let found = policy(day).standing(&state.routers.get(router()).unwrap(), false);
         found.map(|(standing, _)| standing)
     };
-    assert_eq!(standing(12 * DAY, 10), Some(Standing::Valid));
-    assert_eq!(standing(12 * DAY, 11), Some(Standing::Expiring));
+    assert_eq!(standing(12 * DAY, 10), Some(CertificateStanding::Valid));
+    assert_eq!(standing(12 * DAY, 11), Some(CertificateStanding::Expiring));
     assert_eq!(standing(0, 11), None, "its end is not known");
 }

@@ -24,7 +24,7 @@ const CHANGES_MAX: usize = 1_000;
 
 /// The lists that one router held. All times are in milliseconds since the start.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct History {
+pub(super) struct HeldLists {
     /// Each list with the time at which it was first seen; `None` if the router had no list.
     pub(super) lists: Vec<(u64, Option<HeldSelf>)>,
     /// The longest time without a response.
@@ -34,9 +34,9 @@ pub(super) struct History {
 }
 
 /// Histories by the names of the routers.
-pub(super) type Histories = BTreeMap<String, History>;
+pub(super) type Histories = BTreeMap<String, HeldLists>;
 
-impl History {
+impl HeldLists {
     fn record(&mut self, at_ms: u64, held: Option<HeldSelf>) {
         self.update_silence(at_ms);
         self.answered_ms = at_ms;
@@ -71,9 +71,9 @@ impl ListWatcher {
     pub(super) fn of(layout: &Layout, began: Instant) -> Self {
         let mut histories = Histories::new();
         for number in 1..=layout.routers {
-            let history = History {
+            let history = HeldLists {
                 answered_ms: millis(began.elapsed()),
-                ..History::default()
+                ..HeldLists::default()
             };
             histories.insert(Unit::Router(number).to_string(), history);
         }
@@ -186,7 +186,7 @@ mod tests {
             (list("2.11", &[]), 1),
             (list("1.11", &[1]), 1),
         ] {
-            let mut history = History::default();
+            let mut history = HeldLists::default();
             for (at_ms, held) in (0..).zip(good.iter().chain([&bad])) {
                 history.record(at_ms, held.clone());
             }
@@ -198,7 +198,7 @@ mod tests {
 
     #[test]
     fn includes_a_list_only_after_it_was_seen() {
-        let mut history = History::default();
+        let mut history = HeldLists::default();
         assert!(!history.includes(None));
         history.record(10, list("1.9", &[1]));
         for (held, included) in [(None, true), (list("1.9", &[1]), true), (list("2.3", &[1]), false)] {
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn records_each_change_and_the_longest_silence() {
-        let mut history = History::default();
+        let mut history = HeldLists::default();
         for (at_ms, held) in [
             (10, list("1.1", &[1])),
             (90, list("1.1", &[1])),

@@ -30,7 +30,7 @@ use self::calls::Controllers;
 use self::trial::NotRenewed;
 use crate::candidates::KnownControllers;
 use crate::certificates::credentials::PendingCredentials;
-use crate::reporting::mailbox::Hints;
+use crate::reporting::mailbox::RenewalTriggers;
 use crate::reporting::status::SessionState;
 use crate::reporting::telemetry::{Telemetry, chain};
 use pilothouse_domain::rate_limit::{Bucket, Rate};
@@ -135,7 +135,7 @@ impl CertificateRenewer {
             if is_news && hint_limit.take(HINTS, millis(began.elapsed())).is_ok() {
                 sleep(spread(hints.spread * RECONNECTS_PER_HINT, (self.random)())).await;
             } else {
-                hints = Hints::default();
+                hints = RenewalTriggers::default();
             }
             // The certificate counts as new after it was replaced, and again after it was saved. Sessions that wait
             // after a refusal are then woken. Controllers learn of a certificate only from a new connection, which the
@@ -213,13 +213,13 @@ impl CertificateRenewer {
 
     /// Takes the hints out of the mailbox, and returns those that are news to this router. The others are 0, `None` or
     /// `false` in the result. It also puts the number of the anchors in use into the mailbox, for the heartbeats.
-    fn take_hints(&self, store: &CredentialStore) -> Hints {
+    fn take_hints(&self, store: &CredentialStore) -> RenewalTriggers {
         let credentials = store.current();
         let mut mailbox = self.telemetry.upkeep.lock();
         mailbox.anchors = self.renews.then(|| credentials.anchors_number());
         let hints = std::mem::take(&mut mailbox.hints);
         let if_newer = |heard, own| if self.renews && heard > own { heard } else { 0 };
-        Hints {
+        RenewalTriggers {
             anchors: if_newer(hints.anchors, credentials.anchors_number()),
             issuer_s: if_newer(hints.issuer_s, credentials.issuer_s()),
             ahead_s: hints.ahead_s.filter(|ahead_s| changes_correction(*ahead_s, store)),
@@ -253,7 +253,7 @@ impl CertificateRenewer {
     async fn renew_if_needed(
         &self,
         store: &CredentialStore,
-        hints: &Hints,
+        hints: &RenewalTriggers,
         drawn: u32,
         attempts: &mut Attempts,
     ) -> bool {

@@ -1,12 +1,12 @@
 //! Renders the templates of one program, replaces their destinations, and has the program check and reload them.
 //!
 //! A template's *destination* is the file that it renders. The *program* reads that file, as nginx does, and `check`
-//! and `reload` are the operator's commands for it. A `Trial` is a destination whose new content the program has not
+//! and `reload` are the operator's commands for it. A `PendingFile` is a destination whose new content the program has not
 //! accepted yet, and it can bring the previous content back.
 
 mod names;
+mod pending_file;
 mod rendering;
-mod trial;
 mod variables;
 
 use std::collections::BTreeMap;
@@ -15,10 +15,10 @@ use std::io;
 use std::path::PathBuf;
 
 use self::names::{Names, Resolved};
+use self::pending_file::PendingFile;
 pub use self::rendering::{TemplateError, render};
-use self::trial::Trial;
 use super::files::Written;
-use super::progress::Reporter;
+use super::progress::OutputReporter;
 use super::{COMMAND_MAX, ListView, VERSION_VARIABLE};
 use crate::config::{Template, TemplateSource};
 use pilothouse_domain::acceptance::HeldList;
@@ -34,7 +34,7 @@ const DESTINATION_VARIABLE: &str = "TEMPLATE_DESTINATION";
 /// The templates that share a `check` or a `reload`.
 #[derive(Clone)]
 pub(super) struct Program {
-    templates: Vec<(Template, Reporter)>,
+    templates: Vec<(Template, OutputReporter)>,
     events: Events,
     names: Names,
     /// The IP addresses of the host names, as of the last rendering.
@@ -47,7 +47,7 @@ pub(super) struct Program {
 
 /// The templates whose destinations change for one list.
 struct Change<'a> {
-    trials: Vec<(&'a Template, Trial)>,
+    trials: Vec<(&'a Template, PendingFile)>,
     /// The version of the list, which the commands get in their environment.
     version: &'a str,
 }
@@ -64,8 +64,8 @@ pub async fn resolve_and_render(source: &TemplateSource, list: &ListView) -> Res
 
 impl Program {
     /// Groups the templates into programs.
-    pub(super) fn all(templates: impl Iterator<Item = (Template, Reporter)>, events: &Events) -> Vec<Self> {
-        let mut groups: Vec<Vec<(Template, Reporter)>> = Vec::new();
+    pub(super) fn all(templates: impl Iterator<Item = (Template, OutputReporter)>, events: &Events) -> Vec<Self> {
+        let mut groups: Vec<Vec<(Template, OutputReporter)>> = Vec::new();
         for (new, reporter) in templates {
             let shares = |(other, _): &(Template, _)| {
                 (new.check.is_some() && new.check == other.check)
@@ -171,9 +171,9 @@ fn begin(
     view: &ListView,
     resolved: &Resolved,
     accepted: Option<&Written>,
-) -> Result<(Written, Option<Trial>), String> {
+) -> Result<(Written, Option<PendingFile>), String> {
     let text = rendering::render_with(&template.source, view, resolved).map_err(|error| error.to_string())?;
-    let trial = Trial::begin(&template.destination, text.clone().into_bytes(), accepted);
+    let trial = PendingFile::begin(&template.destination, text.clone().into_bytes(), accepted);
     let trial = trial.map_err(|error| format!("cannot write it: {error}"))?;
     Ok((Written::new(&template.destination, text.as_bytes()), trial))
 }
@@ -199,11 +199,11 @@ impl Change<'_> {
         let checked = self.check().await;
         unchecked.0 = None;
         if let Err(failure) = checked {
-            return Err(with_cause(failure, self.for_each_file(Trial::undo).await));
+            return Err(with_cause(failure, self.for_each_file(PendingFile::undo).await));
         }
         match self.reload().await {
             Ok(()) => self
-                .for_each_file(Trial::end)
+                .for_each_file(PendingFile::end)
                 .await
                 .map_err(|error| format!("cannot remove the previous file: {error}")),
             Err(failure) => Err(with_cause(failure, self.go_back_if_it_helps(rejected).await)),
@@ -214,20 +214,20 @@ impl Change<'_> {
     /// does not run reloads nothing, and may need the new files to start.
     async fn go_back_if_it_helps(&self, rejected: &mut Option<u32>) -> io::Result<()> {
         let trials = || self.trials.iter().map(|(_, trial)| trial);
-        if trials().any(Trial::has_previous) {
-            self.for_each_file(Trial::put_previous).await?;
+        if trials().any(PendingFile::has_previous) {
+            self.for_each_file(PendingFile::put_previous).await?;
             let checksum = trials().fold(0, |sum, trial| crc32c::crc32c_append(sum, &trial.new));
             // This reloads the previous files. Each reload of a running proxy leaves processes behind, so a retry with
             // the same new files skips it.
             if *rejected == Some(checksum) || self.reload().await.is_ok() {
                 *rejected = Some(checksum);
-                return self.for_each_file(Trial::end).await;
+                return self.for_each_file(PendingFile::end).await;
             }
-            self.for_each_file(Trial::put_new).await?;
+            self.for_each_file(PendingFile::put_new).await?;
         }
         // The new files stay, and stay on trial. If they have passed a check, a later failure goes back to them.
         if self.trials.iter().any(|(template, _)| template.check.is_some()) {
-            self.for_each_file(Trial::forget_previous).await?;
+            self.for_each_file(PendingFile::forget_previous).await?;
         }
         Ok(())
     }
@@ -266,7 +266,7 @@ impl Change<'_> {
     }
 
     /// Takes a step with every file, even if it fails for one.
-    async fn for_each_file(&self, step: fn(&Trial) -> io::Result<()>) -> io::Result<()> {
+    async fn for_each_file(&self, step: fn(&PendingFile) -> io::Result<()>) -> io::Result<()> {
         let trials: Vec<_> = self.trials.iter().map(|(_, trial)| trial.clone()).collect();
         let outcomes: Vec<_> = blocking(move || trials.iter().map(step).collect()).await;
         outcomes.into_iter().collect()

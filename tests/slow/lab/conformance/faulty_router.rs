@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use pilothouse_conformance::client::{FakeRouter, hello};
-use pilothouse_domain::acceptance::{Held, HeldList, Offerer, Verdict, decide};
+use pilothouse_domain::acceptance::{Held, HeldList, OfferDecision, Offerer, decide};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::router::controller_message::Kind;
@@ -249,7 +249,7 @@ impl RouterState {
         let members = self.held.list.iter().flat_map(|held| held.list.controllers());
         self.held.member_answers = members.map(|member| member.id.get()).any(|id| self.open.contains(&id));
         let (version, digest) = match decide(&self.held, &list_codec::offer(&update, from, self.signers(&update))) {
-            Verdict::Refuse(refusal) => {
+            OfferDecision::Refuse(refusal) => {
                 let decoded = ControllerList::decode(update.list).ok().and_then(|list| list.version);
                 (self.refused, self.may_lie) = (Some(decoded.unwrap_or(ListVersion { epoch: 1, index: 9_999 })), true);
                 match fault {
@@ -258,7 +258,7 @@ impl RouterState {
                     _ => return nack(refusal.code()),
                 }
             }
-            Verdict::Adopt(list) => {
+            OfferDecision::Adopt(list) => {
                 let said: HeldVersion = list_codec::held_to_wire(list.held_version());
                 if !matches!(fault, Fault::KeepsFrom(first) if self.updates >= first) {
                     self.hold(list);

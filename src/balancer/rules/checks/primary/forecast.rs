@@ -1,14 +1,14 @@
-//! Predicts where `succession` will move a primary, so that a command can say so before it changes anything.
+//! Predicts where `primary` will move a primary, so that a command can say so before it changes anything.
 //!
-//! `succession` has the rules by which the controllers name the primary. They prefer the server with the least `Rank`:
+//! `primary` has the rules by which the controllers name the primary. They prefer the server with the least `PrimaryPreference`:
 //! a regular server, then a backup, then a drained server.
 
-use crate::checks::Rank;
+use crate::checks::PrimaryPreference;
 
 /// A server as it will be after a change.
 #[derive(Debug, Clone, Copy)]
 pub struct Contender {
-    pub rank: Rank,
+    pub rank: PrimaryPreference,
     /// Whether the server passes its health check.
     pub passes: bool,
     /// Whether the server is the primary before the change.
@@ -37,13 +37,15 @@ pub fn forecast(servers: &[Contender], leaves_backup: bool) -> Option<PrimaryMov
     };
     let better = best.filter(|index| servers[*index].rank < primary.rank);
     match primary.rank {
-        Rank::Regular => None,
-        Rank::Backup if !leaves_backup => None,
-        Rank::Backup => {
-            let regular = servers.iter().position(|server| server.rank == Rank::Regular);
+        PrimaryPreference::Regular => None,
+        PrimaryPreference::Backup if !leaves_backup => None,
+        PrimaryPreference::Backup => {
+            let regular = servers
+                .iter()
+                .position(|server| server.rank == PrimaryPreference::Regular);
             better.or(regular).map(PrimaryMove::BackTo)
         }
-        Rank::Drained => Some(better.map_or(PrimaryMove::ToNextPassing, PrimaryMove::To)),
+        PrimaryPreference::Drained => Some(better.map_or(PrimaryMove::ToNextPassing, PrimaryMove::To)),
     }
 }
 
@@ -72,12 +74,12 @@ mod tests {
             own.results.insert(address(at), CheckResult::new(outcome, ""));
             scope
                 .drained
-                .extend((server.rank == Rank::Drained).then(|| address(at)));
+                .extend((server.rank == PrimaryPreference::Drained).then(|| address(at)));
             scope
                 .backups
                 .entry(name())
                 .or_default()
-                .extend((server.rank == Rank::Backup).then(|| address(at)));
+                .extend((server.rank == PrimaryPreference::Backup).then(|| address(at)));
         }
         let mut aggregator = CheckAggregator::new(
             [(
@@ -103,7 +105,11 @@ mod tests {
         for number in 0..432 {
             let has_failback = number >= 216;
             let mut servers = [number % 6, number / 6 % 6, number / 36 % 6].map(|state| Contender {
-                rank: [Rank::Regular, Rank::Backup, Rank::Drained][state % 3],
+                rank: [
+                    PrimaryPreference::Regular,
+                    PrimaryPreference::Backup,
+                    PrimaryPreference::Drained,
+                ][state % 3],
                 passes: state < 3,
                 is_primary: false,
             });

@@ -4,7 +4,7 @@
 //! Such a cluster's first choice is provisional, and moves no router. It stays so until routers have reported. Their
 //! word counts only for a short time, because a stolen router must not steer the clients of the others.
 
-use crate::checks::votes::{Rank, Votes};
+use crate::checks::votes::{PrimaryPreference, Votes};
 use crate::verdicts::Primary;
 use crate::waiting::AWAY_AFTER_MS;
 use pilothouse_domain::services::Address;
@@ -56,7 +56,11 @@ impl Inheritance {
         let router_term = votes.router_term.filter(|theirs| self.is_open() && *theirs > term)?;
         Some(Primary {
             // The drain may be older than the routers' choice. A provisional primary does not give way to it.
-            term: if votes.rank == Rank::Drained { 0 } else { router_term },
+            term: if votes.rank == PrimaryPreference::Drained {
+                0
+            } else {
+                router_term
+            },
             address: (*address).clone(),
         })
     }

@@ -1,7 +1,7 @@
 //! Names the primary of a service. This only routes clients, and fences nothing. The application itself elects and
 //! demotes.
 //!
-//! The first primary is the first listed of the passing servers with the best [`Rank`]. Among possible successors, the
+//! The first primary is the first listed of the passing servers with the best [`PrimaryPreference`]. Among possible successors, the
 //! one that passes for more controllers comes first. A primary stays until it leaves the service, or one of these happens:
 //!
 //! | reason | rule |
@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 
 use self::inheritance::Inheritance;
 use self::relation::{Relation, RelationEvidence};
-use super::votes::{Rank, Votes};
+use super::votes::{PrimaryPreference, Votes};
 use super::{CheckOutcome, Policy, REPORT_LASTS_MS};
 use crate::verdicts::Primary;
 use pilothouse_domain::services::Address;
@@ -58,7 +58,7 @@ pub(super) struct Succession {
     pub(super) is_confirmed: bool,
     pub(super) inheritance: Inheritance,
     /// The best rank that the current primary has had. If it has a worse one now, an operator wants its clients to move.
-    best_rank: Option<Rank>,
+    best_rank: Option<PrimaryPreference>,
     /// Since when some server passes, while there is no primary.
     choosing_since_ms: Option<u64>,
     /// When the current primary was named.
@@ -234,7 +234,7 @@ impl Succession {
         now_ms: u64,
     ) {
         // A provisional choice has the term 0. It becomes final once a majority sees the server pass.
-        let has_inherited_drain = circumstances.is_restored && primary_votes.rank == Rank::Drained;
+        let has_inherited_drain = circumstances.is_restored && primary_votes.rank == PrimaryPreference::Drained;
         let is_settled = self.inheritance == Inheritance::Over && !has_inherited_drain;
         if self.term() == 0 && is_settled && primary_votes.has_majority && primary_votes.is_passing() {
             return self.name_successor(address, now_ms);
@@ -283,7 +283,7 @@ impl Succession {
         &self,
         address: &Address,
         votes: &Votes<'_>,
-        of_primary: Rank,
+        of_primary: PrimaryPreference,
         circumstances: Circumstances,
         now_ms: u64,
     ) -> bool {
@@ -296,10 +296,12 @@ impl Succession {
         };
         let was_demoted = self.best_rank.is_some_and(|best| best < of_primary);
         let is_due = match of_primary {
-            Rank::Regular => false,
+            PrimaryPreference::Regular => false,
             // A regular server that has been away lacks the backup's writes, so by default the clients stay.
-            Rank::Backup => (was_demoted || circumstances.has_failback) && now_ms >= since_ms + RETURN_AFTER_MS,
-            Rank::Drained => was_demoted || self.term() > 0,
+            PrimaryPreference::Backup => {
+                (was_demoted || circumstances.has_failback) && now_ms >= since_ms + RETURN_AFTER_MS
+            }
+            PrimaryPreference::Drained => was_demoted || self.term() > 0,
         };
         votes.rank < of_primary && is_due
     }
@@ -375,10 +377,10 @@ impl Succession {
 
 /// The rank from which a successor is chosen; `None` if no server may be chosen yet. A backup must not win merely
 /// because its result came first, so it waits until every server has a result.
-fn best_rank(servers: &[(&Address, Votes<'_>)]) -> Option<Rank> {
+fn best_rank(servers: &[(&Address, Votes<'_>)]) -> Option<PrimaryPreference> {
     let passing = servers.iter().filter(|(_, votes)| votes.is_passing());
     let best = passing.map(|(_, votes)| votes.rank).min()?;
-    (best != Rank::Backup || servers.iter().all(|(_, votes)| votes.has_result())).then_some(best)
+    (best != PrimaryPreference::Backup || servers.iter().all(|(_, votes)| votes.has_result())).then_some(best)
 }
 
 /// Whether a change leads from a backup to a regular server that passes. A controller that has restarted has watched that
@@ -386,8 +388,8 @@ fn best_rank(servers: &[(&Address, Votes<'_>)]) -> Option<Rank> {
 fn is_return(from: &Address, to: &Address, servers: &[(&Address, Votes<'_>)]) -> bool {
     servers
         .iter()
-        .any(|(address, votes)| *address == from && votes.rank == Rank::Backup)
-        && servers
-            .iter()
-            .any(|(address, votes)| *address == to && votes.rank == Rank::Regular && votes.is_surely_passing())
+        .any(|(address, votes)| *address == from && votes.rank == PrimaryPreference::Backup)
+        && servers.iter().any(|(address, votes)| {
+            *address == to && votes.rank == PrimaryPreference::Regular && votes.is_surely_passing()
+        })
 }

@@ -2,7 +2,7 @@
 //! means a promotion for a standby, and only the end of a fault for an equal.
 //!
 //! A *bad status* is a failed check to which the server did respond. A *standby* has a bad status while the primary
-//! passes, as a database's replica does. An *equal* passes beside the primary, as a node of Galera does. `succession`
+//! passes, as a database's replica does. An *equal* passes beside the primary, as a node of Galera does. `primary`
 //! follows a promotion at once, but waits before it moves clients to an equal.
 
 use crate::checks::votes::Votes;

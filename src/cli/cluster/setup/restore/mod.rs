@@ -27,7 +27,7 @@ use pilothouse_console::output::console::Console;
 use pilothouse_console::output::exit::ExitStatus;
 use pilothouse_console::output::failure::Failure;
 use pilothouse_console::peer_address::{self, Port};
-use pilothouse_console::restoring::answers::{self, ANSWER_TIMEOUT, Answer};
+use pilothouse_console::restoring::answers::{self, ANSWER_TIMEOUT, LivingController};
 use pilothouse_console::restoring::losses;
 use pilothouse_console::restoring::snapshots::{cluster_of, source, summary};
 use pilothouse_domain::endpoint::Endpoint;
@@ -123,7 +123,7 @@ fn keep_former(invitation: &Path, console: Console) -> std::io::Result<()> {
 }
 
 /// Asks each controller that may still run. It uses the admin ports, because an operator's machine may reach no others.
-async fn ask_all(state: &ClusterState, settings: &Settings, new_peer: &Endpoint) -> Vec<Answer> {
+async fn ask_all(state: &ClusterState, settings: &Settings, new_peer: &Endpoint) -> Vec<LivingController> {
     let members = state.membership.iter().flat_map(|applied| applied.membership.members());
     let mut endpoints = BTreeSet::from_iter(members.flat_map(|member| member.admin.clone()));
     endpoints.extend(settings.endpoints.iter().cloned());
@@ -133,18 +133,18 @@ async fn ask_all(state: &ClusterState, settings: &Settings, new_peer: &Endpoint)
 }
 
 /// Asks one controller for its cluster. It is `None` if no controller responds there, or if it has no cluster.
-async fn ask(endpoint: &Endpoint, security: &Security) -> Option<Answer> {
+async fn ask(endpoint: &Endpoint, security: &Security) -> Option<LivingController> {
     let inspecting = async {
         let mut client = AdminClient::connect(std::slice::from_ref(endpoint), None, security.clone()).await?;
         client.inspect(InspectRequest::default()).await
     };
     match tokio::time::timeout(ANSWER_TIMEOUT, inspecting).await.ok()? {
-        Ok(controller) => Some(Answer {
+        Ok(controller) => Some(LivingController {
             sign: format!("controller {} answers at {endpoint}", controller.id),
             // A controller without data has no cluster, and nothing to lose.
             cluster: Some(controller.cluster.parse().ok()?),
         }),
-        Err(ClientError::Refused { .. }) => Some(Answer {
+        Err(ClientError::Refused { .. }) => Some(LivingController {
             sign: format!("a controller at {endpoint} refuses your request"),
             cluster: None,
         }),

@@ -7,14 +7,14 @@
 //! Each recovery starts a new *epoch*, the first number of a list's version, so that the new lists count as newer than
 //! all earlier ones. Controllers are given by their numbers in the demo, as in `controller-3`.
 
-mod verdict;
+mod conclusion;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use self::verdict::Observations;
+use self::conclusion::Observations;
 use super::list_watcher::{Histories, ListWatcher, faults};
 use super::{CONTROLLERS, Routers, settled};
 use crate::demo::children::Children;
@@ -38,7 +38,7 @@ const RESTORED: u16 = 6;
 const SECOND_VOTER: u16 = 7;
 
 pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<String> {
-    verdict::verdict(&Scenario { demo }.steps().await?).context("routers did not survive the disasters")
+    conclusion::verdict(&Scenario { demo }.steps().await?).context("routers did not survive the disasters")
 }
 
 struct Scenario<'a> {

@@ -4,19 +4,19 @@
 //! Our controllers cannot send an empty list, so an imposter sends it. The imposter uses the port and the certificate
 //! of a stopped controller, as if that controller had been upgraded to a defective version.
 //!
-//! `unguarded` is the other router, `verdict` checks what both routers did, and `columns` prints that side by side.
+//! `unguarded` is the other router, `conclusion` checks what both routers did, and `columns` prints that side by side.
 
 mod columns;
+mod conclusion;
 mod unguarded;
-mod verdict;
 
 use std::time::Instant;
 
 use anyhow::Context as _;
 
 use self::columns::{Columns, Entry, Side};
+use self::conclusion::{Observations, Ours, Start, Theirs};
 use self::unguarded::{Configuration, UnguardedRouter, UnguardedState};
-use self::verdict::{Observations, Ours, Start, Theirs};
 use super::CONTROLLERS;
 use crate::demo::imposter::{Claim, Imposter};
 use crate::demo::layout;
@@ -62,7 +62,7 @@ pub(crate) async fn play(demo: &mut RunningDemo) -> anyhow::Result<String> {
     let seen = scenario.steps().await;
     // Print the events before a failed step, too.
     scenario.print_entries(None)?;
-    verdict::verdict(&seen?).context("the scenario had an unexpected result")
+    conclusion::verdict(&seen?).context("the scenario had an unexpected result")
 }
 
 struct Scenario<'a> {
@@ -159,8 +159,8 @@ impl Scenario<'_> {
             checks::formed(&view, usize::from(CONTROLLERS))?;
             let theirs = their_router.seen();
             let ours = observe::router(&self.demo.layout, OURS).await?;
-            let their_line = verdict::they_are_served(&view, &theirs).context("the router of 1.3.1")?;
-            let our_line = verdict::we_are_served(&view, &ours).context("our router")?;
+            let their_line = conclusion::they_are_served(&view, &theirs).context("the router of 1.3.1")?;
+            let our_line = conclusion::we_are_served(&view, &ours).context("our router")?;
             Ok((Baseline { view, theirs, ours }, their_line, our_line))
         })
         .await?;
@@ -216,14 +216,14 @@ impl Scenario<'_> {
         // counted its own refusal.
         let (ours, line) = until(async || {
             let ours = observe::router(&self.demo.layout, OURS).await?;
-            let line = verdict::kept_its_list(&baseline.ours, &nack, &ours).context("our router")?;
+            let line = conclusion::kept_its_list(&baseline.ours, &nack, &ours).context("our router")?;
             Ok((ours, line))
         })
         .await?;
         self.record(Side::Right, &line);
         let (theirs, line) = until(async || {
             let theirs = their_router.seen();
-            let line = verdict::is_stranded(&baseline.theirs, upgrade.claim.flat_index(), &theirs)
+            let line = conclusion::is_stranded(&baseline.theirs, upgrade.claim.flat_index(), &theirs)
                 .context("the router of 1.3.1")?;
             Ok((theirs, line))
         })
@@ -242,7 +242,7 @@ impl Scenario<'_> {
         };
         self.record(
             Side::Left,
-            &verdict::refuses_to_start(&start).context("the router of 1.3.1")?,
+            &conclusion::refuses_to_start(&start).context("the router of 1.3.1")?,
         );
         Ok(start)
     }
@@ -252,8 +252,8 @@ impl Scenario<'_> {
         self.demo.start_router(OURS, &choice())?;
         let (restarted, line) = until(async || {
             let ours = observe::router(&self.demo.layout, OURS).await?;
-            let line =
-                verdict::restarted_with_its_list(before, upgrade.claim.controller_id, &ours).context("our router")?;
+            let line = conclusion::restarted_with_its_list(before, upgrade.claim.controller_id, &ours)
+                .context("our router")?;
             Ok((ours, line))
         })
         .await?;
@@ -288,9 +288,9 @@ impl Scenario<'_> {
         self.demo.add(joins).await?;
         let (view, ours, line) = until(async || {
             let view = self.demo.cluster().await?;
-            verdict::all_answer(&view)?;
+            conclusion::all_answer(&view)?;
             let ours = observe::router(&self.demo.layout, OURS).await?;
-            let line = verdict::adopted_new_list(&baseline.ours, &view, &ours).context("our router")?;
+            let line = conclusion::adopted_new_list(&baseline.ours, &view, &ours).context("our router")?;
             Ok((view, ours, line))
         })
         .await?;

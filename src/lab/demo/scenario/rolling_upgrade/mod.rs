@@ -3,8 +3,8 @@
 //! The order is: half of the routers, the followers, the leader, the other routers. The controller list changes while
 //! both versions are members, and again at the end.
 
+mod conclusion;
 mod older;
-mod verdict;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use anyhow::Context as _;
 
-use self::verdict::Observations;
+use self::conclusion::Observations;
 use super::list_watcher::{ListWatcher, faults};
 use super::{CONTROLLERS, settled};
 use crate::demo::layout::{Layout, Unit};
@@ -58,7 +58,7 @@ pub(crate) async fn play(demo: &mut RunningDemo, binaries: &Binaries) -> anyhow:
         demo,
         upgraded: BTreeSet::new(),
     };
-    verdict::verdict(&scenario.steps(binaries).await?).context("the upgrade disturbed the cluster")
+    conclusion::verdict(&scenario.steps(binaries).await?).context("the upgrade disturbed the cluster")
 }
 
 struct Scenario<'a> {
@@ -130,7 +130,7 @@ impl Scenario<'_> {
             .with_context(|| format!("after the upgrade of {unit}"))?;
         self.upgraded.insert(unit);
         let (acks_ms, now_ms) = load.so_far();
-        let gap = verdict::writes_went_on(&acks_ms, now_ms)?.as_millis();
+        let gap = conclusion::writes_went_on(&acks_ms, now_ms)?.as_millis();
         let lists: BTreeSet<&str> = routers.values().map(RouterSelf::version).collect();
         let lists: Vec<&str> = lists.into_iter().collect();
         Ok(self.demo.println(&format!(

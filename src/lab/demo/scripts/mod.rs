@@ -27,7 +27,7 @@ const MANUAL_ROUTER: &str = "by-hand";
 
 /// Arguments of `demo-trial`, which only the demo's scripts call.
 #[derive(Debug, Clone, Args)]
-pub struct TrialArguments {
+pub struct ScriptArguments {
     /// The script that calls this command
     trial: Trial,
     /// Folder of the running demo
@@ -40,11 +40,11 @@ enum Trial {
     Request,
 }
 
-pub fn run(arguments: TrialArguments, console: Console) -> Result<ExitStatus, Failure> {
+pub fn run(arguments: ScriptArguments, console: Console) -> Result<ExitStatus, Failure> {
     wait_for(run_script(arguments, console))
 }
 
-async fn run_script(arguments: TrialArguments, console: Console) -> Result<ExitStatus, Failure> {
+async fn run_script(arguments: ScriptArguments, console: Console) -> Result<ExitStatus, Failure> {
     let layout = home::layout_of_running(arguments.folder)?;
     match arguments.trial {
         Trial::Register => register::run(&layout, console).await?,

@@ -14,7 +14,7 @@ use pilothouse_ops::files::replaceable;
 const EXISTED: &[u8] = b"# previous content:\n";
 
 #[derive(Clone)]
-pub(super) struct Trial {
+pub(super) struct PendingFile {
     destination: PathBuf,
     marker: PathBuf,
     /// The content to go back to; `None` if the destination did not exist.
@@ -22,7 +22,7 @@ pub(super) struct Trial {
     pub(super) new: Vec<u8>,
 }
 
-impl Trial {
+impl PendingFile {
     /// Writes the marker and replaces the destination. Returns `None` if the destination has these bytes, and the
     /// program has accepted them. `accepted` is the file as the program has last accepted it since the agent's start.
     pub(super) fn begin(destination: &Path, new: Vec<u8>, accepted: Option<&Written>) -> io::Result<Option<Self>> {
@@ -118,7 +118,9 @@ mod tests {
         let destination = folder.path().join("hosts");
         std::fs::write(&destination, "by hand").unwrap();
         for rendered in ["first start", "second start"] {
-            let trial = Trial::begin(&destination, rendered.into(), None).unwrap().unwrap();
+            let trial = PendingFile::begin(&destination, rendered.into(), None)
+                .unwrap()
+                .unwrap();
             trial.end().unwrap();
             assert_eq!(std::fs::read_to_string(&destination).unwrap(), rendered);
             let copy = std::fs::read_to_string(folder.path().join(".hosts.before-pilothouse"));

@@ -3,7 +3,7 @@
 //!
 //! "They" and "theirs" mean the reconstructed router of OpenZiti 1.3.1, and "we" and "ours" the Pilothouse router. The
 //! *imposter* is the fake controller that sends the empty list to both routers. The scenario runs each check at its
-//! step, and `verdict` repeats the checks on the recorded states.
+//! step, and `conclusion` repeats the checks on the recorded states.
 
 use std::collections::BTreeSet;
 
@@ -226,5 +226,5 @@ fn holds(view: &ClusterView, router: &RouterSelf) -> anyhow::Result<()> {
 }
 
 #[cfg(test)]
-#[path = "verdict_tests.rs"]
+#[path = "conclusion_tests.rs"]
 mod tests;

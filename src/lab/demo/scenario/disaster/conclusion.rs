@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use crate::demo::scenario::Routers;
-use crate::demo::scenario::list_watcher::{Histories, History, faults, version};
+use crate::demo::scenario::list_watcher::{HeldLists, Histories, faults, version};
 use crate::demo::tour::checks;
 use crate::demo::tour::checks::longest_gap;
 use crate::demo::view::ClusterView;
@@ -91,7 +91,7 @@ fn way_back(seen: &Observations, lost_ms: u64, until_ms: u64) -> anyhow::Result<
 }
 
 /// Time at which a router first held a list with a later epoch after a loss.
-fn followed_ms(history: &History, lost_ms: u64, until_ms: u64) -> Option<u64> {
+fn followed_ms(history: &HeldLists, lost_ms: u64, until_ms: u64) -> Option<u64> {
     let (_, before) = epochs(history).take_while(|(at_ms, _)| *at_ms <= lost_ms).last()?;
     epochs(history)
         .find(|(at_ms, epoch)| (lost_ms..=until_ms).contains(at_ms) && *epoch > before)
@@ -99,7 +99,7 @@ fn followed_ms(history: &History, lost_ms: u64, until_ms: u64) -> Option<u64> {
 }
 
 /// The epochs of the lists that a router held, with their times.
-fn epochs(history: &History) -> impl Iterator<Item = (u64, u32)> {
+fn epochs(history: &HeldLists) -> impl Iterator<Item = (u64, u32)> {
     history
         .lists
         .iter()
@@ -119,7 +119,7 @@ mod tests {
         }
     }
 
-    fn history(seen: &mut Observations) -> &mut History {
+    fn history(seen: &mut Observations) -> &mut HeldLists {
         seen.histories.get_mut("router-1").unwrap()
     }
 
@@ -148,10 +148,10 @@ mod tests {
             lost_ms: [1_000, 5_000],
             histories: [(
                 "router-1".to_owned(),
-                History {
+                HeldLists {
                     lists,
                     silent_ms: 60,
-                    ..History::default()
+                    ..HeldLists::default()
                 },
             )]
             .into(),

@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 use pilothouse_rpc::status::{hint_of, message_and_hint, reason_of};
 
 #[derive(Debug, Serialize)]
-pub(super) struct Problem {
+pub(super) struct ApiError {
     #[serde(skip)]
     status: StatusCode,
     reason: String,
@@ -17,7 +17,7 @@ pub(super) struct Problem {
     hint: String,
 }
 
-impl Problem {
+impl ApiError {
     pub(super) fn new(status: StatusCode, reason: &str, message: &str, hint: &str) -> Self {
         Self {
             status,
@@ -28,7 +28,7 @@ impl Problem {
     }
 }
 
-impl From<Status> for Problem {
+impl From<Status> for ApiError {
     fn from(error: Status) -> Self {
         let status = match error.code() {
             Code::InvalidArgument => StatusCode::BAD_REQUEST,
@@ -40,7 +40,7 @@ impl From<Status> for Problem {
     }
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         (self.status, Json(self)).into_response()
     }
