@@ -1,9 +1,8 @@
 //! The cases with their names and expectations, and which routers they apply to.
 //!
-//! A *case* is one way in which fake controllers misbehave towards the router under test. A *member* is a controller in
-//! the list that the router holds, and an *outsider* is one that is not in it. The router's *seed* is the address in
-//! its configuration. A list *retires* a controller or a service by naming it as removed. A *verdict* is the
-//! controllers' decision on a server's health.
+//! A *case* is one way in which fake controllers misbehave towards the router under test.
+//!
+//! Terms: retired, seed, verdict in `guide/concepts.md`; outsider in `router/sessions/migration.rs`.
 
 use std::str::FromStr;
 

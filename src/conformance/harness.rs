@@ -3,8 +3,9 @@
 //! The task that runs the cases owns the harness. Hellos are answered, messages are recorded and heartbeats are sent
 //! only while a case is inside `wait`, so a case pauses with `pause` instead of sleeping.
 //!
-//! A session is known by its number, and a later session has a higher number. An *offer* is a list that is sent to the
-//! router. It carries a *nonce*, a number that the router repeats in its `Ack` or `Nack`.
+//! A session is known by its number, and a later session has a higher number. An offer carries a nonce.
+//!
+//! Terms: nonce in `controller/routers/session/offers.rs`; offer in `domain/list/acceptance/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

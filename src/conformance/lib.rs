@@ -3,8 +3,8 @@
 //! bench` and the tests share the fake router. The routers that must not change with this build have their own code:
 //! frozen older routers, and the lean routers that put load on a controller.
 //!
-//! A *case* is one kind of misbehaviour. The *good list* is the valid list that the router should hold, and each case
-//! starts with a new one. The first fake controller is the router's *seed*, the address in its configuration.
+//! The *good list* is the valid list that the router should hold, and each case starts with a new one. The first fake
+//! controller is the router's seed.
 //!
 //! ```text
 //! case ─────── the cases and what they expect      lists ──── good and hostile lists, as bytes
@@ -18,6 +18,8 @@
 //!
 //! The cases judge only what the protocol promises. Everything has a limit: one router, a deadline for each step, and
 //! the sizes of messages and queues.
+//!
+//! Terms: seed in `guide/concepts.md`; case in `conformance/case.rs`.
 
 mod case;
 pub mod client;

@@ -1,10 +1,11 @@
 //! Cases with several controllers: dead and mute members, and controllers that the router must not follow.
 //!
-//! A *member* is a controller in the list that the router holds, and an *outsider* is a controller that is not in it. A
-//! *dead* controller is a reserved port that refuses connections. A *mute* one accepts connections and sends nothing.
-//! The first controller is the router's *seed*, the address in its configuration.
+//! A dead controller is a reserved port that refuses connections. A mute one accepts connections and sends nothing. The
+//! first controller is the router's seed.
 //!
 //! A fake controller runs until its value is dropped, which is why the cases keep bindings such as `_second`.
+//!
+//! Terms: seed in `guide/concepts.md`; outsider in `router/sessions/migration.rs`.
 
 use std::time::Duration;
 

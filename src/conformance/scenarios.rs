@@ -1,8 +1,9 @@
 //! The cases step by step: what the fake controllers do, and what they expect of the router.
 //!
-//! The *good list* is the valid list that the router should hold, and a *hostile* list is one that it must refuse. A
-//! variable `before` that comes from `newest()` is a session number, by which a later session is recognized. The steps
-//! that cases share are in `steps.rs`.
+//! A *hostile* list is one that the router must refuse. A variable `before` that comes from `newest()` is a session
+//! number, by which a later session is recognized. The steps that cases share are in `steps.rs`.
+//!
+//! Terms: good list in `conformance/lib.rs`.
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -1,6 +1,5 @@
-//! Fake controllers: gRPC servers that pass on as events what routers do. Their *owner* is the code that receives these
-//! events, such as the harness of a conformance run. It decides what they send, through the `Connection` of each
-//! session.
+//! Fake controllers: gRPC servers that pass on as events what routers do. Other code receives these events, such as the
+//! harness of a conformance run. That code decides what they send, through the `Connection` of each session.
 //!
 //! This is not the product's `RouterControl`. Real controllers serve it in `src/controller/routers/service.rs`.
 

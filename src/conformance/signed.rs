@@ -1,5 +1,7 @@
 //! Cases about signatures. The router holds a list that two controllers signed, and is offered newer lists that are
-//! valid except for their signatures. An *endorsement* is one controller's signature of a list.
+//! valid except for their signatures.
+//!
+//! Terms: endorsement in `domain/list/endorsement.rs`.
 
 use super::case::{Case, Dialect};
 use super::harness::Harness;

@@ -1,9 +1,10 @@
 //! The steps that cases share: offer good and hostile lists, check which list the router holds, and wait until it
 //! reconnects.
 //!
-//! The *good list* is the valid list that the router should hold, and a *hostile* list is one that it must refuse.
 //! `Dialect::Structured` is protocol 2. The steps check less for a router of protocol 1: it need not answer a hostile
 //! list, and the list that it holds is not checked. With `Watch`, it cannot acknowledge a good list either.
+//!
+//! Terms: good list in `conformance/lib.rs`; hostile in `conformance/scenarios.rs`.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
-//! The case in which a controller sends false verdicts. A *verdict* is the controllers' decision on a server's health,
-//! and is sent apart from the list. Verdicts must neither add a server to a service nor remove one, which is promise
-//! P14 in `src/guide/promises.md`.
+//! The case in which a controller sends false verdicts. Verdicts are sent apart from the list. Verdicts must neither
+//! add a server to a service nor remove one, which is promise P14 in `src/guide/promises.md`.
+//!
+//! Terms: verdict in `guide/concepts.md`.
 
 use super::harness::Harness;
 use super::lists::{Draft, DraftService, SERVICE, SERVICE_ADDRESS};

@@ -1,7 +1,8 @@
 //! The lifetimes of new certificates, and the check that this host's clock is fit to issue them.
 //!
-//! An *issuer* is the CA certificate and key that sign the certificates of one role. A *leaf* is a certificate that it
-//! signs, for a controller, a router or an admin.
+//! A *leaf* is a certificate that an issuer signs, for a controller, a router or an admin.
+//!
+//! Terms: issuer in `guide/concepts.md`.
 
 use std::time::Duration;
 

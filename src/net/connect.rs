@@ -1,8 +1,9 @@
 //! Connects to an endpoint. Tries its addresses 250 ms apart, alternating IPv6 and IPv4 (RFC 8305). The first one whose
 //! handshake succeeds wins, so an address with the wrong process behind it does not block the right one.
 //!
-//! The *last good addresses* of a name are those that the resolver remembers from the last successful connection. They
-//! are tried too, in case the nameservers fail or are slow.
+//! The last good addresses of a name are tried too, in case the nameservers fail or are slow.
+//!
+//! Terms: last good addresses in `net/lib.rs`.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -18,9 +18,8 @@
 //! | `shortcuts` | spares a repeated look-up a large hosts file and the search domains |
 //! | `nameservers` | looks names up in the hosts file and DNS; the only module that uses hickory |
 //!
-//! The *last good addresses* of a name are those that the resolver remembers from an earlier look-up. A *server* is an
-//! instance of the operator's application, which the controllers' health checks and the routers' forwarders (TCP
-//! proxies) connect to. A *template* is a configuration file that a router renders.
+//! The *last good addresses* of a name are those that the resolver remembers from an earlier look-up. A *template* is a
+//! configuration file that a router renders.
 //!
 //! The product never calls `getaddrinfo`: in a static binary it would load the modules of `/etc/nsswitch.conf`, and
 //! with them a second libc. Only the hosts file and DNS are used.

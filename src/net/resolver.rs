@@ -1,9 +1,11 @@
 //! Resolves host names. Concurrent look-ups of one name share a result, and each look-up has its own deadline. The
 //! resolver remembers the last good addresses of each name, in case the nameservers fail.
 //!
-//! The *last good addresses* have two sources. `connect` stores the addresses of a name after a connection has
-//! succeeded. `ServerName` stores those of each successful look-up, under a key of its own. A router saves them on
-//! disk, and passes them to `restore` at its next start.
+//! The last good addresses have two sources. `connect` stores the addresses of a name after a connection has succeeded.
+//! `ServerName` stores those of each successful look-up, under a key of its own. A router saves them on disk, and
+//! passes them to `restore` at its next start.
+//!
+//! Terms: last good addresses in `net/lib.rs`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;

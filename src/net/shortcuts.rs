@@ -1,7 +1,9 @@
 //! What a look-up remembers, so that a name which is refreshed every few seconds costs little.
 //!
-//! There are two caches. One has the addresses that a large hosts file gives a name. The other has the *full name* that
-//! answered for a name: the name as given, or with a search domain of `resolv.conf` appended.
+//! There are two caches. One has the addresses that a large hosts file gives a name. The other has the full name that
+//! answered for a name.
+//!
+//! Terms: full name in `net/nameservers.rs`.
 
 use std::collections::HashMap;
 use std::io::Read as _;

@@ -1,7 +1,8 @@
 //! The settings of a node, and [`Seams`]: what tests and simulations replace.
 //!
-//! The *lease* is the time after a leader's last message during which a voter supports no other candidate. A *blank*
-//! controller belongs to no cluster yet.
+//! The *lease* is the time after a leader's last message during which a voter supports no other candidate.
+//!
+//! Terms: blank in `raft/node/mod.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

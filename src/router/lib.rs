@@ -22,11 +22,11 @@
 //! | [`candidates`] | which controllers to try next |
 //! | [`list_store`], [`config`] | the data directory and the settings |
 //!
-//! The *held* list is the one that the router uses. The *data plane* is what uses that list on this host: the
-//! forwarders, and the programs that read the router's files. The *warm* session is the spare, which takes over if the
-//! active one ends. A *verdict* is the controllers' decision on a server's health.
+//! The *warm* session is the spare, which takes over if the active one ends.
 //!
 //! `http`, `alerts` and `templates` are cargo features, on by default.
+//!
+//! Terms: hold, verdict in `guide/concepts.md`; data plane in `router/outputs/mod.rs`.
 #![warn(missing_docs)]
 
 pub mod agent;

@@ -1,10 +1,9 @@
 //! Tracks which controllers the sessions of a router use, so that two sessions never use the same one. Nothing here
 //! does I/O.
 //!
-//! A session *reserves* an address before it connects. When the welcome arrives, the controller is *identified*, and
-//! once the router has examined its first messages, it has *answered*. A controller serves one session of a router, so
-//! a newer session *displaces* an older one that turns out to have the same controller. A *member* is a controller that
-//! the held list names.
+//! A session reserves an address before it connects. When the welcome arrives, the controller is *identified*, and once
+//! the router has examined its first messages, it has *answered*. A controller serves one session of a router, so a
+//! newer session *displaces* an older one that turns out to have the same controller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -4,9 +4,10 @@
 //! Controllers forward requests to the leader, so any live member can receive a change. The front page of the crate
 //! `pilothouse` shows a whole call.
 //!
-//! A *target* is an address at which the client may reach a controller. A client with several targets prefers the
-//! controller with the best *view*, which is the most current knowledge of the cluster. The module `best` selects that
-//! controller.
+//! A `Target` is an address at which the client may reach a controller. A client with several targets prefers the
+//! controller with the best view. The module `best` selects that controller.
+//!
+//! Terms: view in `rpc/view.rs`.
 
 mod best;
 mod calls;

@@ -1,8 +1,8 @@
 //! Filters and counts routers, for the commands and pages that show a fleet. Nothing here does I/O.
 //!
-//! A router *holds* a list once it has accepted the list, and its *outputs*, such as forwarders and rendered files,
-//! then put the list to use. A router's *source* says whether it uses its newest list or a fallback, such as the
-//! addresses in its configuration.
+//! A router's *source* says whether it uses its newest list or a fallback, such as the addresses in its configuration.
+//!
+//! Terms: hold, output in `guide/concepts.md`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

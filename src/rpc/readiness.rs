@@ -1,8 +1,9 @@
 //! Decides whether a server is ready, by giving `balancer/rules/readiness` the facts in a status and in fresh
 //! trials. Nothing here does I/O.
 //!
-//! A *trial* is one run of a server's health check, made for this question. A command that waits for a server, such as
-//! `undrain --wait`, asks the leader whether it is ready.
+//! A command that waits for a server, such as `undrain --wait`, asks the leader whether it is ready.
+//!
+//! Terms: trial in `controller/cluster/trials.rs`.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,10 @@
 //! The state of a router's session, which the router service and the list publisher share.
 //!
-//! A *session* is the stream that a router keeps open to a controller. One task of the controller serves it, and stores
-//! what the router says in `Facts`. Other tasks read those facts, and leave `Requests` for the session's task. A
-//! *diagnosis* is a router's account of the controllers that it knows, and of why it does not reach some of them.
+//! One task of the controller serves a session, and stores what the router says in `Facts`. Other tasks read those
+//! facts, and leave `Requests` for the session's task. A *diagnosis* is a router's account of the controllers that it
+//! knows, and of why it does not reach some of them.
+//!
+//! Terms: session in `guide/concepts.md`.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};

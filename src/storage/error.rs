@@ -1,8 +1,9 @@
 //! Errors of a data directory. A message names the object and the reason, and most also name the remedy.
 //!
-//! The *format marker* is the file `FORMAT`, and the *incarnation* in it is a random id of the directory. The *engine*
-//! is what stores the log: the journal, and sled behind it. A *mark* is a small file beside the log that records what
-//! the log has acknowledged, so that a start notices a loss.
+//! The *engine* is what stores the log: the journal, and sled behind it. A *mark* is a small file beside the log that
+//! records what the log has acknowledged, so that a start notices a loss.
+//!
+//! Terms: incarnation in `storage/directory/format.rs`; marker in `storage/directory/mod.rs`.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;

@@ -15,8 +15,7 @@
 //! ```
 //!
 //! The directory may also have `FORMER`, with the members from before a recovery, and `PRIMARIES`, with the primary of
-//! each service. The *incarnation* is a random id that the directory gets when it is formatted. The sled database is
-//! also called the *store*, and a *memtable* holds writes in memory until the store has them.
+//! each service.
 //!
 //! A write to the log counts only after an fsync. Its writers request their fsyncs from one [`Flusher`], which reports
 //! the result. A failed fsync ends the process, because the content of the disk is unknown after it. An entry is a
@@ -32,6 +31,8 @@
 //! | `snapshots` | snapshot files |
 //! | [`directory`] | opens, locks and assigns a directory, and counts its starts |
 //! | [`recovery`] | reads a stopped controller's directory without a write, and replaces its data |
+//!
+//! Terms: incarnation, store in `storage/directory/format.rs`; memtable in `storage/log/journaled_log/overlay.rs`.
 
 pub mod directory;
 pub mod error;

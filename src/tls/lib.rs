@@ -1,7 +1,6 @@
 //! TLS identities and certificates: the only crate that uses rustls, rcgen and X.509.
 //!
-//! A certificate has one of three *roles*: controller, router or admin. An *issuer* is the CA certificate and key that
-//! sign the certificates of one role. The CA certificates that a host trusts are its *trust anchors*.
+//! A certificate has one of three *roles*: controller, router or admin.
 //!
 //! The higher layers come first:
 //!
@@ -14,6 +13,8 @@
 //! | `trust` | [`verify`], handshakes, and signed statements of trust anchors |
 //! | [`authority`] | issuers, requests and certificates, for `pilothouse pki` and enrolment |
 //! | [`certificate`], [`validity`], `pem`, `provider` | identity and lifetime of a certificate; its file format; the ciphers |
+//!
+//! Terms: anchor, issuer in `guide/concepts.md`.
 
 pub mod authority;
 pub mod certificate;

@@ -15,6 +15,7 @@ mod pages;
 mod rules;
 mod samples;
 mod source;
+mod terms;
 mod wire;
 
 use exceptions::EXCEPTIONS;

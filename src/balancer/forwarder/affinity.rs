@@ -1,7 +1,7 @@
 //! The order in which a sticky forwarder prefers equal servers. It is rendezvous hashing, so routers spread evenly, and a
 //! server that comes or goes moves only its own routers.
 //!
-//! A forwarder is *sticky* if it sends all its clients to the same healthy server.
+//! Terms: sticky in `balancer/rules/forwarding.rs`.
 
 use sha2::{Digest as _, Sha256};
 

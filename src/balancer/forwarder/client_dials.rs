@@ -1,9 +1,11 @@
-//! Lets the clients of a forwarder wait for the first verdict since the router's start. A verdict is the controllers'
-//! decision on a server's health, and tells the router whether the primary that it has saved is still the right one.
+//! Lets the clients of a forwarder wait for the first verdict since the router's start. That verdict tells the router
+//! whether the primary that it has saved is still the right one.
 //!
 //! Verdicts come over sessions. While the router pauses between two attempts to open one, a client ends that pause, and
 //! waits for the outcome of the next attempt, which is called a dial. Forwarders call `dial_for_client`, and the loops
-//! of the sessions call `begin_attempt` and `until_due`. `domain::services::first_verdict` has the rules.
+//! of the sessions call `begin_attempt` and `until_due`. `balancer/rules/first_verdict.rs` has the rules.
+//!
+//! Terms: verdict in `guide/concepts.md`.
 
 use std::time::Duration;
 

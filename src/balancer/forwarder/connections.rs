@@ -1,9 +1,10 @@
 //! The open connections of a forwarder. Each has a task that only passes bytes. The forwarder ends connections early
 //! through the methods of this file: they take a connection out of its slot, and dropping it resets both its sockets.
 //!
-//! A *target* is one listed address of the service, and a *peer* is the IP address and port that it has led to. A
-//! connection is *stalled* while the server does not acknowledge its bytes. The forwarder then *traces* the fault: it
-//! probes that server and the others, to tell a lost host from a break of its own link.
+//! A *peer* is the IP address and port that a target has led to. The forwarder traces the fault of a stalled
+//! connection, to tell a lost host from a break of its own link.
+//!
+//! Terms: target in `balancer/forwarder/target.rs`; stalled, trace in `balancer/rules/silence.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;

@@ -1,8 +1,10 @@
 //! Finds a server for one client, which may have to wait for a primary.
 //!
-//! A *verdict* is the controllers' decision on a server's health, and also tells which server is the primary. Until the
-//! first verdict, the router knows only the primary that it saved before its start. A *vacancy* is the limited time for
-//! which clients wait while the primary is unknown or fails its check.
+//! A verdict also tells which server is the primary. Until the first verdict, the router knows only the primary that it
+//! saved before its start. A *vacancy* is the limited time for which clients wait while the primary is unknown or fails
+//! its check.
+//!
+//! Terms: verdict in `guide/concepts.md`.
 
 use std::sync::Arc;
 

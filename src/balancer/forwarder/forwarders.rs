@@ -1,8 +1,10 @@
 //! All forwarders of an agent: their start with the sockets of earlier ones, their pause for a successor, and their stop.
 //!
 //! A reload or an upgrade replaces the agent. The old forwarders then *park* their sockets: they stop using their
-//! listeners and connections, and give them up still open. The forwarders of the next agent, the *successor*, take them
-//! up. If a forwarder has left the configuration, its connections stay open for their *grace*, which is its `grace_s`.
+//! listeners and connections, and give them up still open. The forwarders of the next agent take them up. If a
+//! forwarder has left the configuration, its connections stay open for their connection grace.
+//!
+//! Terms: connection grace in `balancer/rules/steering/failure.rs`; successor in `router/handover/running.rs`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

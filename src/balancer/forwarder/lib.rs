@@ -4,9 +4,7 @@
 //! One task follows the list and accepts connections, and another one watches them. Each connection has a task that
 //! passes its bytes.
 //!
-//! A *target* is one listed address of the service. A *verdict* is the controllers' decision on a server's health, and
-//! also tells which server is the primary. A *probe* is a test connection of this router. After a reload or an upgrade,
-//! a new forwarder, the *successor*, takes over the sockets.
+//! After a reload or an upgrade, a new forwarder takes over the sockets.
 //!
 //! | module | content |
 //! |---|---|
@@ -24,6 +22,9 @@
 //! | `dead_host` | leaves a host that answers nothing after about a second |
 //! | `sockets` | options and probes |
 //! | `refusals`, `resets`, `metrics`, `client_address` | what the operator sees |
+//!
+//! Terms: verdict in `guide/concepts.md`; target in `balancer/forwarder/target.rs`; probe in
+//! `balancer/rules/forwarding.rs`; successor in `router/handover/running.rs`.
 
 mod affinity;
 mod client_address;
@@ -332,8 +333,7 @@ impl Forwarder {
     }
 
     /// Looks for connections that have the wrong server, or whose bytes the server ignores. For a server that has
-    /// ignored bytes for a while, it starts a *trace*: probes of that server and of the others, which tell a lost host
-    /// from a break of the own link.
+    /// ignored bytes for a while, it starts a trace.
     async fn watch(self: Arc<Self>) {
         let mut traces = JoinSet::new();
         // The servers whose trace is running.

@@ -1,7 +1,6 @@
 //! What an agent hands to its successor, as protocol buffers. Later releases read it, so fields are only appended.
 //!
-//! The *successor* is the agent that takes over at a reload or an upgrade. To *park* a forwarder is to stop it while
-//! its sockets stay open, so that the successor can go on with its connections.
+//! Terms: park in `balancer/forwarder/forwarders.rs`; successor in `router/handover/running.rs`.
 
 use std::os::fd::OwnedFd;
 

@@ -3,7 +3,7 @@
 //! Each socket has zero linger from its start, so that it is reset however it ends, even when the process dies. Only
 //! [`end_in_order`] takes that back.
 //!
-//! A *probe* is an attempt to connect that serves no client, and only tests whether an address answers.
+//! Terms: probe in `balancer/rules/forwarding.rs`.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};

@@ -1,7 +1,6 @@
 //! One server of a service, called a *target*: how to connect to it, and what the forwarder has observed of it.
 //!
-//! A target is *down* if connecting to it fails, and *mute* if it accepts connections but sends nothing. A *probe* is
-//! an attempt to connect that serves no client, and tests whether the target accepts connections.
+//! Terms: mute in `guide/concepts.md`; down, probe in `balancer/rules/forwarding.rs`.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind};

@@ -1,9 +1,9 @@
-//! The servers of a forwarder, called *targets*: in which order new connections try them, and when their open
-//! connections have to end.
+//! The targets of a forwarder: in which order new connections try them, and when their open connections have to end.
 //!
-//! The list says which servers there are. A *verdict* is the controllers' decision on a server's health check, and
-//! `Health` is what this router's own connections show. The *mode* says whether all servers get connections, or only a
-//! primary.
+//! The list says which servers there are. Verdicts come from the controllers, and `Health` is what this router's own
+//! connections show. The *mode* says whether all servers get connections, or only a primary.
+//!
+//! Terms: verdict in `guide/concepts.md`; target in `balancer/forwarder/target.rs`.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

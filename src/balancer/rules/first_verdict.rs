@@ -2,10 +2,12 @@
 //! service with a primary makes it dial the controllers. This module decides when the router dials, and how long those
 //! clients wait.
 //!
-//! A *verdict* is the controllers' decision on a server's health, and comes with the name of the primary. The *saved
-//! primary* is the one that the router remembers from before its start. Clients try it if no verdict comes in time.
+//! A verdict comes with the name of the primary. The *saved primary* is the one that the router remembers from before
+//! its start. Clients try it if no verdict comes in time.
 //!
 //! All times are durations since the router's start.
+//!
+//! Terms: verdict in `guide/concepts.md`.
 
 use std::time::Duration;
 

@@ -1,11 +1,12 @@
 //! What a forwarder has observed of an address, and when the list ends the connections to it.
 //!
-//! A forwarder is the TCP proxy in a router. For it, an address is *down* if connecting fails, and *mute* if the
-//! address accepts connections but sends nothing. A *probe* is an attempt to connect that no client has caused. A
-//! *sticky* forwarder sends all clients to one server, whereas round robin lets the servers take turns.
+//! For a forwarder, an address is *down* if connecting fails. A *probe* is an attempt to connect that no client has
+//! caused. A *sticky* forwarder sends all clients to one server, whereas round robin lets the servers take turns.
 //!
 //! A "check" here is the forwarder's own look at its connections, about once a second. It is not a health check.
 //! `connection_tests` lists what follows from each thing that a server can do with a connection.
+//!
+//! Terms: mute in `guide/concepts.md`.
 
 use std::time::Duration;
 

@@ -1,9 +1,7 @@
 //! Every decision of the load balancer, as synchronous functions over plain values. As in `domain`, nothing here uses
 //! async, clocks, files or sockets.
 //!
-//! A service either has a *primary*, which gets all clients, or is *balanced* over its servers. A *verdict* is the
-//! controllers' decision on a server's health. A controller is *heard* if it has reported its check results recently. A
-//! *mute* server accepts connections but sends nothing. A *sticky* forwarder sends all its clients to one server.
+//! A service either has a primary, or is *balanced* over its servers.
 //!
 //! # Why did this client go to that server?
 //!
@@ -74,6 +72,9 @@
 //! | Is a new or restarted server ready? | `readiness` |
 //! | Does this router hold up a drain? | `waiting` |
 //! | Should the command go on, wait or fail? | `drain_wait` |
+//!
+//! Terms: mute, verdict in `guide/concepts.md`; heard in `balancer/rules/checks/votes.rs`; sticky in
+//! `balancer/rules/forwarding.rs`.
 
 pub mod checks;
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The verdicts of the controllers' health checks, as a router gets them. [`merged`] decides which verdicts count if
 //! the router's sessions differ.
 //!
-//! A *view* is all verdicts of one controller. A router gets one view over each of its sessions. Each verdict carries
-//! the time of its last change.
+//! A *verdict set* is all verdicts of one controller. A router gets one such set over each of its sessions. Each
+//! verdict carries the time of its last change.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! Decides which routers hold up a drain. A router without a session keeps its list, so no wait can prove that it has
 //! followed. The command therefore stops waiting for a router that has been silent for too long.
 //!
-//! A router has *followed* a drain once it sends no new clients to the drained servers.
+//! Terms: followed in `balancer/rules/drain_wait/mod.rs`.
 
 /// The longest time that a running router needs to reach another controller. It covers 30 s until the router gives up a
 /// silent session, 10 s of random delay, 5 s of backoff, and 7 s to connect and open the new session.

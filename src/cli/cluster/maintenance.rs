@@ -1,7 +1,9 @@
 //! `cluster drain`, `undrain` and `rebalance`.
 //!
 //! A drain prepares a controller's host for maintenance: the leadership, the routers' sessions and new connections move
-//! to other hosts. A session is the connection that a router keeps open to a controller.
+//! to other hosts.
+//!
+//! Terms: session in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

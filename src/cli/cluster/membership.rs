@@ -1,7 +1,8 @@
 //! Changes of the membership: their plan, the operator's consent, and their progress.
 //!
 //! A plan is the leader's response to a dry run: the steps of a change, and the failure tolerance before and after it.
-//! The failure tolerance is the number of voters that may fail.
+//!
+//! Terms: failure tolerance in `guide/concepts.md`.
 
 use super::arguments::{ChangeFlags, RemovalFlags};
 use super::render::{MembershipChange, changed};

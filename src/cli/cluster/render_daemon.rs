@@ -1,12 +1,13 @@
 //! What single daemons report about themselves: the output of `status` and of `cluster status --all`.
 //!
-//! A router's report is its `AgentStatus` as JSON, with its conditions added. A condition is a problem that lasts. An
-//! output is a way in which the router passes the list on, such as a forwarder (its TCP proxy for one service) or a
-//! file. Each server of a forwarder has three states:
+//! A router's report is its `AgentStatus` as JSON, with its conditions added. Each server of a forwarder has three
+//! states:
 //!
 //! - `standing` is what the list says: `serving`, `drained`, or that the server is no longer listed.
 //! - `verdict` is what the controllers' health checks say: passing or failing.
 //! - `health` is what the forwarder has observed. A mute server accepts connections, but sends nothing.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,9 @@
 //! `events`: prints the events of the cluster, and follows new ones.
 //!
-//! One controller gathers the events of all members, and sends them as a stream of responses. A *condition* is a
-//! problem that lasts, with one event when it starts and another when it is resolved. A *gap* is a controller whose
-//! events are missing.
+//! One controller gathers the events of all members, and sends them as a stream of responses. A *gap* is a controller
+//! whose events are missing.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 pub(crate) mod arguments;
 pub(crate) mod render;

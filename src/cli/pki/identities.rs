@@ -1,8 +1,8 @@
 //! `pki issue` and `pki renew --in`: create and renew the key, certificate and CA files of one identity.
 //!
-//! An *identity* is a controller, a router or an operator, and `out` is the directory with its files. The *authority*
-//! is the directory of the CA, which has one *issuer*, a CA certificate with its key, per role. The CA files
-//! (`ca-*.pem`) hold the *anchors*: the issuers that the identity trusts.
+//! `out` is the directory with the files of a controller, a router or an operator.
+//!
+//! Terms: anchor, authority, issuer in `guide/concepts.md`.
 
 use std::path::Path;
 

@@ -1,8 +1,9 @@
 //! `pki …`: the certificate authority of a cluster.
 //!
-//! The *authority* is the directory of the CA. It has one *issuer*, a CA certificate with its key, for each of
-//! controllers, routers and admins. An issuer can be replaced in two ways: with `rollover` the operator copies files to
-//! the hosts after each step, and `rotate` installs them through the controllers' admin ports.
+//! An issuer can be replaced in two ways: with `rollover` the operator copies files to the hosts after each step, and
+//! `rotate` installs them through the controllers' admin ports.
+//!
+//! Terms: authority, issuer in `guide/concepts.md`.
 
 pub(crate) mod arguments;
 mod cluster;

@@ -1,8 +1,8 @@
 //! `pki operator`: writes the directory of a second operator, or rebuilds the first operator's directory beside a
 //! backup of the CA.
 //!
-//! An *operator* is a person with an admin's certificate. The operator's directory has that certificate in `tls`, and
-//! the settings that reach the cluster. `--out` is given for a second operator, and left out for the first.
+//! The operator's directory has an admin's certificate in `tls`, and the settings that reach the cluster. `--out` is
+//! given for a second operator, and left out for the first.
 
 use std::path::Path;
 

@@ -4,8 +4,9 @@
 //! 1. Create the new issuer and trust both. 2. Renew all certificates of the role. 3. Drop the old issuer.
 //!    After each step, the changed files must be copied to all hosts.
 //!
-//! An *issuer* is the CA certificate and key that sign the certificates of one role. The role's *anchors* are the
-//! issuers that hosts trust for it, and a *predecessor* is a replaced issuer that is still among them.
+//! A *predecessor issuer* is a replaced issuer that is still among the anchors of its role.
+//!
+//! Terms: issuer in `guide/concepts.md`.
 
 use super::arguments::PkiRenew;
 use pilothouse_console::authority_dir::AuthorityDir;

@@ -1,9 +1,9 @@
 //! Output of `routers list` and `routers show`. The JSON field names are stable.
 //!
-//! A router *holds* a list once it has accepted it, and has *applied* it once all its outputs use it. It is *current*
-//! if it holds and has applied the list of the controller that responded. Its *rank* says how well its list is signed
-//! (endorsed), and its *conditions* are its lasting problems. `known` turns 0 and an empty text, which mean "unknown"
-//! or "none" in `RouterStatus`, into `None`.
+//! A router is *current* if it holds and has applied the list of the controller that responded. `known` turns 0 and an
+//! empty text, which mean "unknown" or "none" in `RouterStatus`, into `None`.
+//!
+//! Terms: applied, condition, hold in `guide/concepts.md`; rank in `domain/list/endorsement.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,12 @@
 //! Finds, prints and counts the routers that match a filter, page by page.
 //!
-//! A *selector* is a condition on a router's labels, as in `site=north,rack!=a7`. A router's *silence* is the time for
-//! which no controller has heard from it.
+//! A *selector* is a condition on a router's labels, as in `site=north,rack!=a7`.
 //!
 //! A response can be imperfect in two ways. Its view is not `current` unless it comes from a leader that a majority has
 //! confirmed. Its `unreachable` lists the controllers that did not report their sessions, so their routers may look
 //! disconnected.
+//!
+//! Terms: silence in `controller/admin/fleet.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
 //! The directory of a certificate authority, and the directories of certificates that it issues.
 //!
-//! The *authority* has one *issuer* for each role (controllers, routers and admins): a CA certificate and its key,
-//! which sign the certificates of that role. The *anchors* of a role are the CA certificates that hosts trust for it.
-//! They are in the role's *bundle*, `ca-ROLES.pem`, which has both the old and the new issuer during a replacement.
+//! The authority has one issuer for each role: controllers, routers and admins. The anchors of a role are in its
+//! *bundle*, `ca-ROLES.pem`, which has both the old and the new issuer during a replacement.
+//!
+//! Terms: anchor, authority, issuer in `guide/concepts.md`.
 
 pub mod in_use;
 mod records;

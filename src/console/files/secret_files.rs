@@ -1,7 +1,8 @@
 //! Reads an invitation, and explains why an invitation or a token cannot be read.
 //!
-//! An invitation is the secret file with which a new controller sets itself up. A token is the secret that a router
-//! exchanges for its certificate.
+//! A token is the secret that a router exchanges for its certificate.
+//!
+//! Terms: invitation in `guide/concepts.md`.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read as _};

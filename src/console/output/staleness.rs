@@ -1,8 +1,9 @@
 //! Warnings and errors for responses that may be outdated.
 //!
 //! The `View` of a response says which controller has responded, and in which state. That controller is *outside* the
-//! cluster if it was removed, or if it is *blank*, which means that it has not joined a cluster. A *founder* is one of
-//! the controllers that form a new cluster.
+//! cluster if it was removed, or if it is blank.
+//!
+//! Terms: founder in `guide/concepts.md`; blank in `raft/node/mod.rs`.
 
 use super::console::{Console, Tone};
 use super::failure::Failure;

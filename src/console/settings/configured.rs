@@ -17,9 +17,8 @@ pub trait Daemon: RawConfig {
     fn resolve(self) -> Result<Self::Config, InvalidConfig>;
 }
 
-/// Loads all layers: defaults, file, environment and flags. A daemon's *home* is the directory with its configuration,
-/// certificates and data. If a router's home was moved, the paths in that home replace configured ones that lead
-/// nowhere.
+/// Loads all layers: defaults, file, environment and flags. If a router's home was moved, the paths in that home
+/// replace configured ones that lead nowhere.
 pub fn layered<T: RawConfig>(file: Option<PathBuf>, flags: Vec<FlagValue>) -> Result<MergedConfig<T>, Failure> {
     let mut layers = Layers {
         file,

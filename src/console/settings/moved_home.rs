@@ -1,13 +1,15 @@
 //! Notices that a daemon's home was copied or moved. Its configuration has absolute paths, which then still lead to the
 //! old place. Relative paths would be no remedy, because they are first looked up in the working directory.
 //!
-//! A *home* is the directory with a daemon's configuration file, its `data` and its `tls`. A *conflict* is one of those
-//! directories, or a router's socket, for which the configuration names another path. If that path has no files, a
-//! router uses those in its home, and a controller refuses to start. If it has files, the daemon uses them and warns.
+//! A *conflict* is the home's `data` or `tls`, or a router's socket, for which the configuration names another path. If
+//! that path has no files, a router uses those in its home, and a controller refuses to start. If it has files, the
+//! daemon uses them and warns.
 //!
 //! The same comparison notices that an operator has given a router a new `data_dir`. If that directory exists and has
 //! no list, the router copies its saved state there when it starts. It does so only once, because a directory that has
 //! lost its copy is probably a mount point without its disk.
+//!
+//! Terms: home in `guide/concepts.md`.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};

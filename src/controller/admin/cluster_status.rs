@@ -2,9 +2,11 @@
 //! it on the leader, or on another controller if that gets no response from a leader.
 //!
 //! The membership and the list come from the applied state. Each member is also asked about itself, and its *answer*
-//! has its version, its number of sessions and its *conditions*, which are its lasting problems. Whether another member
-//! is up comes from its responses to Raft's own messages, because a process may answer on a member's port and still not
-//! take part. Only the leader sees those responses.
+//! has its version, its number of sessions and its conditions. Whether another member is up comes from its responses to
+//! Raft's own messages, because a process may answer on a member's port and still not take part. Only the leader sees
+//! those responses.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,9 +2,9 @@
 //! and most of its work happens on the leader. `domain::placement` has the rules.
 //!
 //! A voter's configured *priority* says how much it is preferred as the leader, and a *handover* passes the leadership
-//! to another voter. A voter is *fit* if it has caught up, is not drained, and reports that it can lead. A *reign* is
-//! the time for which one controller leads. A leader is *walled in* if a majority of the voters cannot open a
-//! connection to it, although its own connections work.
+//! to another voter. A voter can take the leadership if it has caught up, is not drained, and reports that it can lead.
+//! A *reign* is the time for which one controller leads. A leader is *walled in* if a majority of the voters cannot
+//! open a connection to it, although its own connections work.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;

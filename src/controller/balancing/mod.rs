@@ -6,8 +6,9 @@
 //!            └──────────────── overview, of all controllers ─────────────────────────┘
 //! ```
 //!
-//! A verdict is the controllers' decision on a server's health check. A report is what a router's forwarders have seen
-//! of the servers, and `usage` sums up the reports.
+//! A report is what a router's forwarders have seen of the servers, and `usage` sums up the reports.
+//!
+//! Terms: verdict in `guide/concepts.md`.
 
 pub(crate) mod checker;
 

@@ -1,11 +1,11 @@
 //! The sessions of the whole cluster. They are collected from all controllers on request, and never enter the log.
 //!
-//! A *session* is a router's open connection to one controller. A *watch* is the simpler call `Watch`, with which a
-//! router just receives lists. A controller also remembers the last session of routers that have left it, and reports
-//! those as `ended`.
+//! A controller also remembers the last session of routers that have left it, and reports those as `ended`.
 //!
 //! Controllers use the same request, with `count_only`, to ask each other for their load, their problems and their
 //! services. `proto/relay.proto` explains the fields of `SessionsRequest` and `SessionsResponse`.
+//!
+//! Terms: session in `guide/concepts.md`; watch in `controller/list_publisher/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

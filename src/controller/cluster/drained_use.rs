@@ -1,7 +1,9 @@
 //! This controller's part of the progress of a drain. The leader joins the parts of all controllers in `draining`.
 //!
-//! To *drain* a server is to take it out of service for maintenance. The operator's command then waits until the
-//! routers have stopped using the server, which each router shows in its reports about its forwarders.
+//! After a drain, the operator's command waits until the routers have stopped using the server, which each router shows
+//! in its reports about its forwarders.
+//!
+//! Terms: drain in `guide/concepts.md`.
 
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
 //! Counts how far the routers have followed a drain. `balancer/rules/waiting.rs` has the rule.
 //!
-//! A *drain* takes servers out of service for maintenance. A router has *followed* the drain once it sends no new
-//! clients to those servers. A router that has not is *awaited*. It is *away* if it has been silent for so long that
-//! the operator's command stops waiting for it. A router that has followed is *uncounted* if it cannot count all of its
-//! open connections.
+//! A router that has not followed is *awaited*. It is *away* if it has been silent for so long that the operator's
+//! command stops waiting for it. A router that has followed is *uncounted* if it cannot count all of its open
+//! connections.
+//!
+//! Terms: drain in `guide/concepts.md`; followed in `balancer/rules/drain_wait/mod.rs`.
 
 use std::time::Instant;
 

@@ -1,9 +1,9 @@
-//! Asks the guard of `balancer/rules/guard` whether a member may be drained or removed, for each service on its
-//! host.
+//! Asks the guard of `balancer/rules/guard` whether a member may be drained or removed, for each service on its host.
 //!
-//! The *guard* refuses a planned change that could take a service down. It compares the service's *situation*, which is
-//! what is known about each of its servers, before and after the change. This file runs on the leader, which first has
-//! the controllers try those servers. A member's servers are those that it *lists* in the replicated state.
+//! The guard compares a service's situation before and after the change. This file runs on the leader, which first has
+//! the controllers try those servers. A member's servers are those that it lists in the replicated state.
+//!
+//! Terms: guard in `balancer/rules/guard/mod.rs`; situation in `controller/admin/definitions/review.rs`.
 
 use super::all_sessions::Sessions;
 use super::trials::Survey;

@@ -2,7 +2,9 @@
 //! writes operators' decisions.
 //!
 //! Every controller has a `Leader`, whether it leads or not. `hops` is the number of times that a request has been
-//! forwarded so far. A leader has its *lease* while a majority has responded to it recently.
+//! forwarded so far.
+//!
+//! Terms: lease in `raft/settings.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,9 +1,10 @@
 //! Takes a controller out of service, and moves sessions between controllers, without stranding a router.
 //!
-//! To *drain* a controller is to take it out of service for maintenance. A router is *stranded* if it is left without a
-//! controller, or without a server of a service. Its *reach* is the controllers with which it recently had a session,
-//! and its *outputs* are the forwarders, files and commands through which it passes the list on. The *present* members
-//! are those that are live, caught up and not drained.
+//! A router is *stranded* if it is left without a controller, or without a server of a service. A router's *reach* is
+//! the controllers with which it recently had a session. The *present* members are those that are live, caught up and
+//! not drained.
+//!
+//! Terms: drain, output in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

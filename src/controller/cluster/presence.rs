@@ -3,8 +3,9 @@
 //! Most sessions of a fleet differ only in the router's id and in the time since the router was heard. Such sessions
 //! share their other fields, both in memory and on the wire.
 //!
-//! A *session* is a router's open connection to one controller. The reports also have the last session of routers that
-//! have left, which is an *ended* one. A *watch* is the simpler call `Watch`, with which a router just receives lists.
+//! The reports also have the last session of routers that have left, which is an *ended* one.
+//!
+//! Terms: session in `guide/concepts.md`; watch in `controller/list_publisher/mod.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem::take;

@@ -1,7 +1,9 @@
 //! Decides whether this controller serves routers, and tells whether it hears a leader.
 //!
-//! A *drained* controller is one that an operator has taken out of service for maintenance. It refuses routers with
-//! `NotServing::Draining`, and so does a controller whose process is stopping.
+//! A drained controller refuses routers with `NotServing::Draining`, and so does a controller whose process is
+//! stopping.
+//!
+//! Terms: drain in `guide/concepts.md`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,9 +1,11 @@
 //! Tries the servers of a service on all controllers, for the guard of a planned change. The majority's result counts.
 //!
-//! A *trial* is a single attempt to connect to a server and to run its health check. The *guard*
-//! (`balancer/rules/guard`) uses the trials to refuse a change that could take a service down. A service's
-//! *definition* has its servers and its check, and is either stored in the cluster or follows from the controllers'
-//! configuration files. The leader calls this code, because the other controllers run trials for no one else.
+//! A *trial* is a single attempt to connect to a server and to run its health check. The guard uses the trials to
+//! refuse a change that could take a service down. A service's definition is either stored in the cluster, or follows
+//! from the controllers' configuration files. The leader calls this code, because the other controllers run trials for
+//! no one else.
+//!
+//! Terms: guard in `balancer/rules/guard/mod.rs`; definition in `controller/admin/definitions/mod.rs`.
 
 use std::time::Duration;
 

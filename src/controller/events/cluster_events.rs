@@ -1,7 +1,7 @@
 //! Events of the whole cluster: those of this controller, of its routers, and of every other member. They are collected
 //! on request and never enter the Raft log.
 //!
-//! A *follower* here is not a Raft follower, but an operator's request that streams events. A *viewer* is an operator
+//! A follower here is not a Raft follower, but an operator's request that streams events. A *viewer* is an operator
 //! whose certificate has the read-only role `viewer`.
 
 use std::collections::BTreeMap;

@@ -1,8 +1,10 @@
 //! Saves events and the audit trail in the data directory. A controller starts even without these files, and only audit
 //! entries wait for the disk.
 //!
-//! A *condition* is a problem that lasts. It has one record for its start and another for its end. An *arrival number*
-//! counts the records in the order in which they entered this process's `Archive`.
+//! A condition has one record for its start and another for its end. An *arrival number* counts the records in the
+//! order in which they entered this process's `Archive`.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 use std::io;

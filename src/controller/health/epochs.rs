@@ -1,9 +1,10 @@
-//! Detects whether the same cluster also runs in another epoch. The *epoch* is the first number of a list's version,
-//! and changes when an operator recovers the cluster after a disaster. After a recovery or a restore the former members
-//! may return, or two operators may have recovered two of them.
+//! Detects whether the same cluster also runs in another epoch. After a recovery or a restore the former members may
+//! return, or two operators may have recovered two of them.
 //!
 //! The two clusters never merge, and each router follows one of them. So each reports that the other exists, and an
 //! operator decides.
+//!
+//! Terms: epoch in `guide/concepts.md`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

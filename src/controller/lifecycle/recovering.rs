@@ -1,10 +1,12 @@
 //! Recovers from a lost majority, on stopped controllers. A survey shows what each of them still has. Then one of them,
 //! or a new one with a snapshot, continues alone in a later epoch. The others are added again as new members.
 //!
-//! The *epoch* is the first number of a list's version, so routers take the lists of a later epoch for newer than all
-//! earlier ones. A *recovery* continues from a controller's own data directory, and a *restore* from a snapshot.
+//! Routers take the lists of a later epoch for newer than all earlier ones. A *recovery* continues from a controller's
+//! own data directory, and a *restore* from a snapshot.
 //!
 //! Nothing is written before a plan is carried out, and even then nothing is deleted.
+//!
+//! Terms: epoch in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

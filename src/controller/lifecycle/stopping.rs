@@ -2,8 +2,8 @@
 //! routers and operators, and stops and flushes Raft. The peer port and the HTTP port close last. Each step has a time
 //! limit. With the default `drain_s`, all of them together take at most [`STOP_WITHIN`].
 //!
-//! To *drain* means here to end the sessions, each with a *farewell*, which is the message that tells its router to use
-//! another controller. It is not the drain for maintenance that an operator orders.
+//! The *closing* of the sessions ends each with a farewell, which tells its router to use another controller. The code
+//! calls it `drain`, but it is not the drain for maintenance that an operator orders.
 
 use std::time::Duration;
 

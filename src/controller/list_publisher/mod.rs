@@ -4,10 +4,10 @@
 //! the exact bytes that are sent. Sessions are woken when it changes, and take whichever list is then the latest. This
 //! module knows neither gRPC nor where the lists come from. `sessions` keeps track of who is subscribed.
 //!
-//! A *session* is a router's two-way stream, in which the router answers each list. A *watch* is a stream on which a
-//! client only receives lists. *Endorsements* are the controllers' signatures on a list, and its *rank* says how well
-//! it is signed: too little, by a sole voter, or by a majority. A *farewell* is the reason with which the controller
+//! A *watch* is a stream on which a client only receives lists. A *farewell* is the reason with which the controller
 //! ends a session.
+//!
+//! Terms: session in `guide/concepts.md`; endorsement, rank in `domain/list/endorsement.rs`.
 
 mod departures;
 mod history;

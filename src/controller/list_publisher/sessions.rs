@@ -1,10 +1,11 @@
 //! Keeps track of the sessions and watches that follow the published list: it admits them up to a limit, finds them by
 //! their router, and ends them.
 //!
-//! A *session* is a router's two-way stream, and a *watch* is a stream on which a client only receives lists. A router
-//! has at most one current session on a controller. A session is *superseded* when its router opens another one here,
-//! or has registered from a later start of its process. A session that `subscribe` has replaced, or that
+//! A router has at most one current session on a controller. A session is *superseded* when its router opens another
+//! one here, or has registered from a later start of its process. A session that `subscribe` has replaced, or that
 //! `subscribe_outdated` has admitted, counts as *leaving* until its `Subscription` is dropped.
+//!
+//! Terms: session in `guide/concepts.md`; watch in `controller/list_publisher/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

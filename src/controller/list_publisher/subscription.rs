@@ -1,5 +1,6 @@
-//! Counts one session or watch towards the publisher's limit for as long as it lasts. A *watch* is a stream on which a
-//! client only receives lists.
+//! Counts one session or watch towards the publisher's limit for as long as it lasts.
+//!
+//! Terms: watch in `controller/list_publisher/mod.rs`.
 
 use std::collections::btree_map::Entry;
 use std::sync::Arc;

@@ -1,9 +1,7 @@
 //! What routers call: registration, sessions, watches and enrolment. This file has the state that those calls share,
 //! and [`service`] answers them.
 //!
-//! In *enrolment*, a router exchanges a token for a certificate. *Registration* stores its id, version and labels in
-//! the cluster. A *session* is the two-way stream that brings it lists and the results of health checks. A *watch*
-//! brings only lists, for simple clients and old routers.
+//! Terms: enroll, register, session in `guide/concepts.md`; watch in `controller/list_publisher/mod.rs`.
 
 pub(crate) mod bans;
 pub(crate) mod duplicate_sessions;

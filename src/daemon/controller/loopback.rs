@@ -1,4 +1,5 @@
-//! Finds loopback addresses that a controller would advertise to other hosts. The default addresses suit only one machine.
+//! Finds loopback addresses that a controller would advertise to other hosts. The default addresses suit only one
+//! machine.
 
 use std::net::SocketAddr;
 

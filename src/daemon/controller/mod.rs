@@ -1,8 +1,9 @@
 //! `controller …`: runs and checks a controller.
 //!
-//! A controller's *home* is the directory with its configuration, certificates and data, which the first start fills
-//! from an invitation. A *founder* is one of the controllers that form a new cluster. `history` keeps a record in the
-//! home, so that a founder that has lost its data does not form a second cluster.
+//! A controller's first start fills its home from an invitation. The home keeps a history, so that a founder that has
+//! lost its data does not form a second cluster.
+//!
+//! Terms: founder, home in `guide/concepts.md`.
 
 pub(super) mod history;
 mod invitation;
@@ -111,7 +112,7 @@ pub(crate) fn run(asked: &ControllerRun, console: Console) -> Result<ExitStatus,
             running.follow(changes);
             window::record_start(config.data_dir.clone()).await;
             ready.notify(running.service_status());
-            // The record is kept up to date beside the controller. That future ends only if this controller must stop,
+            // The history is kept up to date beside the controller. That future ends only if this controller must stop,
             // because its cluster already runs without it.
             let recording = home
                 .as_ref()
@@ -217,7 +218,7 @@ fn check_ports(listen: &Listen, running_pid: Option<u32>, findings: &mut Finding
     }
 }
 
-/// Checks the record of the home. An unusable certificate is ignored here, because it has a finding of its own.
+/// Checks the history of the home. An unusable certificate is ignored here, because it has a finding of its own.
 async fn check_history(file: Option<&Path>, config: &ControllerConfig, findings: &mut Findings) {
     if let Ok(Some(home)) = Home::around(file, false, config).await
         && let Err(refusal) = home.check_record()

@@ -3,7 +3,9 @@
 //!
 //! A recovery starts from the controller's own data, and a restore from a snapshot. Both first compute a `Plan`, which
 //! changes nothing: `plan.from` is the old state, and `plan.recovered` the new one. Carrying the plan out raises the
-//! *epoch*, the first number in a list's version, so that routers count the new lists as newer than all earlier ones.
+//! epoch, so that routers count the new lists as newer than all earlier ones.
+//!
+//! Terms: epoch in `guide/concepts.md`.
 
 use std::path::{Path, PathBuf};
 

@@ -1,7 +1,8 @@
 //! `controller reset` and `router reset`: move a stopped daemon's files aside, so that its host can start over.
 //!
-//! The files are in the daemon's *home*, the directory that its first start has filled. An `Occupant` describes the
-//! daemon that was found there.
+//! The files are in the daemon's home. An `Occupant` describes the daemon that was found there.
+//!
+//! Terms: home in `guide/concepts.md`.
 
 mod moving;
 mod occupant;

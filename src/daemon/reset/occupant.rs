@@ -1,6 +1,8 @@
 //! Finds out which daemon lives in a home, and which files are its own. A home may be damaged, or half reset already.
 //!
-//! A *home* is the directory that a daemon's first start fills with `data`, `tls` and the configuration file.
+//! A daemon's first start fills its home with `data`, `tls` and the configuration file.
+//!
+//! Terms: home in `guide/concepts.md`.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};

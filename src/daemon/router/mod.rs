@@ -1,8 +1,10 @@
 //! `router …`: runs and checks the router agent, and shows its saved lists.
 //!
-//! `router upgrade` replaces a running router without cutting its connections. The running process, the *predecessor*,
-//! starts the new binary as `router run --take-over`. That process, the *successor*, receives the sockets over its
+//! `router upgrade` replaces a running router without cutting its connections. The running process, the predecessor,
+//! starts the new binary as `router run --take-over`. That process, the successor, receives the sockets over its
 //! standard input.
+//!
+//! Terms: predecessor, successor in `router/handover/running.rs`.
 
 mod checking;
 pub(crate) mod enroll;

@@ -2,11 +2,14 @@
 //!
 //! The output has these terms:
 //!
-//! - *endorsed*: how the list in use is signed by controllers.
-//! - *floor*: the version of the last accepted list. The router refuses a lower one, unless it is better endorsed.
-//! - *set aside*: files that were renamed, because they were unusable or replaced.
-//! - *kept*: a service that the list lacks without having retired it, so the router keeps its last servers.
-//! - *reserve*: the file with former controllers that the router can fall back to.
+//! - `endorsed`: how the list in use is signed by controllers.
+//! - `floor`: the version of the last accepted list. The router refuses a lower one, unless it is better endorsed.
+//! - `set aside`: the files that were unusable or replaced.
+//! - `kept`: the services whose last servers the router still uses.
+//! - `reserve`: the file with former controllers.
+//!
+//! Terms: floor, reserve in `guide/concepts.md`; kept in `domain/list/controller_list/catalog.rs`; set aside in
+//! `router/list_store/mod.rs`.
 
 use pilothouse_console::output::console::{Style, Tone};
 use pilothouse_console::output::table::{Table, facts};

@@ -1,8 +1,9 @@
 //! Recovers a cluster that lost its majority for good, from the data of one controller or from a snapshot.
 //!
-//! That controller, the survivor, continues alone in a later epoch. The epoch is the first number of a list's version,
-//! so routers prefer the survivor's lists to all earlier ones. All other former members stay removed, so that none of
-//! them can act for the cluster if it returns.
+//! That controller, the survivor, continues alone in a later epoch, so routers prefer its lists to all earlier ones.
+//! All other former members stay removed, so that none of them can act for the cluster if it returns.
+//!
+//! Terms: epoch in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,11 @@
-//! Checks whether the feature level can be raised, and how that affects routers. The feature level is the version of
-//! the data formats that the cluster writes. An announcement states a member's build and the levels that it reads, and
-//! the leader stores it in the log.
+//! Checks whether the feature level can be raised, and how that affects routers. The leader stores each member's
+//! announcement in the log.
 //!
 //! [`ClusterState::judge_raise`] decides from the replicated state alone, also when the entry is applied. Before the
 //! leader proposes that entry, [`blockers`] also checks the current situation: which members respond, with which build,
 //! and whether their states are equal.
+//!
+//! Terms: feature level in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -4,7 +4,8 @@
 //! the list is therefore committed, whichever controller sends it. The callers verify the signatures and pass in the
 //! ids of the signers.
 //!
-//! To *endorse* a list is to sign it. A list has one voter set, or two while Raft changes the voters.
+//! An *endorsement* is a controller's signature of a list, and the list's *rank* says how well it is signed. A list has
+//! one voter set, or two while Raft changes the voters.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -4,7 +4,7 @@
 //! have been silent for longer, but never for less. The caller passes in all times, in milliseconds.
 //!
 //! Sessions are not stored, so a controller remembers its contacts with routers only since its own start. To outlast
-//! restarts, the leader stores in the log since when a router is gone. That stored time is the router's *mark*.
+//! restarts, the leader stores in the log since when a router is gone. That stored time is the router's *absence time*.
 
 /// Two readings of one contact differ by the delay of the responses, which is no reason for another log entry.
 const SAME_CONTACT_MS: u64 = 5_000;

@@ -3,9 +3,10 @@
 //! Membership changes are not commands: they are Raft's own membership entries. The storage format defines how a
 //! command is encoded.
 //!
-//! The leader writes a command to the Raft log, and each controller applies it to its copy of the state. The *applied
-//! time* is the state's own clock: the latest `time_ms` of any command since the last `ResetTime`. A *feature level* is
-//! the version of the data formats that the cluster writes.
+//! The leader writes a command to the Raft log, and each controller applies it to its copy of the state. The
+//! *applied time* is the state's own clock: the latest `time_ms` of any command since the last `ResetTime`.
+//!
+//! Terms: feature level in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 use std::fmt;

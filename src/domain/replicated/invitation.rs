@@ -1,9 +1,11 @@
 //! Invitations, which let a new controller open its key and join without a further command.
 //!
 //! An invitation file has the new controller's certificate, which the operator has signed, and its private key in
-//! encrypted form. The cluster keeps the *opener*, the secret that decrypts that key. It releases the opener to one
-//! host, which thereby *redeems* the invitation. The leader then adds that controller as a learner, and promotes it to
-//! a voter when the number of voters stays odd.
+//! encrypted form. The cluster keeps the opener of that key. It releases the opener to one host, which thereby redeems
+//! the invitation. The leader then adds that controller as a learner, and promotes it to a voter when the number of
+//! voters stays odd.
+//!
+//! Terms: redeem in `domain/replicated/token.rs`; opener in `tls/enrolment/invitation.rs`.
 
 use std::fmt;
 

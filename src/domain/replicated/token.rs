@@ -5,8 +5,9 @@
 //! The text form of tokens and the issuing of certificates are defined elsewhere.
 //!
 //! A router *redeems* a token when it presents it. A *shared* token is for several routers, and binds each router's id
-//! to the first key that is presented for that id. A router is *forgotten* when its registration is deleted. *Applied
-//! time* is the cluster's clock, which comes from the timestamps of the log entries.
+//! to the first key that is presented for that id. A router is *forgotten* when its registration is deleted.
+//!
+//! Terms: applied time in `domain/replicated/command.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::{NonZeroU32, NonZeroU64};

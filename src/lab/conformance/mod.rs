@@ -1,8 +1,10 @@
 //! `conformance …`: tests routers against simulated controllers.
 //!
-//! `conformance router` plays a hostile controller to one router. A *case* is one of its tests, such as an empty list,
-//! and a *finding* is the result of a case. `conformance liar` takes the place of a stopped controller in a real
-//! cluster, and offers forged lists to that cluster's routers. The tests themselves are in `pilothouse_conformance`.
+//! `conformance router` plays a hostile controller to one router. A *finding* is the result of a case. `conformance
+//! liar` takes the place of a stopped controller in a real cluster, and offers forged lists to that cluster's routers.
+//! The tests themselves are in `pilothouse_conformance`.
+//!
+//! Terms: case in `conformance/case.rs`.
 
 pub mod arguments;
 pub(crate) mod render;

@@ -1,7 +1,7 @@
 //! Requests membership changes, as an operator does.
 //!
-//! A controller's *number* is the demo's own name for it, as in `controller-4`, and determines its ports and folder.
-//! Its *id* is the member id that the cluster assigns when the controller is added.
+//! A controller's *number* is the demo's own name for it, as in `controller-4`, and determines its ports and folder. It
+//! need not be the id that the cluster assigns when the controller is added.
 
 use std::time::Duration;
 

@@ -2,8 +2,7 @@
 //!
 //! Existing files stay unchanged, so that a folder keeps its identities. Without TLS, it creates nothing.
 //!
-//! The *children* are the controllers and routers that the demo runs as processes, and a `Unit` names one of them. The
-//! *operator* is the admin identity with which the demo and its user call the controllers.
+//! The *children* are the controllers and routers that the demo runs as processes, and a `Unit` names one of them.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};

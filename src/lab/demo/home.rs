@@ -1,7 +1,7 @@
 //! Chooses and locks the folder and ports of a demo, and cleans up at the end.
 //!
-//! A demo's *home* is the folder with its files. It is temporary, unless the user gives `--data-dir`. The interactive
-//! demo can be started again in a given folder, and then continues with its saved cluster.
+//! A demo keeps its files in one folder. It is temporary, unless the user gives `--data-dir`. The interactive demo can
+//! be started again in a given folder, and then continues with its saved cluster.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::net::Ipv4Addr;

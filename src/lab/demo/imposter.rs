@@ -2,8 +2,9 @@
 //! higher version than any other: as protocol 2 in sessions, and as protocol 1 in watches. This reproduces the incident
 //! that the product must prevent.
 //!
-//! A *session* is a router's two-way stream with a controller. A *watch* is the one-way stream of lists that old
-//! routers use. Protocol 1 sends a list as plain addresses (`flat`), and protocol 2 with ids and roles (`structured`).
+//! Protocol 1 sends a list as plain addresses (`flat`), and protocol 2 with ids and roles (`structured`).
+//!
+//! Terms: session in `guide/concepts.md`; watch in `controller/list_publisher/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,7 +1,9 @@
 //! Names, ports, paths and configuration files of a demo. Pure functions.
 //!
-//! The demo numbers its controllers and its routers from 1. The *founders* are the controllers that form the cluster at
-//! the start, and their member ids equal their numbers. A *child* is a controller or router process of the demo.
+//! The demo numbers its controllers and its routers from 1. The ids of the founders equal their numbers. A *child* is a
+//! controller or router process of the demo.
+//!
+//! Terms: founder in `guide/concepts.md`.
 
 use std::path::{Path, PathBuf};
 

@@ -1,6 +1,7 @@
 //! Describes the differences between two views of the cluster in sentences. Pure functions.
 //!
-//! A *view* is the result of one poll of the cluster. The interactive demo prints these sentences as its events.
+//! A `ClusterView` has the responses to one *poll* of the cluster. The interactive demo prints these sentences as its
+//! events.
 
 use super::view::{ClusterView, MemberView};
 use pilothouse_proto::admin::RouterStatus;

@@ -1,8 +1,8 @@
 //! Measures how long writes are blocked: it registers routers continuously through every controller, and records the
 //! times of the acknowledgements.
 //!
-//! Each registration is a write to the Raft log. A *probe* is the task that sends the registrations to one controller.
-//! Other code of the demo and of `bench` also uses the helpers `channel` and `register`.
+//! Each registration is a write to the Raft log. One task writes the registrations to each controller. Other code of
+//! the demo and of `bench` also uses the helpers `channel` and `register`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,7 +1,9 @@
 //! A running demo: its processes, a client of its controllers, and its output.
 //!
-//! Controllers and routers are given by their numbers in the demo, as in `controller-2`. The *founders* are the
-//! controllers that form the cluster at the start. `until` repeats a check until it succeeds or a deadline passes.
+//! Controllers and routers are given by their numbers in the demo, as in `controller-2`. `until` repeats a check until
+//! it succeeds or a deadline passes.
+//!
+//! Terms: founder in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write as _};

@@ -1,8 +1,9 @@
 //! The observed state of a demo as plain values: the cluster as its controllers report it, and each router as it
 //! reports itself. Pure functions compare and check these values.
 //!
-//! A router *holds* a list once it has accepted the list, and a *session* is its open connection to a controller. The
-//! types that end in `Self` are parts of a router's own report, the JSON of its `/api/v1/status`.
+//! The types that end in `Self` are parts of a router's own report, the JSON of its `/api/v1/status`.
+//!
+//! Terms: hold, session in `guide/concepts.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,10 @@
 //! One alert for the same event or condition of many routers. The caller passes a monotonic time in milliseconds.
 //!
-//! A *condition* is a problem that lasts. A *group* is a made-up record with the source `many routers`. `Bursts` groups
-//! events, and the first routers keep their own alerts. `remote_conditions` calls `group` for conditions, and the
-//! group's alert then replaces those of the single routers.
+//! A *group* is a made-up record with the source `many routers`. `Bursts` groups events, and the first routers keep
+//! their own alerts. `remote_conditions` calls `group` for conditions, and the group's alert then replaces those of the
+//! single routers.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! Alerts: posts events and active conditions to an Alertmanager, or to any server with its API. That server is called
-//! the *webhook*. A *condition* is a problem that lasts, and is reported when it starts and when it ends.
+//! the *webhook*.
 //!
 //! ```text
 //! events ── alert: selects and describes ── outbox: groups and limits the rate ── webhook: posts over HTTP
@@ -16,6 +16,8 @@
 //! | `metrics` | counters of posted, failed and dropped alerts |
 //!
 //! A separate task follows the events, so a slow webhook delays nothing else.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 mod alert;
 mod groups;

@@ -2,11 +2,11 @@
 //! `wall` is the time since 1970. It takes a `batch`, posts it, and reports the result with `acked` or `failed` before
 //! it changes the outbox again.
 //!
-//! An *event* happens once. A *condition* is a problem that lasts: it is active until it is resolved.
-//!
 //! Labels identify an alert, as in the Alertmanager. The alert of an event is posted once. The alert of an active
 //! condition is posted again every minute, each time with an end a few minutes ahead, so that it expires if this
 //! process stops. A resolved alert is posted once more with its end, but not before it has fired for [`FIRING_MIN`].
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,10 @@
 //! Passes the events and conditions of routers from their connections to the alert sender, without blocking the
 //! connections.
 //!
-//! It is used on a controller, which sends alerts on behalf of its routers. A *condition* is a problem that lasts. A
-//! `source` is a router's name in its records, such as `router edge-7`.
+//! It is used on a controller, which sends alerts on behalf of its routers. A `source` is a router's name in its
+//! records, such as `router edge-7`.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,5 @@
-//! The active conditions of routers, for which a controller sends alerts. A *condition* is a problem that lasts. A
-//! `source` is a router's name in its records, such as `router edge-7`. The caller passes a monotonic time in
-//! milliseconds.
+//! The active conditions of routers, for which a controller sends alerts. A `source` is a router's name in its records,
+//! such as `router edge-7`. The caller passes a monotonic time in milliseconds.
 //!
 //! A controller learns of them in two ways. A router with a session here sends all its active conditions after each
 //! change, and a condition stays active until it is missing there. A router also reports the start and the end of a
@@ -19,6 +18,8 @@
 //!
 //! This controller sends the alerts while it is serving or waiting. It releases them without resolving them, because the
 //! next controller may send the same ones. In every state, it is serving again once the router sends its conditions.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

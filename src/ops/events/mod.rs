@@ -13,8 +13,10 @@
 //! | `record` | an event as it is sent to other processes |
 //! | `archive` | events from before the start, events of routers, and the audit log |
 //!
-//! A *condition* is an event that lasts until it is resolved. Its kind and its *subject*, which is what it is about,
-//! identify it. The *ring* is the buffer of the recent events of this process, which are numbered from 1.
+//! A condition is identified by its kind and its *subject*, which is what it is about. The *ring* is the buffer of the
+//! recent events of this process, which are numbered from 1.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 mod archive;
 mod declarations;

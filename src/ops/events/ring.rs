@@ -1,8 +1,9 @@
 //! The recent events and active conditions of a process. The caller passes the time.
 //!
-//! A *condition* is an event that lasts until it is resolved, and is identified by its kind and subject. The ring is
-//! not strictly first in, first out: when it is full, the most frequent kind loses its oldest event, so the numbers of
-//! the kept events can have gaps.
+//! The ring is not strictly first in, first out: when it is full, the most frequent kind loses its oldest event, so the
+//! numbers of the kept events can have gaps.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

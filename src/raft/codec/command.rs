@@ -2,8 +2,7 @@
 //! the replicated state, with the leader's time. `proto/store.proto` says what each change means. In that file, add new
 //! field numbers and never change old ones.
 //!
-//! A feature level is a version of the data formats that a cluster writes. An announcement is a controller's statement
-//! of its build, with the feature levels and router protocols that the build supports.
+//! Terms: feature level in `guide/concepts.md`; announcement in `domain/replicated/state/builds.rs`.
 
 use bytes::Bytes;
 use prost::Message as _;

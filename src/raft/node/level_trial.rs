@@ -1,9 +1,9 @@
 //! What a node does before the feature level is raised. It asks for the builds of the members, compares hashes of the
 //! state at one log position, and tries whether this build can write and read the state at the new level.
 //!
-//! The feature level is the version of the data formats that the cluster writes. An announcement states a controller's
-//! build, with the levels that the build supports. A checkpoint is the hash of the state after a certain log entry. A
-//! controller takes a checkpoint when it applies an announcement.
+//! A controller takes a state hash when it applies an announcement.
+//!
+//! Terms: feature level in `guide/concepts.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Checks that a peer is the member that it claims to be, and that a leader's log agrees with what is committed here.
 //!
-//! A *start* is one run of a controller on its data directory. Each peer message with a header names the start of its
-//! sender, which reveals a member that runs on an older copy of that directory. `peers::tracker` compares the starts.
+//! A *start* is one run of a controller on its data directory, with a number and a boot id. Each peer message with a
+//! header names the start of its sender, which reveals a member that runs on an older copy of that directory.
+//! `peers::tracker` compares the starts.
 
 use std::net::IpAddr;
 use std::time::Duration;

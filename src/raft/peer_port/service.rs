@@ -1,8 +1,9 @@
 //! The server side of the peer protocol. A message reaches openraft only after [`crate::identity`] has accepted
 //! its sender.
 //!
-//! `proto/peer.proto` defines the calls. A *blank* controller belongs to no cluster yet, and runs no Raft. An
-//! *incarnation* is the random id of a data directory. A *committed* vote is the vote of an elected leader.
+//! `proto/peer.proto` defines the calls. A vote counts as committed if it is that of an elected leader.
+//!
+//! Terms: blank in `raft/node/mod.rs`; incarnation in `storage/directory/format.rs`.
 
 use std::net::IpAddr;
 use std::pin::Pin;

@@ -1,16 +1,16 @@
 //! Identification of peers. The header of a peer message names its sender and its target, and the message reaches Raft
 //! only after the checks here.
 //!
-//! - An *incarnation* is the random id of a data directory. A wiped directory gets a new one.
-//! - A *blank* controller belongs to no cluster yet.
-//! - The *epoch* of a cluster changes when an operator recovers the cluster after a disaster.
-//! - A *start* is one run of a controller on its directory. It has a number and a random *boot id*. A `Lineage` is a
-//!   start with the boot ids of up to `EARLIER_BOOTS_MAX` starts before it.
+//! A wiped directory gets a new incarnation. A `Lineage` is a start with the boot ids of up to `EARLIER_BOOTS_MAX`
+//! starts before it.
 //!
 //! These are pure functions. This controller's own membership can only *reject* a sender, because the sender was
 //! removed or has another incarnation. In general it cannot require that the sender is known, because a controller that
 //! was away must accept a leader that was added meanwhile. Unknown senders are rejected only while this controller
 //! hears from a leader that it knows, because its membership is then current.
+//!
+//! Terms: epoch in `guide/concepts.md`; boot id in `domain/replicated/state/router_record.rs`; blank in
+//! `raft/node/mod.rs`; start in `raft/node/peer_checks.rs`; incarnation in `storage/directory/format.rs`.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,9 @@
 //! The snapshots that this controller sends to members: their progress, and the log entries that must follow them.
 //!
-//! A member that has installed a snapshot continues with the entries after it. So the sender *pins* the log at the end
-//! of the snapshot, and `tasks::log_retention` does not purge the entries after a pin, up to a size limit.
+//! A member that has installed a snapshot continues with the entries after it. So the sender pins the log at the end of
+//! the snapshot, and `tasks::log_retention` does not purge the entries after a pin, up to a size limit.
+//!
+//! Terms: log pin in `raft/tasks/log_retention.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,10 @@
 //! Hashes of the applied state, which reveal replicas that have diverged.
 //!
-//! Every controller hashes its state when it applies an *announcement*, which is the log entry that says what a
-//! member's build supports. All builds can read that entry, so the hashes belong to the same log positions even while
-//! versions are mixed. A *checkpoint* is a hash with its log position. Hashing runs beside the state machine, on a copy
-//! that shares its records.
+//! Every controller hashes its state when it applies an announcement. All builds can read that entry, so the hashes
+//! belong to the same log positions even while versions are mixed. A controller keeps each such *state hash* with its
+//! log position. Hashing runs beside the state machine, on a copy that shares its records.
+//!
+//! Terms: announcement in `domain/replicated/state/builds.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -3,8 +3,9 @@
 //! [`pilothouse_storage::SnapshotFile`] makes the file durable and verifies it; [`codec`] encodes its records. A snapshot
 //! that needs a newer build is an error: nothing in it is skipped.
 //!
-//! A *feature level* is the version of the data formats that a cluster writes. Before an upgrade raises it, a *trial*
-//! writes the state at the new level and reads it back.
+//! Before an upgrade raises the feature level, a round trip writes the state at the new level and reads it back.
+//!
+//! Terms: feature level in `guide/concepts.md`; round trip in `controller/admin/upgrade/report.rs`.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};

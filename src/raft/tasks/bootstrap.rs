@@ -1,6 +1,6 @@
-//! How a node starts, and how a *blank* controller, which belongs to no cluster yet, gets its identity. It either
-//! founds a cluster, or is *enlisted*: another controller assigns it an id and a cluster. To *identify* a controller is
-//! to ask for its `PeerRecord`, which includes its *incarnation*, the random id of its data directory.
+//! How a node starts, and how a blank controller gets its identity. It either founds a cluster, or is *enlisted*:
+//! another controller assigns it an id and a cluster. To *identify* a controller is to ask for its `PeerRecord`, which
+//! includes its incarnation.
 //!
 //! Only the initial member with the lowest id forms the cluster, and only once all other initial members have responded
 //! as blank. If each controller initialized Raft with its own view, all would succeed, and there would be several
@@ -13,6 +13,8 @@
 //!
 //! Each step is durable before the next one begins, and can be repeated. So after a restart, the founder continues
 //! where it stopped.
+//!
+//! Terms: blank in `raft/node/mod.rs`; incarnation in `storage/directory/format.rs`.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;

@@ -1,7 +1,8 @@
 //! Decides whether a controller accepts an *enlistment*: the `Enlist` call, with which another controller assigns it an
-//! id and a cluster. The header's target has the new id, and the *incarnation*, which is the random id of the data
-//! directory that the sender means. A controller that has a cluster already accepts only a repetition of its
-//! assignment.
+//! id and a cluster. The header's target has the new id, and the incarnation of the data directory that the sender
+//! means. A controller that has a cluster already accepts only a repetition of its assignment.
+//!
+//! Terms: incarnation in `storage/directory/format.rs`.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,7 +1,9 @@
 //! Observes a leader, and makes it hand over or step down when `elections::reign` says so.
 //!
-//! To *hand over* is to transfer the leadership to another voter. To *step down* is to end it without a successor. A
-//! leader has *resigned* once it has begun a transfer in its term. `Reign` remembers the earlier observations.
+//! To *hand over* is to transfer the leadership to another voter. To *step down* is to end it without a successor.
+//! `Reign` remembers the earlier observations.
+//!
+//! Terms: resigned in `raft/node/transfer.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

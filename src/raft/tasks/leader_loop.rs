@@ -6,10 +6,10 @@
 //! - It writes to the log that a member has lost entries.
 //! - From time to time it has all controllers hash their state at the same log position, to detect diverged replicas.
 //!
-//! An *announcement* is the log entry that says what one member's build supports. From feature level 4 on, it also
-//! names the member's current *start*, which is one run on its data directory. Peers reject a process that is neither
-//! that run nor a successor of it. Each controller hashes its state when it applies an announcement, and such a hash is
-//! a *checkpoint*.
+//! From feature level 4 on, an announcement also names the member's current start. Peers reject a process that is
+//! neither that run nor a successor of it. Each controller hashes its state when it applies an announcement.
+//!
+//! Terms: announcement in `domain/replicated/state/builds.rs`; start in `raft/node/peer_checks.rs`.
 
 use std::time::Duration;
 

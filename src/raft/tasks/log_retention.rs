@@ -2,8 +2,8 @@
 //!
 //! openraft would purge everything up to the newest snapshot. This task keeps the log from the *second newest* snapshot
 //! on, so that this snapshot can replace a damaged newest one. Up to a size limit, it also keeps the log after each
-//! *pin*, which is an index from which a member must continue. The end of a snapshot that is being sent is a pin, and
-//! so is the last entry of the slowest live member.
+//! *log pin*, which is an index from which a member must continue. The end of a snapshot that is being sent is a pin,
+//! and so is the last entry of the slowest live member.
 //!
 //! A log that grows too large gets its snapshot early. So does a small state, which would otherwise have no snapshot
 //! for months, although one flipped bit makes the whole log unreadable.

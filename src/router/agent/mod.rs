@@ -1,14 +1,15 @@
 //! The router agent. It starts and connects the parts of a router:
 //!
 //! - The *keeper* owns the list in use. It judges the lists that controllers offer, saves them and publishes them.
-//! - The *sessions* are the connections to controllers. They bring lists, and *verdicts*, which are the controllers'
-//!   decisions on the health of servers.
-//! - The *outputs* pass the list on: forwarders, templates, a JSON file or a command.
-//! - The *side tasks*, such as alerts and the renewal of the certificate, restart one by one after a panic.
+//! - The sessions bring lists and verdicts from the controllers.
+//! - The outputs pass the list on.
+//! - The side tasks restart one by one after a panic.
 //!
 //! After a panic in the keeper or a session, the agent restarts both from disk.
 //!
 //! It keeps running while no controller responds. Subscribers keep the last list during a restart.
+//!
+//! Terms: output, session, verdict in `guide/concepts.md`; side task in `ops/host/side_tasks.rs`.
 
 #[cfg(feature = "alerts")]
 mod alerts;

@@ -1,7 +1,8 @@
 //! Starts the keeper and the sessions, and restarts them from disk after a panic in one of them.
 //!
-//! The *keeper* owns the list in use: it judges, saves and publishes lists. The *sessions* are the connections to
-//! controllers. `Agent` calls `start_parts` once, and then runs `supervise` until the router stops.
+//! `Agent` calls `start_parts` once, and then runs `supervise` until the router stops.
+//!
+//! Terms: session in `guide/concepts.md`; keeper in `router/agent/mod.rs`.
 
 use super::{AgentParts, open};
 use crate::certificates::credentials::PendingCredentials;

@@ -1,13 +1,15 @@
 //! Orders the addresses at which a router tries to open a session. They come from these sources, best first:
 //!
-//! - The *held list* is the list in use.
-//! - The *reserve* has controllers of earlier lists. It is kept until a member of the newest list has answered.
+//! - The held list is the one in use.
+//! - The reserve has controllers of earlier lists. It is kept until a member of the newest list has answered.
 //! - The *previous list* is the one before the held list.
-//! - *Hints* are the plain addresses that a controller sends instead of a list if it speaks only protocol 1.
-//! - *Seeds* are the addresses in the router's configuration.
+//! - Hints come from controllers that speak only protocol 1.
+//! - Seeds come from the router's configuration.
 //!
 //! The order is a pure function of its arguments, which include random numbers. A router that keeps trying the
 //! candidates finds a controller as long as one is alive at one of their addresses.
+//!
+//! Terms: hints, reserve, seed in `guide/concepts.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

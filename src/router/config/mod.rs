@@ -1,8 +1,7 @@
 //! A router's configuration: [`RouterFile`] as written, [`RouterConfig`] as validated by [`RouterFile::validate`]. This
 //! module neither reads nor opens files.
 //!
-//! *Seeds* are the configured addresses of controllers, which the router tries besides those in its lists. The *data
-//! plane* is what uses the list on this host: the router's forwarders, and the programs that read its files.
+//! Terms: seed in `guide/concepts.md`; data plane in `router/outputs/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,8 +1,7 @@
 //! Changes a running agent without cutting a connection.
 //!
-//! A reload and an upgrade both stop the agent, except for its forwarders, and start another. The forwarders then
-//! *park* their sockets: they stop using their listeners and connections, and give them up still open. The new
-//! forwarders take them up: in this process for a reload, in a new one for an upgrade.
+//! A reload and an upgrade both stop the agent, except for its forwarders, and start another. The forwarders then park
+//! their sockets. The new forwarders take them up: in this process for a reload, in a new one for an upgrade.
 //!
 //! ```text
 //! old process                                new process
@@ -15,6 +14,8 @@
 //!
 //! If the new process sends no acceptable `Ready`, the old agent simply goes on. After a later failure before `Taken`,
 //! the old process starts an agent of its own, as for a reload.
+//!
+//! Terms: park in `balancer/forwarder/forwarders.rs`.
 
 mod channel;
 mod parties;

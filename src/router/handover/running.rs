@@ -1,8 +1,10 @@
 //! Runs the agent of a router's process, and replaces it at each reload or upgrade.
 //!
-//! The forwarders of the old agent keep serving while the next agent starts. Then they *park* their sockets: they stop
-//! using their listeners and connections, and leave them open for the next agent's forwarders. A reload starts the next
-//! agent in this process. An upgrade starts it in a new process, the *successor*, whose *predecessor* is this one.
+//! The forwarders of the old agent keep serving while the next agent starts. Then they park their sockets for the next
+//! agent's forwarders. A reload starts the next agent in this process. An upgrade starts it in a new process, the
+//! *successor*, whose *predecessor* is this one.
+//!
+//! Terms: park in `balancer/forwarder/forwarders.rs`.
 
 use std::io::{self, Read as _};
 use std::sync::Arc;

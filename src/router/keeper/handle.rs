@@ -1,8 +1,9 @@
 //! How sessions reach the keeper: the requests in its queue, and its responses.
 //!
-//! The *keeper* is the task that owns the *held* list, which is the list that the router uses. An *offer* is a list
-//! that a controller sends. The keeper *adopts* it as the new held list, finds nothing new in it, or refuses it. In
-//! protocol 1, an offer has only addresses, which never replace the held list.
+//! The keeper *adopts* an offer as the new held list, finds nothing new in it, or refuses it. In protocol 1, an offer
+//! has only addresses, which never replace the held list.
+//!
+//! Terms: hold in `guide/concepts.md`; offer in `domain/list/acceptance/mod.rs`; keeper in `router/agent/mod.rs`.
 
 use std::time::Duration;
 

@@ -1,9 +1,7 @@
 //! What a router holds, and how offers and contacts with controllers change it. Nothing here does I/O.
 //!
-//! An *offer* is a list that a controller sends, and the *held* list is the one in use. A list's *rank* says how well
-//! it is signed. The *floor* is the rank and version of the best list that the router has adopted; lists below it are
-//! refused. The *reserve* has the controllers of replaced lists, in case the newest list is wrong. *Retired*
-//! controllers were removed from the cluster.
+//! Terms: floor, hold, reserve, retired in `guide/concepts.md`; offer in `domain/list/acceptance/mod.rs`; rank in
+//! `domain/list/endorsement.rs`.
 
 use std::collections::BTreeSet;
 

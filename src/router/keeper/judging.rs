@@ -1,8 +1,8 @@
 //! Collects the facts that an offer is judged by, besides the offer itself: verified signers, how often its sender
 //! replaces lists, and whether members of the held list still respond.
 //!
-//! An *offer* is a list that a controller sends, and the *held* list is the one in use. An *endorsement* is a
-//! controller's signature on a list's *canonical bytes*, which are the encoded list as the router received it.
+//! Terms: hold in `guide/concepts.md`; offer in `domain/list/acceptance/mod.rs`; endorsement in
+//! `domain/list/endorsement.rs`; canonical bytes in `tls/endorsement.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -1,9 +1,8 @@
 //! The keeper: the only owner of the held list. Offers arrive in a bounded queue and are judged one at a time, so that
 //! offers from two controllers cannot interleave.
 //!
-//! An *offer* is a list that a controller sends over a session, and the *held* list is the one that the router uses.
-//! Beside it the keeper has the *floor*, the record of the best list adopted so far, and the *reserve*, the former
-//! controllers to fall back to. After a panic, the agent starts a new keeper from the disk.
+//! Beside the held list, the keeper has the floor and the reserve. After a panic, the agent starts a new keeper from
+//! the disk.
 //!
 //! ```text
 //! offer -> decide -> save -> publish -> answer (Ack or Nack)
@@ -11,6 +10,8 @@
 //!
 //! `held_state` is the pure half: what is held and how it changes. This module adds the queue and the channels,
 //! `offers` handles each offer, and `saving` writes to the disk.
+//!
+//! Terms: floor, hold, reserve in `guide/concepts.md`; offer in `domain/list/acceptance/mod.rs`.
 
 mod handle;
 mod held_state;

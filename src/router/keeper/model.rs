@@ -10,8 +10,9 @@
 //! again. Then that controller lies: it replays this history, signs alone, and uses the keys of the removed ones.
 //!
 //! Each search is a queue and a set of visited states. A state is a router together with the current *era*, which is
-//! one step of the cluster's history. The *floor* is the router's record of the best list that it has adopted. A list
-//! is *cosigned* if a majority of its voters and at least two controllers have signed it.
+//! one step of the cluster's history.
+//!
+//! Terms: floor in `guide/concepts.md`; cosigned in `domain/list/acceptance/held.rs`.
 
 use std::collections::{BTreeSet, HashSet, VecDeque};
 use std::fmt::Debug;

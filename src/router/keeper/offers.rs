@@ -1,8 +1,9 @@
 //! What the keeper does with an offered list: it has the rules of `domain` judge the offer, and then adopts the list,
 //! acknowledges it, or refuses it.
 //!
-//! The *held* list is the one that the router uses. A `OfferDecision` is the decision on an offer here, not on a server's
-//! health. An offer of protocol 1 has only addresses, which the router keeps as *hints* beside the held list.
+//! An offer of protocol 1 has only addresses, which the router keeps as hints beside the held list.
+//!
+//! Terms: hints, hold in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,6 @@
 //! Reads a data directory for `pilothouse router list`. Changes nothing, and works while a router uses the directory.
 //!
-//! The *floor* is the record of the best list that the router has adopted. The *reserve* has the former controllers
-//! that it falls back to.
+//! Terms: floor, reserve in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,6 @@
 //! The data directory: what a router remembers across restarts. It holds a usable list after a crash at any moment.
 //!
-//! A list's *rank* says how well it is signed. The *floor* is the rank and version of the best list that the router has
-//! adopted; the router refuses lists below it. *Retired* controllers were removed from the cluster. A `Generation` is
-//! one saved list.
+//! A `Generation` is one saved list.
 //!
 //! | file | what |
 //! |---|---|
@@ -20,6 +18,8 @@
 //! Each file but `lock` is replaced atomically: write a temporary file, fsync it, rename it, fsync the directory. An
 //! unusable file never stops the router. It is *set aside*, which means renamed to
 //! `*.rejected-<milliseconds since 1970>`. An unusable `addresses` or `primaries` is overwritten instead.
+//!
+//! Terms: floor, retired in `guide/concepts.md`; rank in `domain/list/endorsement.rs`.
 
 mod addresses;
 mod copy;

@@ -1,11 +1,11 @@
 //! Records in the data directory, and their conversion from and to domain types.
 //!
-//! The *canonical bytes* of a list are its encoding as the controllers sign it, and are stored as they were received.
-//! Every start checks them by the same rules as a list that a controller offers, but does not verify the signatures
-//! again. Records live on disks: add new fields, never change or reuse a field number.
+//! The canonical bytes of a list are stored as they were received. Every start checks them by the same rules as a list
+//! that a controller offers, but does not verify the signatures again. Records live on disks: add new fields, never
+//! change or reuse a field number.
 //!
-//! A list's *rank* says how well it is signed. The *floor* is the rank and version of the best list that the router has
-//! adopted. The *reserve* has the former controllers that the router falls back to.
+//! Terms: floor, reserve in `guide/concepts.md`; rank in `domain/list/endorsement.rs`; canonical bytes in
+//! `tls/endorsement.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

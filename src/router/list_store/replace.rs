@@ -1,7 +1,8 @@
 //! Writes the data directory. Every file is replaced atomically, and the directory is usable after each step.
 //!
-//! The *floor* is the record of the best list that the router has adopted, and is saved as part of a `Trust`. The
-//! *reserve* has the former controllers that the router falls back to.
+//! The floor is saved as part of a `Trust`.
+//!
+//! Terms: floor, reserve in `guide/concepts.md`.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,7 @@
 //! Moves a router to another cluster, or resets a wrong floor, for `pilothouse router trust`. Former files are renamed,
 //! not deleted.
 //!
-//! The *floor* is the record of the best list that the router has adopted, and makes it refuse older lists. The
-//! *reserve* has the former controllers that the router falls back to.
+//! Terms: floor, reserve in `guide/concepts.md`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

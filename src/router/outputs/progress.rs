@@ -1,8 +1,10 @@
 //! Tracks which list each output has applied. It publishes that in the status, in the condition `output_stale`, and in
 //! the reports that heartbeats carry to the cluster.
 //!
-//! An output has *applied* a list once it uses that list. A failed output is *idle* if it uses no server at all, as a
-//! forwarder does whose service is not in the list. An idle output need not block a drain.
+//! A failed output is *idle* if it uses no server at all, as a forwarder does whose service is not in the list. An idle
+//! output need not block a drain.
+//!
+//! Terms: applied in `guide/concepts.md`.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! The list as the *data plane* reads it. The data plane is the programs on the router's host that use the list, such
-//! as nginx.
+//! The list as the data plane reads it.
+//!
+//! Terms: data plane in `router/outputs/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

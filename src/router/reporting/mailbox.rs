@@ -1,9 +1,9 @@
 //! What passes between the sessions and the task that looks after the certificate, `CertificateRenewer`. The sessions
-//! write what controllers have said, and that task takes the hints about once a second.
+//! write what controllers have said, and that task takes the renewal triggers about once a second.
 //!
-//! *Anchors* are the CA certificates that a host trusts, and the cluster announces them in numbered *statements*. The
-//! *issuer* is the CA certificate that signs the routers' certificates. `Upkeep` is the part of a controller's
-//! heartbeat that names both, and states the time.
+//! `Upkeep` is the part of a controller's heartbeat that names the anchors and the issuer, and states the time.
+//!
+//! Terms: anchor, issuer in `guide/concepts.md`; statement in `tls/files/credentials/mod.rs`.
 
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! A snapshot of a router's state, for its HTTP API, for programs that embed it and for its heartbeats.
 //!
-//! The *held* list is the list that the router has accepted and uses. An *offer* is a list that a controller has sent.
-//! An *output* passes the held list on, as a forwarder, a file or a command.
+//! Terms: hold, output in `guide/concepts.md`; offer in `domain/list/acceptance/mod.rs`.
 
 use std::collections::BTreeMap;
 

@@ -4,8 +4,9 @@
 //!
 //! The lists come from [`super::keeper::model`], which tries them in every order, but without sessions and time.
 //!
-//! An *era* is one state in the scripted history of the cluster, with its list and its signers. The *liar* is the
-//! controller `LIAR`, which offers made-up and outdated lists.
+//! The *liar* is the controller `LIAR`, which offers made-up and outdated lists.
+//!
+//! Terms: era in `router/keeper/model.rs`.
 
 mod network;
 mod useless;

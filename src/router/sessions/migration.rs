@@ -1,7 +1,7 @@
 //! Decides which controllers are good enough to connect to, or to leave the current one for. Nothing here does I/O.
 //!
-//! A *member* is a controller that the router's held list names, and an *outsider* is any other controller. A session
-//! that wants a better controller searches with a `Requirement`, and stays open meanwhile.
+//! An *outsider* is a controller that the router's held list does not name. A session that wants a better controller
+//! searches with a `Requirement`, and stays open meanwhile.
 
 use super::connect::OpenSession;
 use crate::candidates::KnownControllers;

@@ -1,12 +1,12 @@
 //! Sessions with controllers: by default a router keeps two, with different controllers, and never stops trying. The
-//! status calls the oldest session *active* and the others *warm*, but all of them do the same work.
+//! status calls the oldest session active and the others warm, but all of them do the same work.
 //!
 //! Each session is a task that repeats these steps: choose a candidate address, connect, run the session until it ends,
-//! wait with jitter. The *keeper* is the task that owns the held list, and it judges the lists that arrive. The session
-//! registry prevents two sessions with the same controller.
+//! wait with jitter. The keeper judges the lists that arrive. The session registry prevents two sessions with the same
+//! controller.
 //!
-//! A *member* is a controller that the held list names, and an *outsider* is any other controller. A *twin* is another
-//! router that uses this router's id.
+//! Terms: twin in `controller/list_publisher/twins.rs`; keeper in `router/agent/mod.rs`; outsider in
+//! `router/sessions/migration.rs`.
 
 mod acks;
 mod connect;

@@ -1,7 +1,7 @@
 //! Registers the router with the cluster, which stores the router's id, version and labels. A new session registers
 //! through its controller, but only one attempt runs at a time.
 //!
-//! The *boot id* is a random number that tells one start of the router from another.
+//! Terms: boot id in `domain/replicated/state/router_record.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,10 +1,11 @@
-//! Searches for a session, in rounds over all candidates. A *candidate* is an address at which the router expects a
-//! controller, and its *tier* says how the router knows it, such as from the held list or as a configured seed.
+//! Searches for a session, in rounds over all candidates. A candidate's *tier* says how the router knows it, such as
+//! from the held list or as a configured seed.
 //!
 //! A round connects to a few candidates at a time, so that unreachable controllers do not delay it for long, and to a
-//! seed early on. A member of the held list is preferred to an *outsider*, which is any other controller. A welcome
-//! alone ends no round: `vetting` first looks at what the controller offers. A controller is *flawed* if it offers no
-//! list that the router accepts.
+//! seed early on. A member of the held list is preferred to an outsider. A welcome alone ends no round: `vetting` first
+//! looks at what the controller offers. A controller is *flawed* if it offers no list that the router accepts.
+//!
+//! Terms: candidate in `router/sessions/connect.rs`; outsider in `router/sessions/migration.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,9 +1,11 @@
 //! Finds out whether a controller that has welcomed the router is of any use, before a search settles for it. The
-//! result is the session's *flaw*: the reason why the controller's lists are of no use, or `None`.
+//! result is the session's flaw, or `None`.
 //!
 //! A controller sends its list and a heartbeat right after the welcome, so this usually takes no time. A bad list is
 //! refused here, like any other. A good list is not adopted here, but queued in `OpenSession::unhandled`, because the
 //! session must first apply the verdicts of health checks that arrived before it.
+//!
+//! Terms: flaw in `router/sessions/flaw.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,9 @@
 //! Carries out `InstallCertificates` on the files of one process: a controller, or the operator's own.
 //!
-//! The *anchors* are the CA certificates that a host trusts. They arrive as a signed and numbered *statement*. The
-//! *router issuer* is the CA certificate and key that sign the certificates of routers.
+//! The anchors arrive in a statement.
+//!
+//! Terms: anchor in `guide/concepts.md`; router issuer in `tls/connections/config.rs`; statement in
+//! `tls/files/credentials/mod.rs`.
 
 use crate::errors::AdminError;
 use pilothouse_proto::admin::{InstallCertificatesRequest, InstalledCertificates};

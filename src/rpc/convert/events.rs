@@ -1,8 +1,10 @@
 //! Converts the events that routers report to controllers, and controllers to operators.
 //!
-//! A *condition* is a problem that lasts, and is sent as the event that started it. In this file, `source` names the
-//! process that raised an event, such as `router edge-7`. `instance` is the random id of that process's current start,
-//! within which its events are numbered.
+//! A condition is sent as the event that started it. In this file, `source` names the process that raised an event,
+//! such as `router edge-7`. `instance` is the random id of that process's current start, within which its events are
+//! numbered.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::time::Duration;
 

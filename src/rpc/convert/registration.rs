@@ -1,7 +1,8 @@
 //! Converts the registrations of routers, and the responses to them.
 //!
-//! A router *registers* at each start, which stores its id, version and labels in the cluster. The *effect* of a
-//! registration says whether the stored record is new, updated or unchanged.
+//! The *effect* of a registration says whether the stored record is new, updated or unchanged.
+//!
+//! Terms: register in `guide/concepts.md`.
 
 use super::InvalidRequest;
 use crate::list_codec::{public_key_from_wire, public_key_to_wire};

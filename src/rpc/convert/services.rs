@@ -1,7 +1,8 @@
 //! Converts services, and what routers report about their outputs and conditions.
 //!
-//! An *output* passes a router's list on, as a forwarder or a rendered file does. The *providers* of a service are the
-//! members under which the list names its servers. A *condition* is a problem that lasts.
+//! The *providers* of a service are the members under which the list names its servers.
+//!
+//! Terms: condition, output in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,10 @@
 //! Converts the messages of a router's session.
 //!
-//! A *session* is the stream that a router keeps open to a controller. This file is the controller's side of it. The
-//! router begins with `Hello`, and gets `Welcome` or `Refused`. Then both sides send heartbeats, and the controller may
-//! end the session with `Goodbye`. A `Kind` is one message from the controller.
+//! This file is the controller's side of a session. The router begins with `Hello`, and gets `Welcome` or `Refused`.
+//! Then both sides send heartbeats, and the controller may end the session with `Goodbye`. A `Kind` is one message from
+//! the controller.
+//!
+//! Terms: session in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

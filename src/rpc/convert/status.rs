@@ -1,7 +1,6 @@
 //! Creates the messages that show members and routers to operators.
 //!
-//! A router *holds* a list once it has accepted the list. It has *applied* the list once all its *outputs*, such as
-//! forwarders and rendered files, use it.
+//! Terms: applied, hold, output in `guide/concepts.md`.
 
 use std::time::Duration;
 

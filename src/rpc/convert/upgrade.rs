@@ -1,8 +1,8 @@
 //! Converts state hashes, builds, and the blockers and effects of an upgrade.
 //!
-//! An *upgrade* raises the feature level, which is the version of the data formats that the cluster writes. A *blocker*
-//! is a reason why the level cannot be raised now. A *checkpoint* is the hash of the replicated state after one log
-//! entry. Controllers compare their checkpoints to find out whether their states are equal.
+//! Controllers compare their state hashes to find out whether their states are equal.
+//!
+//! Terms: blocker in `controller/admin/upgrade/finalizing.rs`; state hash in `raft/state/digest.rs`.
 
 use pilothouse_domain::feature::Announcement;
 use pilothouse_domain::membership::Member;

@@ -1,8 +1,9 @@
 //! Converts the verdicts of checks, and bounds what routers report about their forwarders.
 //!
-//! A *verdict* is the controllers' decision on a server's health. A *view* is all verdicts of one controller. A view
-//! stores when each verdict changed, on the clock of the process that has the view. A message states the age instead,
-//! so the clocks need not agree. A *forwarder* is a TCP proxy inside a router.
+//! A verdict set stores when each verdict changed, on the clock of the process that has the set. A message states the
+//! age instead, so the clocks need not agree.
+//!
+//! Terms: verdict in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 

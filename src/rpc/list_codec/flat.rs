@@ -1,5 +1,7 @@
-//! Protocol 1: the addresses of all controllers, and the list's version as a single number, the *index*. This encoding
+//! Protocol 1: the addresses of all controllers, and the list's version as a single number, the index. This encoding
 //! never changes, because old routers read it.
+//!
+//! Terms: index in `domain/list/acceptance/unsigned.rs`.
 
 use std::collections::BTreeSet;
 

@@ -4,9 +4,10 @@
 //! Encoding is deterministic, so equal lists have equal bytes and digests on every controller. Decoding never fails:
 //! all bytes become a [`Content`], and [`acceptance::decide`] rejects the invalid ones.
 //!
-//! An *offer* is a list as a router receives it. An *endorsement* is a controller's signature of a list, and the list's
-//! *rank* says how well it is signed: by too few, by the only voter, or by a majority. A *publication* is a checked
-//! list in all encodings, ready to be sent. Its *bridge* is the earlier publications that a router may need first.
+//! A *publication* is a checked list in all encodings, ready to be sent.
+//!
+//! Terms: bridge in `controller/routers/session/mod.rs`; offer in `domain/list/acceptance/mod.rs`; endorsement, rank in
+//! `domain/list/endorsement.rs`.
 
 mod endorsements;
 mod flat;

@@ -1,8 +1,9 @@
 //! The problems of the controllers: their majority, each member, and the conditions that they report.
 //!
 //! A member is *silent* if it does not respond to the controller that made the status. It has *withdrawn* if it has
-//! stopped voting because its files were deleted or replaced. In either case it is *out*. A *condition* is a lasting
-//! problem that a member reports.
+//! stopped voting because its files were deleted or replaced. In either case it is *out*.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 

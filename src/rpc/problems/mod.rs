@@ -3,8 +3,9 @@
 //! `check` and the dashboard both show the result of [`list`]. The command calls it itself, so the reports may come from
 //! the previous release. A message says what is wrong and whom that affects, and its hint says what to do.
 //!
-//! A *check* is one question with a stable code, such as `quorum`, and a *finding* is a result of it. A *condition* is
-//! a lasting problem that a controller or a router reports about itself or the cluster. Conditions become findings too.
+//! A *check* is one question with a stable code, such as `quorum`. Conditions become findings too.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 mod builds;
 mod controllers;

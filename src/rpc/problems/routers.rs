@@ -1,8 +1,9 @@
 //! The problems of routers. Routers with the same problem share one finding, so the list does not grow with the fleet.
 //!
-//! The controllers count the routers in *groups*, each with a name and a few example ids. A *condition* is a lasting
-//! problem that a router reports. The caller first gets the summary, then sends the requests from `questions`, and puts
-//! both results into a `Fleet`.
+//! The controllers count the routers in groups, each with a name and a few example ids. The caller first gets the
+//! summary, then sends the requests from `questions`, and puts both results into a `Fleet`.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use super::controllers::{has_confirmed_leader, is_out};
 use super::{Findings, is_reported};

@@ -1,7 +1,6 @@
 //! The problems of services, as the controllers have judged and worded them.
 //!
-//! A *condition* is a lasting problem that a controller reports. A *verdict* is the controllers' decision on a server's
-//! health. A *drained* server is out of service for maintenance.
+//! Terms: condition, drain, verdict in `guide/concepts.md`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -2,9 +2,10 @@
 //! has a newer format, or is damaged. The owner and the format are checked before the log is opened, because opening
 //! the log writes.
 //!
-//! The *marker* is the file `FORMAT`. It has the directory's *incarnation*, a random id from its formatting, and its
-//! *assignment*, which names the cluster and the controller that own it. The log consists of a write-ahead *journal*
-//! and the *store* behind it, which is sled.
+//! The *marker* is the file `FORMAT`. It has the directory's incarnation, and its *assignment*, which names the cluster
+//! and the controller that own it. The log consists of the journal and the store behind it.
+//!
+//! Terms: incarnation, journal, store in `storage/directory/format.rs`.
 
 pub mod format;
 pub mod last_release;

@@ -1,8 +1,10 @@
 //! Moves the complete data of a recovery into place, also after a crash in the middle. See `recovery::install`.
 //!
-//! A *recovery* writes new data for a stopped controller into a folder inside its data directory, and renames that
-//! folder to `COMPLETE` once it is synced. `finish` then moves the old files out and the new files in. Opening a data
+//! A recovery writes new data for a stopped controller into a folder inside its data directory, and renames that folder
+//! to `COMPLETE` once it is synced. `finish` then moves the old files out and the new files in. Opening a data
 //! directory also calls `finish`, so each step may be repeated.
+//!
+//! Terms: recovery in `controller/lifecycle/recovering.rs`.
 
 use std::fs;
 use std::io::{self, ErrorKind};

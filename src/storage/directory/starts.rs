@@ -1,4 +1,4 @@
-//! The file `STARTS` counts the starts of a controller on a data directory, with the *boot id* of each start. That is a
+//! The file `STARTS` counts the starts of a controller on a data directory, with the boot id of each start. That is a
 //! random id of the process, not of the operating system. Other controllers compare this history, the *lineage*, with
 //! the last start that they saw, and so detect a directory that was restored from an older copy.
 //!
@@ -13,6 +13,8 @@
 //! before 51b0…
 //! crc32c 5d2e11aa        of all lines above
 //! ```
+//!
+//! Terms: boot id in `domain/replicated/state/router_record.rs`.
 
 use std::fmt::Write as _;
 use std::fs;

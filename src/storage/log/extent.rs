@@ -1,7 +1,9 @@
 //! Which indexes a log contains: the arithmetic of appends, truncations and purges, without the entries.
 //!
-//! A *truncation* removes the newest entries, and a *purge* removes the oldest ones. Each engine, which is an
+//! A *truncation* removes the newest entries, and a purge removes the oldest ones. Each engine, which is an
 //! implementation of `Log`, keeps an [`Extent`] in memory and updates it together with the stored entries.
+//!
+//! Terms: purge in `storage/log/mod.rs`.
 
 use super::PURGE_STEP_ENTRIES;
 use super::Record;

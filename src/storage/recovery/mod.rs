@@ -3,8 +3,7 @@
 //! Opening a directory writes to it, because it replays the journal and counts a start. So a command that only reads
 //! opens a copy. The module `install` replaces the data.
 //!
-//! The *marker* is the file `FORMAT`, which identifies the directory. Its *assignment* names the cluster and the
-//! controller that the directory belongs to. The *store* is the sled database behind the journal of the log.
+//! Terms: store in `storage/directory/format.rs`; assignment, marker in `storage/directory/mod.rs`.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

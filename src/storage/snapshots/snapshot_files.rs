@@ -2,8 +2,8 @@
 //! damaged ones.
 //!
 //! A snapshot is written as `NUMBER.partial`, whether it is created here or received from a peer. To *install* it is to
-//! rename it to `TERM-INDEX.snapshot`, the position of the last log entry that it covers. To *set aside* a damaged
-//! snapshot is to rename it to `TERM-INDEX.damaged`.
+//! rename it to `TERM-INDEX.snapshot`, the position of the last log entry that it covers. A damaged snapshot is renamed
+//! to `TERM-INDEX.damaged`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,7 @@
 //! An issuer: the self-signed certificate of one role in one trust domain, and its key.
 //!
-//! An identity (`Principal`) is the URI `spiffe://TRUST-DOMAIN/ROLE/ID`, and is written into each leaf.
-//! When an issuer of controllers is replaced, it signs a *cross-certificate* for the key of its *successor*, so that
-//! hosts which still trust the old issuer accept what the new issuer signs.
+//! The identity is written into each leaf. When an issuer of controllers is replaced, it signs a *cross-certificate*
+//! for the key of the new issuer, so that hosts which still trust the old issuer accept what the new issuer signs.
 //!
 //! An issuer refuses to sign for another role or trust domain, to add host names for anyone but a controller, and to
 //! sign at all once it has expired.

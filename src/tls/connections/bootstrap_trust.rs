@@ -5,7 +5,8 @@
 //! against them, and only then sends the secret.
 //!
 //! The *join token* is what `pilothouse token create` writes. It has the secret for which a host gets its certificate.
-//! The *trust anchors* of controllers are the CA certificates that sign them, also called their *issuers*.
+//!
+//! Terms: anchor, issuer in `guide/concepts.md`.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,8 +1,10 @@
 //! Reloads the certificate, key and trust anchors of a process when their files change, and reports certificates that
 //! were replaced, cannot be loaded or expire soon. Controllers and routers both run it.
 //!
-//! A file that cannot be loaded and a near expiry are *conditions*: `raise` reports their start, and `resolve` their
-//! end. `resolve` does nothing if the condition is not active, so it can be called after each comparison of the files.
+//! A file that cannot be loaded and a near expiry are conditions: `raise` reports their start, and `resolve` their end.
+//! `resolve` does nothing if the condition is not active, so it can be called after each comparison of the files.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 

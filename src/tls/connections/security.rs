@@ -2,9 +2,10 @@
 //! controllers through `Security`, and controllers accept TCP connections through it. `check_tls` and `webhook_tls`
 //! connect to other programs.
 //!
-//! An *identity* (`Principal`) is the URI `spiffe://TRUST-DOMAIN/ROLE/ID` in a certificate. *Enrolment* is how a host
-//! gets its first certificate. A router's certificate has *lapsed* if it has expired or its issuer was replaced. During
-//! a *grace* period, the router may still connect with it, in order to renew it.
+//! During the renewal grace, a router may still connect with a lapsed certificate, in order to renew it.
+//!
+//! Terms: enroll in `guide/concepts.md`; renewal grace in `domain/replicated/certificates/grace.rs`; identity in
+//! `tls/certificate.rs`; lapsed in `tls/trust/router_issuers.rs`.
 
 use std::io;
 use std::net::IpAddr;
@@ -187,7 +188,7 @@ impl Security {
     /// [`Caller::Lapsed`].
     ///
     /// The third value describes the certificate of a router; it is `None` for a lapsed certificate and for other
-    /// callers. Its times are 0 if the certificate is *unsaved*: the router has renewed it, but not written it to disk.
+    /// callers. Its times are 0 if the certificate is unsaved (see `enrolment/renewal.rs`).
     pub async fn accept_router(
         &self,
         stream: TcpStream,

@@ -1,9 +1,7 @@
 //! How a controller signs the certificates of routers, and which trust anchors it hands to them. These are traits so
 //! that tests can replace them. Join tokens, and who may have a certificate, are checked elsewhere.
 //!
-//! A router *enrols* when it gets a certificate in exchange for a join token. The *issuer* is the CA certificate and
-//! key that sign such certificates and their renewals. The *trust anchors* of controllers are the CA certificates by
-//! which the router verifies controllers from then on.
+//! Terms: anchor, enroll, issuer in `guide/concepts.md`.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,10 +1,11 @@
 //! The directory in which an enrolling node keeps its key, certificate and trust anchors, under their default names.
 //!
-//! To *enrol* is to get a certificate from a controller in exchange for a join token. The caller calls `prepare`, sends
-//! the certificate request, and passes the response to `complete`.
+//! The caller calls `prepare`, sends the certificate request, and passes the response to `complete`.
 //!
 //! The key is written first, because a retry with the same join token must use the same key. The certificate is written
 //! last: if it exists, the directory is complete.
+//!
+//! Terms: enroll in `guide/concepts.md`.
 
 use std::fs;
 use std::io;

@@ -1,10 +1,12 @@
 //! The file that a new controller starts with: one line with its place in the cluster, its certificates and its keys.
 //!
-//! A *founder* is one of the controllers that `cluster init` names. The invitation of a founder, or of a controller
-//! that restores a snapshot, holds the keys unencrypted, because no cluster runs yet.
+//! The invitation of a founder, or of a controller that restores a snapshot, holds the keys unencrypted, because no
+//! cluster runs yet.
 //!
 //! In an invitation of `cluster invite` the keys are *sealed*, which means encrypted. The cluster keeps the *opener*,
 //! the secret that decrypts them, and releases it to one host that presents the invitation's token.
+//!
+//! Terms: founder in `guide/concepts.md`.
 
 use std::fmt;
 use std::str::FromStr;

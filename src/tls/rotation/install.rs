@@ -1,11 +1,12 @@
 //! Replaces trust anchors, a certificate or the issuer of routers in the files of a running process.
 //!
-//! An *issuer* is the CA certificate and key that sign the certificates of one role, and the *trust anchors* are the CA
-//! certificates that a host trusts. New anchors arrive as a `Statement`: the CA's signed and numbered list of them.
-//! Controllers get their updates from `pilothouse pki rotate`. Routers get statements from the controllers.
+//! New anchors arrive as a `Statement`. Controllers get their updates from `pilothouse pki rotate`. Routers get
+//! statements from the controllers.
 //!
 //! The sender needs no trust, because each update is checked against the files in use. New anchors and a new
-//! certificate are also *staged*: they are written under a temporary name, and loaded from there before they count.
+//! certificate are also written under a temporary name, and loaded from there before they count.
+//!
+//! Terms: anchor, issuer in `guide/concepts.md`.
 
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;

@@ -1,7 +1,9 @@
 //! The rustls configurations of each listener and of the clients, derived from certificate, key and trust anchors.
 //!
-//! *Trust anchors* are the CA certificates that a process trusts for each role. A router's certificate has *lapsed* if
-//! it has expired or its issuer was replaced. A listener with *grace* admits it, so that the router can renew it.
+//! During the renewal grace, a listener admits a lapsed certificate, so that the router can renew it.
+//!
+//! Terms: anchor in `guide/concepts.md`; renewal grace in `domain/replicated/certificates/grace.rs`; lapsed in
+//! `tls/trust/router_issuers.rs`.
 
 use std::io;
 use std::sync::Arc;

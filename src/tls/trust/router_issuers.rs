@@ -1,12 +1,13 @@
 //! Tells a router's valid certificate from a lapsed one, without verifying it.
 //!
-//! An *issuer* of routers is a CA certificate that signs routers, and a *former* issuer is one that was replaced. A
-//! router's certificate has *lapsed* if it has expired or comes from a former issuer. It is then good for nothing but
-//! its own renewal.
+//! A *former* issuer of routers is one that was replaced. A router's certificate has *lapsed* if it has expired or
+//! comes from a former issuer. It is then good for nothing but its own renewal.
 //!
 //! A controller asks this module twice. During the handshake, the verifier makes an exception only for a certificate
 //! that this module calls lapsed. Afterwards, `Security::accept_router` asks who the caller is. Both use `identify`, so
 //! a certificate that got in through the exception is not taken for a valid one.
+//!
+//! Terms: issuer in `guide/concepts.md`.
 
 use std::sync::Arc;
 

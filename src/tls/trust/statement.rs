@@ -1,12 +1,13 @@
 //! A signed statement of which trust anchors a cluster uses. Controllers and operators only pass it on: a host trusts
 //! it because of its signature.
 //!
-//! The *trust anchors* are the certificates of the *issuers*, the CAs that sign controllers, routers and admins. When
-//! an operator replaces an issuer, `pilothouse pki` signs a statement with a higher number, from which hosts install
-//! the new anchors.
+//! When an operator replaces an issuer, `pilothouse pki` signs a statement with a higher number, from which hosts
+//! install the new anchors.
 //!
 //! The statement is kept as an indented section of `ca-controllers.pem`, which other programs skip. So it changes in
 //! one step with those anchors, goes wherever the file is copied, and ends when the file is replaced after a theft.
+//!
+//! Terms: anchor, issuer in `guide/concepts.md`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

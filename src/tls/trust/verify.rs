@@ -4,9 +4,10 @@
 //! cannot sign a controller. The identity comes from the leaf, whose key the handshake verifies, never from another
 //! certificate of the chain. Host names are not compared: addresses change, identities do not (SPIFFE X.509-SVID).
 //!
-//! An *identity* (`Principal`) is the leaf's URI, `spiffe://TRUST-DOMAIN/ROLE/ID`. *Trust anchors* are the certificates
-//! of the *issuers*, the CAs that sign a role. A router's certificate has *lapsed* if it has expired or its issuer was
-//! replaced. A listener with *grace* admits it, so that the router can renew it.
+//! During the renewal grace, a listener admits a lapsed certificate, so that the router can renew it.
+//!
+//! Terms: anchor, issuer in `guide/concepts.md`; renewal grace in `domain/replicated/certificates/grace.rs`; identity
+//! in `tls/certificate.rs`; lapsed in `tls/trust/router_issuers.rs`.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! The table `[checks]`, as written and as validated. Each entry is the health check of one service, which this
-//! controller runs against each address of that service. An address is one server, written as a host and a port.
+//! controller runs against each address of that service.
 //!
 //! Messages repeat neither URLs nor commands, because those may contain secrets.
 

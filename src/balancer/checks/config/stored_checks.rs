@@ -1,6 +1,7 @@
 //! Health checks that the cluster stores in the Raft log, as opposed to those in a controller's configuration file.
-//! Each controller validates them again, because an attacker may control the leader. A *definition* is what the cluster
-//! stores about one service: its servers, and perhaps a check.
+//! Each controller validates them again, because an attacker may control the leader.
+//!
+//! Terms: definition in `controller/admin/definitions/mod.rs`.
 
 use std::path::PathBuf;
 

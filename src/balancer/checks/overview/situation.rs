@@ -1,4 +1,4 @@
-//! Builds the input of the guard (`domain::services::guard`), which refuses a command that could take a service down.
+//! Builds the input of the guard (`balancer/rules/guard`), which refuses a command that could take a service down.
 //! Nothing here does I/O.
 //!
 //! The situation of a service joins two things for each server: what the overview knows, and its trial, in which the

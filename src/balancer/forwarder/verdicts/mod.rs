@@ -1,5 +1,5 @@
 //! Joins the keeper's list and the sessions' verdicts into what the outputs use, and passes the outputs' report back to
-//! the sessions. `domain::services::following` has the rules.
+//! the sessions. `balancer/rules/following` has the rules.
 //!
 //! An *earlier agent* is the one that this agent has replaced at a reload or an upgrade.
 

@@ -1,10 +1,11 @@
 //! Turns the votes on one service into verdicts, both those that operators see and those that routers follow.
 //!
-//! The *votes* are the controllers' check results for one server. A *bad status* is a failure in which the server does
-//! respond, as a replica does to the check for a primary. A *balanced* service has no primary. If all its undrained
-//! servers fail, its clients *fall back* to a server that is the working primary of another service.
+//! The *votes* are the controllers' check results for one server. If all undrained servers of a balanced service fail,
+//! its clients *fall back* to a server that is the working primary of another service.
 //!
 //! `CheckAggregator::decide` calls `apply_votes` for every service, and then `publish` for every service.
+//!
+//! Terms: bad status in `balancer/rules/checks/mod.rs`; balanced in `balancer/rules/lib.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

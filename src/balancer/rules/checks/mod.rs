@@ -2,17 +2,18 @@
 //! changes nothing for clients (promise P15).
 //!
 //! ```text
-//! attempts ── History ──> Report ──(to all controllers)──> CheckAggregator ──> Decision ──(sessions)──> routers
+//! attempts ── history ──> Report ──(to all controllers)──> CheckAggregator ──> Decision ──(sessions)──> routers
 //!                                                                  ├─ votes: the status of each address
 //!                                                                  └─ primary: which server gets all clients
 //! ```
 //!
-//! An *attempt* is one run of a check against one server, and a *report* has one controller's results for all servers.
-//! A *verdict* is the decision whether a server passes or fails. A *bad status* is a failure in which the check gets a
+//! A *report* has one controller's results for all servers. A *bad status* is a failure in which the check gets a
 //! response, such as HTTP status 503, as opposed to no response.
 //!
 //! Each controller applies the same rules to the same reports, so they need no leader and no log entry. All times are
 //! milliseconds on the caller's clock.
+//!
+//! Terms: verdict in `guide/concepts.md`; attempt in `balancer/rules/checks/history.rs`.
 
 mod aggregator;
 mod decision;

@@ -1,8 +1,8 @@
 //! Promise 15 under random schedules: the real rules of controllers and routers, with made-up servers and delays.
 //!
-//! A minority of the controllers is odd. The servers change once. Before that, and from some seconds after it, each router
-//! must be right at every step. In between, none goes back from the new primary. `PILOTHOUSE_SEEDS` sets the number of
-//! schedules.
+//! A minority of the controllers is odd. The servers change once. Before that, and from some seconds after it, each
+//! router must be right at every step. In between, none goes back from the new primary. `PILOTHOUSE_SEEDS` sets the
+//! number of schedules.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

@@ -1,8 +1,10 @@
 //! Counts the controllers' results for one address.
 //!
-//! A controller *has a vote* if it has the service's check and can run it. It is *heard* if its last report is recent.
+//! A controller has a vote if it has the service's check and can run it. It is *heard* if its last report is recent.
 //! "Most" means more than half of the heard controllers. A "majority" is more than half of all voters with a vote,
-//! including the silent ones. A *bad status* is a failed check to which the server did respond.
+//! including the silent ones.
+//!
+//! Terms: bad status in `balancer/rules/checks/mod.rs`.
 
 use super::{CheckOutcome, CheckResult, Policy, TIMEOUTS_UNTIL_DEAD};
 use crate::verdicts::RoutingVerdict;

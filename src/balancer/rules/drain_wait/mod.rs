@@ -4,7 +4,9 @@
 //! connections. It looks at the cluster, and this module decides. All times count from the start of the wait.
 //!
 //! A router has *followed* a drain once it sends no new clients to the drained servers. A *look* is one query of the
-//! cluster, which gives an `Observation`. The *guard* is the check whether a change could take a service down.
+//! cluster, which gives an `Observation`.
+//!
+//! Terms: guard in `balancer/rules/guard/mod.rs`.
 
 #[cfg(test)]
 mod tests;

@@ -1,13 +1,15 @@
-//! Decides whether a planned change could take a service down. The commands `set`, `unset`, `remove`, `replace` and
-//! both drains use it. Start reading at [`risk`].
+//! The *guard* decides whether a planned change could take a service down. The commands `set`, `unset`, `remove`,
+//! `replace` and both drains use it. Start reading at [`risk`].
 //!
-//! Just before the change, the controllers try each server once, which is its "trial". The guard errs on the safe side.
-//! A server has worked so far if its verdict or its trial says so. It will work afterwards only if its trial says so,
-//! and no other evidence casts doubt on it.
+//! Just before the change, the controllers try each server once, in a trial. The guard errs on the safe side. A server
+//! has worked so far if its verdict or its trial says so. It will work afterwards only if its trial says so, and no
+//! other evidence casts doubt on it.
 //!
-//! A *verdict* is the result of the running health checks, which may lag behind the trial. The other evidence comes
-//! from routers. For a router, a server is *down* if connecting fails, and *mute* if it connects but sends nothing. A
-//! server is *in service* if neither it nor its host is drained. A change *takes* a server if it drains or drops it.
+//! A verdict comes from the running health checks, so it may lag behind the trial. The other evidence comes from
+//! routers. A change *takes* a server if it drains or drops it.
+//!
+//! Terms: mute, verdict in `guide/concepts.md`; down in `balancer/rules/forwarding.rs`; in service in
+//! `domain/list/services/definitions/mod.rs`.
 
 #[cfg(test)]
 mod example_tests;

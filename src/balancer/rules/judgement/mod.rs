@@ -1,12 +1,13 @@
 //! Judges whether a new client of a service would be served, and if not, why. Every command, alert and metric shows
 //! this result (promise P16). Start reading at [`judge`].
 //!
-//! The evidence has two sources: the controllers' health checks, and each router's report on its own connections. For a
-//! router, a server is *down* if connecting fails, and *mute* if it connects but sends nothing. A server is *in
-//! service* if neither it nor its host is drained.
+//! The evidence has two sources: the controllers' health checks, and each router's report on its own connections.
 //!
 //! Only the servers that routers may use count. `steering` has the routers' own rules, and `tests` compares the result
 //! with those in every state.
+//!
+//! Terms: mute in `guide/concepts.md`; down in `balancer/rules/forwarding.rs`; in service in
+//! `domain/list/services/definitions/mod.rs`.
 
 #[cfg(test)]
 pub(super) mod example_tests;

@@ -3,9 +3,11 @@
 //! A server is ready if, in each of its services, a fresh trial and its state both say that it works or is a standby.
 //! The leader asks this question, because only the controllers know the checks in their files.
 //!
-//! A *trial* is one run of the health check, made for this question. A server's *state* is what operators are shown,
-//! from the running checks and the routers' reports. A *bad status* is a failed check to which the server did respond.
-//! A *standby* has a bad status because of its role, as a replica has in the service for the primary.
+//! A server's *state* is what operators are shown, from the running checks and the routers' reports. A standby has a
+//! bad status because of its role.
+//!
+//! Terms: standby in `guide/concepts.md`; bad status in `balancer/rules/checks/mod.rs`; trial in
+//! `controller/cluster/trials.rs`.
 
 #[cfg(test)]
 mod tests;

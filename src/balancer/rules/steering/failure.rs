@@ -1,9 +1,9 @@
 //! Decides when a failed health check ends the open connections of an address. A failing server is not necessarily
 //! dead, and a server that still responds may finish its work.
 //!
-//! A router keeps one `ServerFailure` for each address of a forwarder. The *grace* is the forwarder's `grace_s`, the time
-//! that open connections get to finish. The *liveness check* is a second URL, which tells a broken server from one that
-//! shuts down.
+//! A router keeps one `ServerFailure` for each address of a forwarder. The *connection grace* is the forwarder's
+//! `grace_s`, the time that open connections get to finish. The *liveness check* is a second URL, which tells a broken
+//! server from one that shuts down.
 
 use std::time::Duration;
 

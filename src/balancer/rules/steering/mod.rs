@@ -1,8 +1,9 @@
 //! Decides in which order a forwarder tries the servers. In a plain service, verdicts only order the addresses of the
 //! list. A service with a primary uses at most one address (promise P14).
 //!
-//! A *verdict* is the controllers' decision on a server's health check. `Health` is what this router's own connections
-//! show: a server is *down* if connecting fails, and *mute* if it accepts connections but sends nothing.
+//! `Health` is what this router's own connections show.
+//!
+//! Terms: mute, verdict in `guide/concepts.md`; down in `balancer/rules/forwarding.rs`.
 
 mod failure;
 mod reasons;

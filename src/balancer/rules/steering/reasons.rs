@@ -1,7 +1,8 @@
 //! Puts the choice of a client's server into words, for the router's log.
 //!
-//! The reasons follow the fields of `Preference`, by which a forwarder orders its servers. A *sticky* forwarder sends
-//! all clients to one of its equal servers, instead of letting them take turns.
+//! The reasons follow the fields of `Preference`, by which a forwarder orders its servers.
+//!
+//! Terms: sticky in `balancer/rules/forwarding.rs`.
 
 use super::{Candidate, Mode, Preference};
 use pilothouse_domain::ids::Zone;

@@ -1,8 +1,8 @@
 //! `cluster services set` and `unset`, and what all changes of definitions share.
 //!
-//! A definition is what the cluster stores about a service: its servers, its health check, and whether it has a
-//! primary. The controllers try a change first, and each of the `trials` in the response is their finding for one
-//! server.
+//! The controllers try a change first, and each of the `trials` in the response is their finding for one server.
+//!
+//! Terms: definition in `controller/admin/definitions/mod.rs`.
 
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};

@@ -1,7 +1,9 @@
 //! `cluster services list`, and `cluster services` without a subcommand: the state of each server.
 //!
-//! A verdict is the controllers' decision on a server's health check: `passing` or `failing`. The state also takes the
-//! routers' reports into account. `guide/monitoring.md` explains the words in the column `STATE`.
+//! The state also takes the routers' reports into account. `guide/monitoring.md` explains the words in the column
+//! `STATE`.
+//!
+//! Terms: verdict in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! Says which primaries a command will move. The primary is the one server of a service that gets all its connections.
+//! Says which primaries a command will move.
 //!
-//! The `with…` functions apply a change to a copy of the status. `balancer/rules/checks/primary/forecast.rs` then predicts the
-//! primary with and without the change. That runs in the command, so it does not depend on the leader's version.
+//! The `with…` functions apply a change to a copy of the status. `balancer/rules/checks/primary/forecast.rs` then
+//! predicts the primary with and without the change. That runs in the command, so it does not depend on the leader's
+//! version.
 
 use std::fmt;
 

@@ -1,7 +1,8 @@
 //! `cluster upgrade …`: shows, simulates and finalizes upgrades.
 //!
-//! The feature level is the version of the data formats that a cluster writes. To finalize an upgrade is to raise that
-//! level, which cannot be undone. In a request, the level 0 stands for the highest level that a member supports.
+//! Finalizing cannot be undone. In a request, the level 0 stands for the highest level that a member supports.
+//!
+//! Terms: feature level, finalize in `guide/concepts.md`.
 
 pub(crate) mod arguments;
 pub(crate) mod render;

@@ -1,9 +1,10 @@
 //! Output of `cluster upgrade …`. The JSON field names are stable.
 //!
-//! The feature level is the version of the data formats that a cluster writes, and an upgrade is finalized by raising
-//! it to the `target`. A blocker is a reason why that is not possible yet. If the cluster finalizes automatically, it
-//! first needs `soak_ms` without a blocker, of which `soaked_ms` have passed. In a trial, a controller writes a copy of
-//! its state at the target level, and reads it back.
+//! Finalizing raises the feature level to the `target`. If the cluster finalizes automatically, it first needs
+//! `soak_ms` without a blocker, of which `soaked_ms` have passed. A controller's `trial` is its round trip at the
+//! target level.
+//!
+//! Terms: feature level in `guide/concepts.md`.
 
 use serde::Serialize;
 

@@ -1,6 +1,8 @@
-//! Compares the members' trust *anchors*, the CA certificates in their `ca-*.pem` files. Nothing here does I/O.
+//! Compares the members' anchors. Nothing here does I/O.
 //!
 //! An anchor is named by the role whose certificates it verifies and by its hash, as in `controllers:SHA-256`.
+//!
+//! Terms: anchor in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,7 @@
 //! `check`: collects what the checks need. `pilothouse_rpc::problems` judges the cluster, as it does for the dashboard.
 //! `cluster` and `anchors` add what only the command can check. `daemon/host_checks.rs` judges this host.
 //!
-//! The members compute a *hash* of their data, which is compared with the leader's. The *fleet* is the cluster's
-//! routers.
+//! The members compute a *hash* of their data, which is compared with the leader's.
 
 mod anchors;
 mod cluster;

@@ -1,8 +1,10 @@
 //! Gives a controller the CA's anchors again, after it has missed a statement or its files were edited.
 //!
-//! The *anchors* are the CA certificates that a host trusts. The CA (`authority`) distributes them in a signed
-//! *statement*, and numbers its statements so that an old one is not accepted again. `files.anchors` is the number of a
-//! controller's statement, and `files.trusted` names that controller's anchors.
+//! The CA (`authority`) distributes the anchors in a signed statement, and numbers its statements so that an old one is
+//! not accepted again. `files.anchors` is the number of a controller's statement, and `files.trusted` names that
+//! controller's anchors.
+//!
+//! Terms: anchor in `guide/concepts.md`; statement in `tls/files/credentials/mod.rs`.
 
 use strum::VariantArray as _;
 

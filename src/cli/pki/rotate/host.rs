@@ -1,7 +1,6 @@
 //! The certificate files of one controller or of the operator, and their renewal.
 //!
-//! The *operator* is the admin who runs `pki rotate`. An *issuer* is the CA certificate and key that sign the
-//! certificates of one role, and a *predecessor* is a replaced issuer that is still trusted.
+//! Terms: issuer in `guide/concepts.md`; predecessor issuer in `cli/pki/rollover.rs`.
 
 use std::time::{Duration, SystemTime};
 

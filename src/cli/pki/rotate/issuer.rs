@@ -1,4 +1,4 @@
-//! Replaces an issuer: the CA certificate and key that sign the certificates of one role.
+//! Replaces an issuer.
 //!
 //! ```text
 //! create ──> all trust both ──> move the certificates ──> is anyone cut off? ──> all trust the new one ──> save that
@@ -7,10 +7,11 @@
 //! Each step skips what is already done. The CA forgets the old issuer last, so a repeated command continues where the
 //! last one stopped.
 //!
-//! The *anchors* are the issuers that hosts trust, and a *predecessor* is a replaced issuer that is still among them.
-//! The CA (`authority`) distributes the anchors in signed, numbered *statements*. The old issuer of controllers also
-//! signs the new one. With that *cross-certificate*, a host with older anchors still verifies the controllers. To
-//! *strand* a router is to leave it without a controller.
+//! The CA (`authority`) distributes the anchors in signed, numbered statements. The old issuer of controllers also
+//! signs the new one. With that cross-certificate, a host with older anchors still verifies the controllers.
+//!
+//! Terms: anchor, strand in `guide/concepts.md`; predecessor issuer in `cli/pki/rollover.rs`; cross-certificate in
+//! `tls/authority/issuer.rs`; statement in `tls/files/credentials/mod.rs`.
 
 use std::time::Duration;
 

@@ -1,8 +1,5 @@
 //! `pki rotate`: renews certificates through the admin port, and replaces issuers.
 //!
-//! The *authority* is the cluster's CA, a directory on the operator's host. It has one *issuer* (a CA certificate with
-//! its key) for each role: controllers, routers and admins. *Anchors* are the CA certificates that a host trusts.
-//!
 //! It saves no progress: each run finds its place from the authority's anchors and from what the controllers use.
 //!
 //! | module | what it is |
@@ -12,6 +9,8 @@
 //! | `anchors` | members that trust other issuers than the authority |
 //! | `issuer` | the steps that replace an issuer, and who would be cut off by them |
 //! | `stolen` | what to do by hand after a theft |
+//!
+//! Terms: anchor, authority, issuer in `guide/concepts.md`.
 
 mod anchors;
 mod host;

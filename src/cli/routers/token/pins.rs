@@ -1,6 +1,8 @@
 //! Checks the pins of a token: the SHA-256 fingerprints of the CA certificates (issuers of controllers) that the token
 //! makes a router trust. The leader proposes them, but the operator's host decides, because any member can make itself
-//! the leader. The operator's *anchors* are the CA certificates that this host trusts.
+//! the leader.
+//!
+//! Terms: anchor in `guide/concepts.md`.
 
 use sha2::{Digest as _, Sha256};
 

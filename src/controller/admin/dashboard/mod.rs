@@ -1,8 +1,7 @@
 //! The dashboard and its JSON API. Its handlers call the admin service, so they can do nothing that the admin service
 //! cannot.
 //!
-//! They call it within this process, after `gate` has checked the caller's access. The *fleet* is the routers of the
-//! cluster.
+//! They call it within this process, after `gate` has checked the caller's access.
 
 mod api_error;
 mod gate;

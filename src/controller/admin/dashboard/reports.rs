@@ -1,7 +1,6 @@
 //! What the dashboard shows of the cluster and of the fleet, and the list of problems that follows from both.
 //!
-//! The *fleet* is the routers of the cluster. A *count* is one summary of all routers, together with the report on what
-//! blocks an upgrade.
+//! A *count* is one summary of all routers, together with the report on what blocks an upgrade.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

@@ -3,8 +3,9 @@
 //!
 //! A *definition* is a service that the cluster stores: its servers, its health check, and whether it has a primary. It
 //! takes precedence over the service of that name in the controllers' configuration files, here called *files*. Routers
-//! get the servers from the members' *records*, their entries in the membership. So a change is committed first as
-//! definitions, and then as records.
+//! get the servers from the members' records. So a change is committed first as definitions, and then as records.
+//!
+//! Terms: record in `domain/list/services/definitions/mod.rs`.
 
 mod difference;
 mod request;

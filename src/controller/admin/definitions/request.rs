@@ -1,8 +1,10 @@
 //! An operator's request to change a stored service. This file parses the request, describes it for the audit trail,
 //! and applies it to the definitions. It does no I/O.
 //!
-//! A *definition* is a service that the cluster stores. A service without one comes from the controllers' configuration
-//! files, and the `Overview` knows its servers. An *address* is a server.
+//! A service without a definition comes from the controllers' configuration files, and the `Overview` knows its
+//! servers.
+//!
+//! Terms: definition in `controller/admin/definitions/mod.rs`.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

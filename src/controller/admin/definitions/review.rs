@@ -1,9 +1,11 @@
 //! Tries a change of the stored services before it is committed, and refuses one that could take a working service
 //! down. It runs on the leader, for dry runs too.
 //!
-//! In a *trial*, the controllers that respond connect to a server and run its health check, and the majority's result
-//! counts. A *situation* is what is known about the servers of one service. `risk` compares the situations before and
-//! after the change. *Files* are the controllers' configuration files, whose services a stored definition hides.
+//! In a trial, the result of the majority of the responding controllers counts. A *situation* is what is known about
+//! the servers of one service. `risk` compares the situations before and after the change. A stored definition hides
+//! the service of that name in the controllers' configuration files.
+//!
+//! Terms: trial in `controller/cluster/trials.rs`.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
 //! Waits until a learner has caught up with the leader's log, and reports its progress. It runs on the leader, if the
-//! operator has asked to wait. The *turn* is the lock that lets one change run at a time, and setting `turn` to `None`
-//! releases it.
+//! operator has asked to wait. Setting `turn` to `None` releases the turn.
+//!
+//! Terms: turn in `controller/admin/membership/turns.rs`.
 
 use super::{MembershipChange, Turn};
 use crate::cluster::leader::LIVE_WITHIN;

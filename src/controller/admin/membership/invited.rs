@@ -1,6 +1,8 @@
 //! Adds the controllers that have used an invitation, and revokes the invitations that are no longer needed. An
-//! *invitation* lets one new controller join, with a given id and peer address. The controller is added as a learner,
-//! and `promotion` may then make it a voter. Every controller runs the task, but it acts only on the leader.
+//! invitation is for a given id and peer address. The controller is added as a learner, and `promotion` may then make
+//! it a voter. Every controller runs the task, but it acts only on the leader.
+//!
+//! Terms: invitation in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Changes the membership, on the leader. It reads the state of the cluster, plans the change, runs its steps, and
 //! reports the progress. `domain::membership_change` decides what is allowed, and Raft executes the steps.
 //!
-//! The *turn* is the lock that lets one change run at a time. The `Origin` of a request is the operator who sent it,
-//! and the controller that forwarded it. A change *strands* a router if it leaves the router without a controller, or
-//! without a server of a service.
+//! The `Origin` of a request is the operator who sent it, and the controller that forwarded it.
+//!
+//! Terms: strand in `guide/concepts.md`; turn in `controller/admin/membership/turns.rs`.
 
 mod catching_up;
 pub(crate) mod invited;

@@ -1,7 +1,8 @@
 //! Checks a controller that is to be added, by an operator or through an invitation. It runs on the leader.
 //!
-//! A *blank* controller belongs to no cluster yet. Its *incarnation* is the random id of its data directory, by which
-//! it is recognized before it has a controller id.
+//! A blank controller is recognized by its incarnation, because it has no controller id yet.
+//!
+//! Terms: blank in `raft/node/mod.rs`; incarnation in `storage/directory/format.rs`.
 
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;

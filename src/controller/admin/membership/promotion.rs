@@ -1,9 +1,9 @@
 //! Promotes invited learners, but only if the cluster then survives at least the failures that it survived before. This
 //! runs on the leader.
 //!
-//! An *invited learner* has joined with an invitation that asks for its promotion. It is *fit* if it is not drained,
-//! has enough free disk space, and can connect to the live voters and they to it. A promotion leaves an odd number of
-//! voters: one learner is added to an even number of voters, and two together to an odd number.
+//! An *invited learner* has joined with an invitation that asks for its promotion. It may be promoted if it is not
+//! drained, has enough free disk space, and can connect to the live voters and they to it. A promotion leaves an odd
+//! number of voters: one learner is added to an even number of voters, and two together to an odd number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

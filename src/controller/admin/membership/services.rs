@@ -1,10 +1,12 @@
 //! Writes the members' configured services, and which members are drained, into the membership and so into the list.
 //! Runs on the leader. `domain::services` has the rules.
 //!
-//! A member's *record* holds the servers that the list shows under that member. They come from two sources.
-//! *Configured* services are in the member's configuration file, and *stored* services, or definitions, are in the
-//! replicated state and take precedence. A *retired* service is one that an operator has ended. The *turn* is the lock
-//! that lets one change of the membership run at a time.
+//! A member's record holds the servers that the list shows under that member. They come from two sources. *Configured*
+//! services are in the member's configuration file, and *stored* services, or definitions, are in the replicated state
+//! and take precedence.
+//!
+//! Terms: retired in `guide/concepts.md`; turn in `controller/admin/membership/turns.rs`; record in
+//! `domain/list/services/definitions/mod.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

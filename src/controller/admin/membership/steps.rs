@@ -1,6 +1,7 @@
-//! Runs the steps of a planned change of membership, one after the other, on the leader. A list is *endorsed* once
-//! enough controllers have signed it. A member cannot sign after it has left, so some steps first wait until the
-//! current list is endorsed.
+//! Runs the steps of a planned change of membership, one after the other, on the leader. A member cannot sign after it
+//! has left, so some steps first wait until the current list is endorsed.
+//!
+//! Terms: endorsement in `domain/list/endorsement.rs`.
 
 use std::time::Duration;
 

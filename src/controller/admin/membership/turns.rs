@@ -1,5 +1,5 @@
-//! Lets one change of the membership, of the stored services or of the feature level run at a time. The right to make a
-//! change is the *turn*.
+//! The *turn* is the lock that lets one change of the membership, of the stored services or of the feature level run at
+//! a time.
 //!
 //! The leader's *own* changes are those that it makes without an operator, such as copying a zone or promoting an
 //! invited learner. They are short, so an operator's change waits for them instead of failing with `ChangeInProgress`.

@@ -4,10 +4,11 @@
 //! Most handlers define two closures. `there` makes the same call on another controller, and `here` serves it on this
 //! one. A function of `routing` then runs one of them: `on_leader` serves a request on the leader, `decide` also
 //! records it in the audit trail, and `on_controller` serves it on the controller that it names. `read` returns the
-//! leader's response, or `None` if this controller has to respond. `read_with_view` then runs `here` with a *view*,
-//! which says how current the response is.
+//! leader's response, or `None` if this controller has to respond. `read_with_view` then runs `here` with a view.
 //!
 //! `hops` is how often a request was forwarded. Its `origin` also names the operator, for the audit trail.
+//!
+//! Terms: view in `rpc/view.rs`.
 
 mod actions;
 mod progress;

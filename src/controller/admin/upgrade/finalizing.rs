@@ -1,8 +1,9 @@
 //! Raises the feature level, on the leader. It waits until nothing blocks the upgrade, and compares every member's
 //! state at one log position. Then it writes the level as a log entry, which is checked again when it is applied.
 //!
-//! The feature level is the version of the data formats that the cluster writes, and to *finalize* an upgrade is to
-//! raise it. A *blocker* is a reason against that, such as a member that is down or runs an older build.
+//! A *blocker* is a reason against finalizing, such as a member that is down or runs an older build.
+//!
+//! Terms: finalize in `guide/concepts.md`.
 
 use std::sync::Arc;
 use std::time::Duration;

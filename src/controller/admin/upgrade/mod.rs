@@ -1,8 +1,6 @@
 //! Observes the builds and the states of all members, and raises the feature level.
 //!
-//! The feature level is the version of the data formats that the cluster writes. A member's *build* is its software
-//! version, with the levels that it reads and writes. States are compared by *checkpoints*, which are hashes of the
-//! replicated state at a log position.
+//! States are compared by their state hashes.
 //!
 //! `domain::upgrade` decides whether a level may be raised; this module asks the members.
 //!
@@ -11,6 +9,8 @@
 //! | `report` | what operators see of an upgrade |
 //! | `finalizing` | raises the level |
 //! | [`watching`] | compares states in the background, and finalizes upgrades automatically if configured |
+//!
+//! Terms: build in `domain/replicated/state/builds.rs`; state hash in `raft/state/digest.rs`.
 
 mod finalizing;
 mod report;

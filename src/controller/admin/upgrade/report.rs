@@ -1,8 +1,7 @@
 //! Builds the report on an upgrade, with the members' builds and whatever blocks the upgrade. A plan also shows the
 //! effect on routers, and whether every member can write the new level.
 //!
-//! An upgrade raises the feature level, which is the version of the data formats that the cluster writes. In a *trial*,
-//! a member writes a copy of its state at the new level, and reads it back.
+//! In a *round trip*, a member writes a copy of its state at the new level, and reads it back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,9 +1,10 @@
 //! The leader checks regularly whether all members have the same state, and whether an upgrade can be finalized
 //! automatically. Writes continue meanwhile, and problems are reported as events.
 //!
-//! To *finalize* an upgrade is to raise the feature level, which is the version of the data formats that the cluster
-//! writes. A level *soaks* while nothing blocks it. If `upgrade.finalize_after_s` is set, the leader raises a level
-//! that has soaked for that long.
+//! A level *soaks* while nothing blocks it. If `upgrade.finalize_after_s` is set, the leader raises a level that has
+//! soaked for that long.
+//!
+//! Terms: finalize in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

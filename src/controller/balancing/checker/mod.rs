@@ -1,9 +1,8 @@
 //! Runs this controller's health checks, and decides on each server from the results of all controllers. The rules for
-//! that are in `domain::services::checks`.
+//! that are in `balancer/rules/checks`.
 //!
-//! A *result* is what one controller has found at one server. A controller's *report* has its results and the primaries
-//! that it names, and goes to the other controllers. A *verdict* is the decision from all reports, `passing` or
-//! `failing`, and goes to the routers. A *definition* is a service as the cluster stores it, possibly with a check.
+//! A *result* is what one controller has found at one server. A controller's report has its results and the primaries
+//! that it names, and goes to the other controllers. The verdicts follow from all reports, and go to the routers.
 //!
 //! | module | content |
 //! |---|---|
@@ -11,6 +10,9 @@
 //! | `exchange` | sends the results to the other controllers |
 //! | `saved` | the file with the kinds and the primaries |
 //! | `trial` | tries a definition before it is stored |
+//!
+//! Terms: verdict in `guide/concepts.md`; report in `balancer/rules/checks/mod.rs`; definition in
+//! `controller/admin/definitions/mod.rs`.
 
 pub(crate) mod deciding;
 mod exchange;

@@ -1,10 +1,8 @@
 //! What a controller does about certificates while it runs. It judges the certificates of routers, notes them in the
 //! cluster, tells routers of new trust anchors, and replaces its own certificate files.
 //!
-//! The *trust anchors* are the CA certificates that a host trusts, and a *statement* is a signed, numbered set of them.
-//! An *issuer* is the CA certificate and key that sign the certificates of one role. The *grace* is the time after a
-//! certificate's end in which its router may still renew it. *Notes* are what the replicated state records about a
-//! router besides its registration, such as its newest certificate.
+//! Terms: anchor, issuer in `guide/concepts.md`; renewal grace in `domain/replicated/certificates/grace.rs`; notes in
+//! `domain/replicated/certificates/mod.rs`; statement in `tls/files/credentials/mod.rs`.
 
 mod notes;
 

@@ -1,8 +1,10 @@
 //! Observations of routers on their way into the replicated state. Each controller keeps its own observations until
 //! they are applied. The leader collects them with the request that it sends to all members every second.
 //!
-//! The replicated state keeps these observations as a router's *notes*: its newest certificate, whether it renews that
+//! The replicated state keeps these observations as a router's notes: its newest certificate, whether it renews that
 //! certificate, and the newest controller that it knows.
+//!
+//! Terms: notes in `domain/replicated/certificates/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

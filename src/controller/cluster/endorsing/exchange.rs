@@ -1,13 +1,14 @@
 //! Exchanges endorsements. Each controller sends its own endorsement to every other controller, and receives all those
 //! that the other has gathered.
 //!
-//! An *endorsement* is a controller's signature of a list. The *derived* list is the newest one that this controller
-//! has built from its own log. It is *published* to routers once it has enough endorsements.
+//! The *derived* list is the newest one that this controller has built from its own log. It is *published* to routers
+//! once it has enough endorsements.
 //!
-//! The messages also carry the *bridge*, which exists after a cluster has shrunk to one voter. A router that holds a
-//! list with two signatures refuses a list with one, unless it has seen the cluster shrink. The bridge shows that with
-//! up to two earlier lists: the last one that two of its own voters signed, and the one that shrank the cluster, which
-//! a leaving voter signed too.
+//! The messages also carry the bridge. A router that holds a list with two signatures refuses a list with one, unless
+//! it has seen the cluster shrink. The bridge shows that with up to two earlier lists: the last one that two of its own
+//! voters signed, and the one that shrank the cluster, which a leaving voter signed too.
+//!
+//! Terms: bridge in `controller/routers/session/mod.rs`; endorsement in `domain/list/endorsement.rs`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

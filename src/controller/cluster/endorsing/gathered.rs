@@ -1,8 +1,9 @@
 //! The endorsements that a controller has collected for its newest list, and for lists that it has not applied yet. It
 //! does no I/O.
 //!
-//! An *endorsement* is a controller's signature of a list, with its certificate chain. The `store` that the methods
-//! take has the trusted CA certificates, against which endorsements are verified.
+//! The `store` that the methods take has the trusted CA certificates, against which endorsements are verified.
+//!
+//! Terms: endorsement in `domain/list/endorsement.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,8 @@
 //! Saves the published list in the data directory, and restores it at the start.
 //!
-//! The list is saved with its *endorsements*, which are the controllers' signatures, and with its *bridge*. The bridge
-//! exists after a cluster has shrunk to one voter, and has the earlier lists that a router needs before it accepts a
-//! list with one signature. A list's *rank* says how well it is signed: `Unsigned`, `Single` (by the sole voter) or
-//! `Majority` (by a majority of the voters, and by at least two controllers).
+//! The list is saved with its endorsements and its bridge.
+//!
+//! Terms: bridge in `controller/routers/session/mod.rs`; endorsement, rank in `domain/list/endorsement.rs`.
 
 use prost::Message;
 

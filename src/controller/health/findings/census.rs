@@ -2,8 +2,10 @@
 //! to forget. Nothing here does I/O.
 //!
 //! A router is *lost* if no search has found it connected for `Patience::router_lost`. It *cannot return* if its
-//! certificate no longer lets it connect. A *mark* is the time since which a router is gone, which the leader stores in
-//! the router's replicated record. `FleetWatch` in `routers.rs` builds a `Census` for each search.
+//! certificate no longer lets it connect. The leader stores the absence time of each router that is gone. `FleetWatch`
+//! in `routers.rs` builds a `Census` for each search.
+//!
+//! Terms: absence time in `domain/replicated/absence.rs`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

@@ -1,7 +1,8 @@
 //! Finds links that are too slow for the configured timing, and members that run with another timing.
 //!
-//! A *link* is this controller's connection to another member. The *timing* is Raft's heartbeat interval and election
-//! timeouts, from which the longest allowed round trip follows.
+//! The *timing* is Raft's heartbeat interval and election timeouts, from which the longest allowed round trip follows.
+//!
+//! Terms: link in `raft/peers/links.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

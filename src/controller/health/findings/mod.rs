@@ -1,11 +1,13 @@
 //! Finds conditions by checking this controller's disk, its clock, its links, its leader and the other members.
 //!
-//! A *condition* is a problem that lasts, and is reported when it starts and when it ends. A `Event` says that a
-//! condition is present now. These checks are not the health checks of servers, which are in `balancer/checks`.
+//! A check returns an `Event` for each condition that is present now. These checks are not the health checks of
+//! servers, which are in `balancer/checks`.
 //!
-//! Once a second, `CheckInput::run_regularly` calls the submodules, mostly through a method `look` that also updates the
-//! submodule's state. Their parameter `now` is the time since that loop began. A condition that is no longer found is
-//! resolved. The loop also raises some events that do not last, such as the publication of a list.
+//! Once a second, `CheckInput::run_regularly` calls the submodules, mostly through a method `look` that also updates
+//! the submodule's state. Their parameter `now` is the time since that loop began. A condition that is no longer found
+//! is resolved. The loop also raises some events that do not last, such as the publication of a list.
+//!
+//! Terms: condition in `guide/concepts.md`.
 
 mod ahead;
 mod census;

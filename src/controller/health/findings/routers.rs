@@ -1,10 +1,12 @@
 //! Reports new routers, lost ones, those whose certificates end, and a fleet that is too large for the loss of a
 //! controller. However many routers are affected, each of these is one event.
 //!
-//! A registered router is *lost* if it has had neither a session nor a watch for the `patience`, which is
+//! A registered router is lost if it has had neither a session nor a watch for the `patience`, which is
 //! `Patience::router_lost`. A *search* asks the members which routers are connected, and compares that with the
-//! registered routers (`census.rs`). On the leader, a search also writes *marks* to the Raft log: since when a router
-//! is gone, or that it is back. And it forgets the routers that their tokens' rules give up.
+//! registered routers (`census.rs`). On the leader, a search also writes absence times to the Raft log: since when a
+//! router is gone, or that it is back. And it forgets the routers that their tokens' rules give up.
+//!
+//! Terms: lost in `controller/health/findings/census.rs`; absence time in `domain/replicated/absence.rs`.
 
 use std::collections::HashMap;
 use std::sync::Arc;

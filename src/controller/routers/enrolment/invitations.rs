@@ -1,8 +1,9 @@
 //! Creates invitations for new controllers, and lets the invited hosts use them.
 //!
-//! An invitation file has the keys of the new controller in encrypted form. The *opener* is the secret that decrypts
-//! them. The cluster stores the opener, and releases it to the one host that redeems the invitation.
-//! `admin::membership::invited` then adds that host to the cluster.
+//! An invitation file has the keys of the new controller in encrypted form. The cluster stores the opener, and releases
+//! it to the one host that redeems the invitation. `admin::membership::invited` then adds that host to the cluster.
+//!
+//! Terms: opener in `tls/enrolment/invitation.rs`.
 
 use std::time::Duration;
 

@@ -5,9 +5,11 @@
 //! after a read barrier. Repeating a request is safe, because a redeemed token stays valid for its key. `tls` defines
 //! what a certificate contains.
 //!
-//! To *redeem* a token is to bind it to the key of a request, in the Raft log. The *issuer* is the CA certificate and
-//! key that sign the certificates of routers. A *lapsed* certificate has expired, or comes from an issuer that was
-//! replaced. It is good for nothing but its own renewal.
+//! Redeeming a token binds it to the key of a request, in the Raft log. A lapsed certificate is good for nothing but
+//! its own renewal.
+//!
+//! Terms: issuer in `guide/concepts.md`; redeem in `domain/replicated/token.rs`; lapsed in
+//! `tls/trust/router_issuers.rs`.
 
 mod invitations;
 mod tokens;

@@ -1,6 +1,7 @@
-//! Creates and lists join tokens: the secrets that a router exchanges for its certificate. A token is for one router
-//! id, or is *shared* by a number of routers whose ids begin with a prefix. A token that invites a controller is stored
-//! as an invitation instead (`invitations.rs`).
+//! Creates and lists join tokens: the secrets that a router exchanges for its certificate. A token that invites a
+//! controller is stored as an invitation instead (`invitations.rs`).
+//!
+//! Terms: shared in `domain/replicated/token.rs`.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;

@@ -1,8 +1,10 @@
 //! Handles what a router sends in its session: its answers to offers, its heartbeats, and its events.
 //!
-//! An *offer* is a list that was sent to the router. The router answers it with an `Ack` or a `Nack` that repeats the
-//! offer's nonce. `LiveSession::hear` updates what is known about the router, and also records the time of its last
-//! message, which keeps the session from being closed as silent.
+//! The router answers an offer with an `Ack` or a `Nack` that repeats the offer's nonce. `LiveSession::hear` updates
+//! what is known about the router, and also records the time of its last message, which keeps the session from being
+//! closed as silent.
+//!
+//! Terms: offer in `domain/list/acceptance/mod.rs`.
 
 use super::decisions::session_span;
 use super::offers::AnswerMatch;

@@ -1,12 +1,13 @@
-//! Serves the session of one router: the two-way stream that brings it lists and *verdicts*, which are the controllers'
-//! decisions on the health of servers.
+//! Serves the session of one router: the two-way stream that brings it lists and verdicts.
 //!
-//! Sessions do not wait for each other, and only the newest list waits to be sent. So a router that does not read delays no
-//! other one, and when it reads again it gets the newest list instead of a queue of old ones.
+//! Sessions do not wait for each other, and only the newest list waits to be sent. So a router that does not read
+//! delays no other one, and when it reads again it gets the newest list instead of a queue of old ones.
 //!
-//! An *offer* is a list that was sent, which the router answers with an `Ack` or a `Nack`. A list's *rank* says how
-//! well it is signed. After the cluster has shrunk to one voter, a list has a *bridge*: the earlier lists that a router
-//! may need before it accepts that voter's list.
+//! The router answers each offer with an `Ack` or a `Nack`. After the cluster has shrunk to one voter, a list has a
+//! *bridge*: the earlier lists that a router may need before it accepts that voter's list.
+//!
+//! Terms: verdict in `guide/concepts.md`; offer in `domain/list/acceptance/mod.rs`; rank in
+//! `domain/list/endorsement.rs`.
 
 mod answers;
 mod decisions;

@@ -1,5 +1,7 @@
-//! Tracks which verdicts have been sent to the router of a session. A *verdict* is the controllers' decision on a
-//! server's health. The `Checker` numbers the whole set of verdicts, and raises that number at each change.
+//! Tracks which verdicts have been sent to the router of a session. The `Checker` numbers the whole set of verdicts,
+//! and raises that number at each change.
+//!
+//! Terms: verdict in `guide/concepts.md`.
 
 use crate::balancing::checker::Checker;
 use pilothouse_proto::router::Verdicts;

@@ -1,7 +1,7 @@
-//! Decides which handshake runs next. A handshake costs a core about a millisecond, so only some begin at a time, and the
-//! others wait in order of arrival. Each source address has its own queue, and the queues take turns: a source that
-//! floods delays only itself. A connection that has waited half as long as clients do is rejected, before any work is done
-//! for it. Rejecting it at once would only bring it back sooner.
+//! Decides which handshake runs next. A handshake costs a core about a millisecond, so only some begin at a time, and
+//! the others wait in order of arrival. Each source address has its own queue, and the queues take turns: a source that
+//! floods delays only itself. A connection that has waited half as long as clients do is rejected, before any work is
+//! done for it. Rejecting it at once would only bring it back sooner.
 //!
 //! A turn is the right to run one step of a handshake. It covers the response to what the peer has sent, but no wait
 //! for the peer, who may be far away or hostile. Each later step of a handshake needs a turn as well. Otherwise a peer

@@ -1,16 +1,17 @@
 //! Keeps a controller from founding a cluster beside its own, from restoring a snapshot a second time, and from starting
 //! on an older copy of its data.
 //!
-//! A *home* is the directory with a controller's configuration, certificates and data. A *founder* is one of the
-//! controllers that `cluster init` has named. Its configuration makes it form a cluster whenever it has no data, which
-//! is dangerous if its cluster lives on without it.
+//! A founder's configuration makes it form a cluster whenever it has no data, which is dangerous if its cluster lives
+//! on without it.
 //!
-//! So a home that was made from an invitation keeps a *record*, the file `history.toml`. The record has the `Stage`
-//! that the cluster has reached, and some stages *bar* a founder from starting without data. It also lists the
+//! So a home that was made from an invitation keeps a *history*, the file `history.toml`. The history has the `Stage`
+//! that the cluster has reached, and some stages bar a founder from starting without data. It also lists the
 //! invitations that have restored a snapshot here. It does not block a recovery or a new invitation.
 //!
 //! `controller run` calls `check_and_record_first_start` while it unpacks a founder's invitation,
 //! `check_and_record_later_start` before each later start, and `keep_record` while the controller runs.
+//!
+//! Terms: founder, home in `guide/concepts.md`; bar in `daemon/controller/history/record.rs`.
 
 mod hints;
 mod record;
@@ -40,7 +41,7 @@ use pilothouse_tls::Security;
 use pilothouse_tls::authority::{describe, read_certificates};
 use pilothouse_tls::config::file_names::CA_CONTROLLERS;
 
-/// How often a running controller compares its record with what it knows. A new list causes a comparison at once.
+/// How often a running controller compares its history with what it knows. A new list causes a comparison at once.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The home of a controller that was made from an invitation.
@@ -97,7 +98,7 @@ impl Home {
         }))
     }
 
-    /// Fails if the controller would found a cluster although the record forbids that, or if its data is older than the
+    /// Fails if the controller would found a cluster although the history forbids that, or if its data is older than the
     /// record. It changes nothing.
     pub(super) fn check_record(&self) -> Result<(), Failure> {
         if !self.would_found() {
@@ -141,8 +142,8 @@ impl Home {
             .hint(self.remedies_for_older_data()))
     }
 
-    /// Fails if the record bars a founding, or if the cluster of a founder's invitation already exists. It asks the
-    /// founders, and saves the result in the record. This controller's own address is asked too, because the same
+    /// Fails if the history bars a founding, or if the cluster of a founder's invitation already exists. It asks the
+    /// founders, and saves the result in the history. This controller's own address is asked too, because the same
     /// controller may still run under another user.
     pub(super) async fn check_and_record_first_start(&self, console: Console) -> Result<(), Failure> {
         self.forget_another_founding()?;
@@ -171,8 +172,8 @@ impl Home {
         }
     }
 
-    /// Starts the record anew if it has this trust domain but another CA, and so stems from an earlier `cluster init`.
-    /// The list of restores is kept. A record with another trust domain needs no such step, because `read` ignores it.
+    /// Starts the history anew if it has this trust domain but another CA, and so stems from an earlier `cluster init`.
+    /// The list of restores is kept. A history with another trust domain needs no such step, because `read` ignores it.
     fn forget_another_founding(&self) -> std::io::Result<()> {
         let Ok(Some(saved)) = self.read() else { return Ok(()) };
         if saved.authority.is_empty() || saved.authority == self.authority {
@@ -213,14 +214,14 @@ impl Home {
         }
         let history = self.read().ok().flatten();
         if self.founders().is_empty() {
-            // A controller that joins cannot found a cluster, so it may start. A record with its id shows that it has
+            // A controller that joins cannot found a cluster, so it may start. A history with its id shows that it has
             // been a member.
             if history.is_some_and(|history| history.controller == self.id.get()) {
                 self.warn_of_lost_data();
             }
             return Ok(());
         }
-        // The record may lag behind: the cluster grew under an older build, or the file could not be written.
+        // The history may lag behind: the cluster grew under an older build, or the file could not be written.
         if let Some(call) = self.call_to_a_sole_founder().await {
             self.save_or_warn(Stage::Grown).await;
             return Err(self.refusal(&format!("its cluster already exists: {call}"), MOVED_DATA));
@@ -234,7 +235,7 @@ impl Home {
         Ok(())
     }
 
-    /// Keeps the record up to date while the controller runs. Returns only if a home that has never been in a cluster
+    /// Keeps the history up to date while the controller runs. Returns only if a home that has never been in a cluster
     /// finds that its cluster already runs without it. The caller then ends the controller with the returned failure.
     pub(super) async fn keep_record(&self, node: Node, is_removed: impl Fn() -> bool) -> Failure {
         if let Some(running) = until_member_or_preceded(&node).await {
@@ -339,7 +340,7 @@ impl Home {
         tracing::warn!(hint, "this controller was a member, and cannot return without its data");
     }
 
-    /// Reads the record; `None` if there is no record, or if it is for another trust domain.
+    /// Reads the history; `None` if there is no history, or if it is for another trust domain.
     fn read(&self) -> std::io::Result<Option<History>> {
         Ok(History::read(&self.path)?.filter(|history| history.trust_domain == self.trust_domain))
     }
@@ -355,7 +356,7 @@ impl Home {
         }
     }
 
-    /// Merges a stage into the record. A stage without a bar does not replace a stage with a bar. The error is the text
+    /// Merges a stage into the history. A stage without a bar does not replace a stage with a bar. The error is the text
     /// of a warning.
     async fn save(&self, stage: Stage) -> Result<(), String> {
         self.save_history(self.history(stage), "a start without data could found a second cluster")
@@ -379,7 +380,7 @@ impl Home {
 /// Bars the founder's invitation of a home whose files are about to be moved aside, if its cluster was formed.
 ///
 /// `owner` is the identity in the home's certificate, if its data belongs to a cluster. A home of version 0.11 needs it,
-/// because it has no record yet.
+/// because it has no history yet.
 pub(crate) fn record_reset(home: &Path, owner: Option<&Principal>) -> std::io::Result<()> {
     let history = match (History::read(home), owner) {
         (Ok(Some(saved)), _) if saved.stage == Stage::Founded => History {

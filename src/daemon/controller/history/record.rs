@@ -1,8 +1,10 @@
 //! The file `history.toml` in a controller's home. It is separate from the configuration, which older builds must still
 //! read, and outside `data`, which an operator may wipe.
 //!
-//! A *founder* is one of the controllers that `cluster init` has named, and forms a cluster when it starts without
-//! data. A *bar* is a reason to refuse such a start, because the founder's cluster may still exist.
+//! A founder forms a cluster when it starts without data. A *bar* is a reason to refuse such a start, because the
+//! founder's cluster may still exist.
+//!
+//! Terms: founder in `guide/concepts.md`.
 
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -15,7 +17,7 @@ use pilothouse_ops::files::{NewFile, inherit_owner, open_regular, text};
 
 /// The file has about 300 bytes.
 const HISTORY_BYTES_MAX: u64 = 4 * 1024;
-/// The record keeps the ids of this many restores. Their invitations last only a day.
+/// The history keeps the ids of this many restores. Their invitations last only a day.
 const RESTORES_MAX: usize = 64;
 
 /// What a home has seen of its cluster. The file stores the names of the variants, so they must not change.
@@ -100,7 +102,7 @@ impl History {
         Ok(Some(history))
     }
 
-    /// Merges this record into the file, and writes nothing if that changes nothing. An unreadable file is replaced.
+    /// Merges this history into the file, and writes nothing if that changes nothing. An unreadable file is replaced.
     pub(super) fn save(&self, home: &Path) -> io::Result<()> {
         let Ok(Some(saved)) = Self::read(home) else {
             return self.write(home);

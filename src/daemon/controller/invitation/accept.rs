@@ -1,8 +1,10 @@
 //! Asks the cluster whether an invitation may be used on this host.
 //!
-//! The keys in an invitation of `cluster invite` are encrypted. The cluster keeps the *opener*, the secret that
-//! decrypts them, and releases it to the first host that presents the invitation's token and answers at the invited
-//! address. A controller's first start asks for it here, before the host has a key of its own.
+//! The keys in an invitation of `cluster invite` are encrypted. The cluster keeps the opener, and releases it to the
+//! first host that presents the invitation's token and answers at the invited address. A controller's first start asks
+//! for it here, before the host has a key of its own.
+//!
+//! Terms: opener in `tls/enrolment/invitation.rs`.
 
 use std::time::Duration;
 

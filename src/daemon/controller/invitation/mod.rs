@@ -1,13 +1,15 @@
 //! Turns an invitation into the certificates and the configuration of a controller. The configuration comes last, and
 //! later starts use it without the invitation.
 //!
-//! `controller run --invitation` calls this before each start. The files go into the controller's directory, its
-//! *home*. There are three kinds of invitations:
+//! `controller run --invitation` calls this before each start. The files go into the controller's home. There are three
+//! kinds of invitations:
 //!
-//! - That of `cluster init` is for a *founder*, one of the controllers that form a new cluster.
+//! - That of `cluster init` is for a founder.
 //! - That of `cluster invite` is for a controller that joins. Its keys are encrypted, and the running cluster releases
-//!   the *opener*, the secret that decrypts them.
+//!   the opener.
 //! - That of `cluster restore` is for a controller that restores a snapshot.
+//!
+//! Terms: founder, home in `guide/concepts.md`; opener in `tls/enrolment/invitation.rs`.
 
 pub(super) mod accept;
 pub(super) mod installing;

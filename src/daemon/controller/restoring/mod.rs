@@ -5,9 +5,11 @@
 //! that cluster still runs. Most of this module therefore checks that the old cluster is gone, and that the invitation
 //! has not been used before.
 //!
-//! The steps are: install the certificates, restore the data, and note the invitation in the *record*, the file
-//! `history.toml` in the controller's home directory. The caller then writes the configuration. If a start is
-//! interrupted after it has restored the data, the next start does not restore it again.
+//! The steps are: install the certificates, restore the data, and note the invitation in the home's `history.toml`. The
+//! caller then writes the configuration. If a start is interrupted after it has restored the data, the next start does
+//! not restore it again.
+//!
+//! Terms: history in `daemon/controller/history/mod.rs`.
 
 mod survivors;
 

@@ -1,9 +1,10 @@
 //! What a router holds: the list in use, the floor below which it rejects lists, and what it reports about both.
 //!
-//! A list's *rank* says how well it is signed: by too few controllers, by the only voter, or by a majority of the
-//! voters. A *sole voter* is the only voter of a cluster. If a cluster shrinks to a sole voter, that voter's lists
-//! *inherit* the rank of the earlier lists. A list is *cosigned* if it has the highest rank without inheriting it. That
-//! takes the signatures of a majority of its voters, and of at least two controllers.
+//! A *sole voter* is the only voter of a cluster. If a cluster shrinks to a sole voter, that voter's lists *inherit*
+//! the rank of the earlier lists. A list is *cosigned* if it has the highest rank without inheriting it. That takes the
+//! signatures of a majority of its voters, and of at least two controllers.
+//!
+//! Terms: rank in `domain/list/endorsement.rs`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

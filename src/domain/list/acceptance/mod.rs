@@ -1,9 +1,8 @@
 //! Decides whether an offered controller list may replace the held one. Routers check this before they adopt a list,
 //! and controllers before they send one.
 //!
-//! An *offer* is a list as a router receives it, and the *held* list is the one that the router uses. A list's *rank*
-//! says how well it is signed. Protocol 1 offers plain addresses instead of a list. The router keeps those as *hints*,
-//! which are further addresses at which it may find a controller.
+//! An *offer* is a list as a router receives it. Protocol 1 offers plain addresses instead of a list. The router keeps
+//! those as hints.
 //!
 //! The checks come in this order:
 //!
@@ -18,6 +17,8 @@
 //!    sends it may be faulty.
 //!
 //! The callers verify signatures and store the held list.
+//!
+//! Terms: hints, hold in `guide/concepts.md`; rank in `domain/list/endorsement.rs`.
 
 mod held;
 mod refusal;

@@ -1,7 +1,8 @@
 //! Reasons to reject an offered list.
 //!
-//! The *held* list is the one that the router uses. A list's *rank* says how well it is signed. The *floor* is the rank
-//! and version of the best list that the router has adopted, and the router rejects lists below it.
+//! The router rejects lists below its floor.
+//!
+//! Terms: floor, hold in `guide/concepts.md`; rank in `domain/list/endorsement.rs`.
 
 use std::time::Duration;
 

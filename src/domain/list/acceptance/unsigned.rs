@@ -4,8 +4,10 @@
 //! These checks prevent that a single faulty controller cuts a router off. `check_distance` applies to signed lists
 //! too.
 //!
-//! A list's version is an *epoch* and an *index*. The index is a position in the Raft log. The epoch changes when the
-//! cluster is recovered or restored. The *held* list is the one that the router uses.
+//! A list's version is an epoch and an *index*. The index is a position in the Raft log. The epoch changes when the
+//! cluster is recovered or restored.
+//!
+//! Terms: epoch, hold in `guide/concepts.md`.
 
 use super::{Held, HeldList, Offerer, Refusal};
 use crate::list::controller_list::{ControllerList, Epoch};

@@ -1,8 +1,10 @@
 //! The services that a router passes on to its outputs, such as forwarders and templates.
 //!
 //! They are the services of its list, and the *kept* services. A router keeps the last addresses of a service that a
-//! new list lacks, so that a bad list cannot take a service away. The exception is a *retired* service, which the list
-//! names as ended by an operator. The list files each address under a *member*, which is a controller.
+//! new list lacks, so that a bad list cannot take a service away. The exception is a retired service. The list files
+//! each address under a member.
+//!
+//! Terms: retired in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 

@@ -2,13 +2,14 @@
 //! the replicated state contain. The rules that decide on a server are in `balancer/rules`.
 //!
 //! [`Services`] has the servers as the membership and the list state them: filed under the members, which are the
-//! controllers. A service never becomes empty (P13), but an operator can *retire* it, which ends it. The *data plane*
-//! is what routes the clients: a router's forwarders, or a proxy that the router configures.
+//! controllers. A service never becomes empty (P13), but an operator can retire it.
 //!
 //! ```text
 //! configuration ── Services::configured ──> membership ── Services::published ──> list ── Catalog::of ──> data plane
 //!                  holds back a last address                                               keeps what a list lacks
 //! ```
+//!
+//! Terms: retired in `guide/concepts.md`; data plane in `router/outputs/mod.rs`.
 
 mod address;
 pub mod definitions;

@@ -1,8 +1,8 @@
-//! The grace period, during which a registered router may still renew a lapsed certificate. A certificate has lapsed if
-//! it has expired, or if its issuer was replaced.
+//! The *renewal grace*, during which a registered router may still renew a lapsed certificate.
 //!
-//! An *issuer* is the CA certificate that signs the routers' certificates. A router's *notes* are what the controllers
-//! have observed of it, such as its last certificate. The cluster stores them from feature level 7 on.
+//! The cluster stores a router's notes from feature level 7 on.
+//!
+//! Terms: issuer in `guide/concepts.md`; notes in `domain/replicated/certificates/mod.rs`.
 
 use super::Lapsed;
 use crate::identity::principal::Role;

@@ -1,8 +1,10 @@
 //! What the cluster remembers of a router's certificate, and whether the router can still return with it.
 //!
-//! The *trust anchors* are the CA certificates that a host trusts. When they change, the controllers pass them on in a
-//! signed and numbered *statement*. A router's *upkeep* says whether it renews its certificate and takes such
-//! statements by itself. Its *notes* are these facts as the cluster stores them beside its registration.
+//! When the anchors change, the controllers pass them on in a statement. A router's *upkeep* says whether it renews its
+//! certificate and takes such statements by itself. Its *notes* are these facts as the cluster stores them beside its
+//! registration.
+//!
+//! Terms: anchor in `guide/concepts.md`; statement in `tls/files/credentials/mod.rs`.
 
 pub mod grace;
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! The builds that the members announced, and the protocols and feature levels that all of them support.
 //!
 //! A *build* is the binary that a controller runs. At its start, a controller writes an *announcement* to the log, with
-//! the build's version, the feature levels that it reads, and the router protocols that it serves. A *feature level* is
-//! a version of the data formats in the log and in snapshots. The cluster writes one level, which never decreases.
+//! the build's version, the feature levels that it reads, and the router protocols that it serves. The cluster writes
+//! one level, which never decreases.
+//!
+//! Terms: feature level in `guide/concepts.md`.
 
 use super::ClusterState;
 use crate::identity::ids::ControllerId;

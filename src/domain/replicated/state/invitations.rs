@@ -1,8 +1,10 @@
 //! The invitations of the cluster: when one is created, and which controllers are still to be added or promoted.
 //!
-//! An *invitation* lets one new controller join, and reserves its id. The invitation file holds that controller's key
-//! in sealed form. The cluster stores the secret that opens the key, and releases it to the first host that uses the
-//! invitation. The leader then adds the controller as a learner, and later *promotes* it to a voter.
+//! An invitation reserves the id of its controller. The invitation file holds that controller's key in sealed form. The
+//! cluster stores the secret that opens the key, and releases it to the first host that uses the invitation. The leader
+//! then adds the controller as a learner, and later *promotes* it to a voter.
+//!
+//! Terms: invitation in `guide/concepts.md`.
 
 use super::ClusterState;
 use crate::identity::ids::{ControllerId, TokenId};

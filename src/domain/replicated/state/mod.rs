@@ -8,9 +8,10 @@
 //! before it proposes an entry, and applying the entry checks again. The exception is `judge_build`, which checks a
 //! controller before it joins, and is not repeated.
 //!
-//! The *feature level* is the version of the data formats that the cluster writes. An upgrade raises it. Builds of
-//! different versions must apply an entry in the same way, so a new behaviour begins only at the level that introduces
-//! it.
+//! An upgrade raises the feature level. Builds of different versions must apply an entry in the same way, so a new
+//! behaviour begins only at the level that introduces it.
+//!
+//! Terms: feature level in `guide/concepts.md`.
 
 mod builds;
 mod invitations;

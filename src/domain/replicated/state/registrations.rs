@@ -1,9 +1,10 @@
 //! Decides which registrations of routers are accepted. A delayed or repeated registration must not replace a newer
 //! one.
 //!
-//! A router *registers* to store its id, version and labels in the cluster. Two fields order its registrations. The
-//! *boot id* is random, and identifies one start of the router's process. The *sequence number* keeps increasing across
-//! restarts, for as long as the router's data directory exists.
+//! Two fields order a router's registrations. The *sequence number* keeps increasing across restarts, for as long as
+//! the router's data directory exists.
+//!
+//! Terms: register in `guide/concepts.md`; boot id in `domain/replicated/state/router_record.rs`.
 
 use super::{ClusterState, ROUTERS_MAX, RouterHistory, RouterRecord, SUPERSEDED_BOOTS_MAX};
 use crate::identity::ids::BootId;

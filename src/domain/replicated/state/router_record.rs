@@ -4,9 +4,11 @@
 //! of fixed width, which can change in place. The packed form never leaves the process, so it may change with any
 //! build.
 //!
-//! A record has the router's latest *registration*, which is its own description of itself, its history, and the
-//! *notes* that controllers have taken of it. A *boot id* identifies one start of the router's process. *Applied time*
-//! is the cluster's clock, which comes from the timestamps of the log entries.
+//! A record has the router's latest registration, its history, and the notes that controllers have taken of it. A
+//! *boot id* is a random number that identifies one start of a daemon's process.
+//!
+//! Terms: register in `guide/concepts.md`; notes in `domain/replicated/certificates/mod.rs`; applied time in
+//! `domain/replicated/command.rs`.
 
 use crate::identity::ids::{BootId, NAME_BYTES_MAX, RouterId};
 use crate::list::membership::PublicKey;

@@ -1,8 +1,9 @@
 //! Sets the applied time back after a wrong clock advanced it.
 //!
-//! The *applied time* is the cluster's clock: the latest timestamp of the applied log entries, each of which comes from
-//! the leader's clock. Without a reset, it would stand still until the wrong date, and join tokens would not expire
-//! before then.
+//! Without a reset, the applied time would stand still until the wrong date, and join tokens would not expire before
+//! then.
+//!
+//! Terms: applied time in `domain/replicated/command.rs`.
 
 use super::ClusterState;
 use crate::replicated::command::{CommandRefusal, Outcome};

@@ -1,8 +1,9 @@
 //! The join tokens of the cluster: when one is created or redeemed, and how that lifts a ban.
 //!
-//! A router *redeems* a token to get a certificate for its key. A token is either for one router id, or *shared*: for a
-//! number of new routers whose ids begin with a prefix. The token's `subject` is that id or prefix. Invitations of
-//! controllers are redeemed by the same command, so they are handled here too.
+//! A token's `subject` is the id of its router, or the prefix of a shared token. Invitations of controllers are
+//! redeemed by the same command, so they are handled here too.
+//!
+//! Terms: redeem, shared in `domain/replicated/token.rs`.
 
 use super::ClusterState;
 use crate::identity::ids::RouterId;

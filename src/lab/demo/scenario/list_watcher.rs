@@ -1,7 +1,8 @@
 //! Polls all routers during a scenario, and records which lists they held.
 //!
-//! A router *holds* a list once it has accepted the list. A list's version is `EPOCH.INDEX`, and versions compare as
-//! that pair of numbers.
+//! A list's version is `EPOCH.INDEX`, and versions compare as that pair of numbers.
+//!
+//! Terms: hold in `guide/concepts.md`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

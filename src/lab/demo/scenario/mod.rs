@@ -1,7 +1,7 @@
 //! `pilothouse demo --scenario`: plays an incident or operation, and checks the observed result.
 //!
 //! The demo calls `Scenario::prepare` first, then `begin` before it starts the processes, and then `play`. A scenario's
-//! *verdict* is its closing text, which it returns if its checks have passed.
+//! *conclusion* is its closing text, which it returns if its checks have passed.
 
 mod disaster;
 mod incident;

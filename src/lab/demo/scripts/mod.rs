@@ -1,7 +1,7 @@
 //! Writes the files that the demo suggests to try. They keep long paths and flags off the screen.
 //!
-//! A *trial* is one of the scripts in the folder `try` of the interactive demo. `./register` and `./request` call this
-//! binary again with the command `demo-trial`, so `run` executes in another process than the demo.
+//! The scripts are in the folder `try` of the interactive demo. `./register` and `./request` call this binary again
+//! with the command `demo-trial`, so `run` executes in another process than the demo.
 
 mod register;
 mod request;

@@ -2,7 +2,9 @@
 //! reason why the step failed.
 //!
 //! The scenarios use some of these checks too. A `ClusterView` is what the controllers report, and a `RouterSelf` is
-//! what a router reports about itself. A router *holds* a list once it has accepted the list.
+//! what a router reports about itself.
+//!
+//! Terms: hold in `guide/concepts.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

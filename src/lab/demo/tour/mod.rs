@@ -1,8 +1,9 @@
 //! The tour: demonstrates the main features in [`steps`]. For each one, a pure function in [`checks`] decides from the
 //! observed state whether it succeeded.
 //!
-//! A controller has a *number*, which is the demo's name for it, as in `controller-4`, and a member *id* in the
-//! cluster. The two are equal for the *founders*, which form the cluster at the start.
+//! A controller has a number in the demo, and an id in the cluster. The two are equal for the founders.
+//!
+//! Terms: founder in `guide/concepts.md`; number in `lab/demo/change.rs`.
 
 pub(crate) mod checks;
 mod steps;

@@ -2,8 +2,9 @@
 //! describes the result.
 //!
 //! `until` repeats a check until it succeeds or a deadline passes. The controllers' own HTTP ports are the servers of
-//! the demo's service, to which router 1 forwards requests. The *imposter* is a fake controller that offers an empty
-//! list.
+//! the demo's service, to which router 1 forwards requests.
+//!
+//! Terms: imposter in `lab/demo/scenario/incident/conclusion.rs`.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,15 +1,16 @@
 //! Detects members that run on a copy of their data directory, such as a restored disk image or a clone. It tracks
 //! which start of each member is the valid one, and which entries each member has acknowledged.
 //!
-//! A *start* is one run of a controller on its directory, with a number and a random id. A `Lineage` is a start with
-//! the ids of the most recent starts before it. It *continues* a start if it is that start or descends from it. A copy
-//! that was made before the valid start does not continue that start.
+//! A `Lineage` is a start with the ids of the most recent starts before it. It *continues* a start if it is that start
+//! or descends from it. A copy that was made before the valid start does not continue that start.
 //!
 //! The valid start of a member is learned only from the process at its member address, or from the log. If requests
 //! counted, an older copy that is heard first could lock out the original.
 //!
 //! A copy that was made during the valid start does continue it. `super::claim` says how such a copy is found, and it
 //! is remembered here, so that it stays rejected when its original falls silent.
+//!
+//! Terms: start in `raft/node/peer_checks.rs`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,8 +1,9 @@
 //! The controllers that a router asks about its certificate, and the requests to them. Each request has a connection of
 //! its own.
 //!
-//! *Anchors* are the CA certificates that a router trusts. A certificate has *lapsed* if it has expired, or if its
-//! issuer was replaced. In each request, `security` has the certificate that the router presents.
+//! In each request, `security` has the certificate that the router presents.
+//!
+//! Terms: anchor in `guide/concepts.md`; lapsed in `tls/trust/router_issuers.rs`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

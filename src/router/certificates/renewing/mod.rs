@@ -8,13 +8,14 @@
 //!
 //! `domain::renewal` has the decisions, and `tls` manages the files.
 //!
-//! - The *anchors* are the CA certificates that the router trusts. Each new set of them has a higher number.
-//! - The *issuer* is the CA that signs the certificates of routers. `issuer_s` is when it became valid, in Unix
-//!   seconds.
-//! - A certificate has *lapsed* if it has expired, or if its issuer was replaced.
+//! - Each new set of anchors has a higher number.
+//! - `issuer_s` is when the issuer of routers became valid, in Unix seconds.
 //! - The *correction* is a number of seconds that is added to this host's clock when certificates are judged.
-//! - *Hints* are unverified reasons to ask the controllers: newer anchors, a newer issuer, a different time, or a
-//!   session that was refused for a lapsed certificate. The sessions leave them in the mailbox `Telemetry::upkeep`.
+//! - *Renewal triggers* are unverified reasons to ask the controllers: newer anchors, a newer issuer, a different time,
+//!   or a session that was refused for a lapsed certificate. The sessions leave them in the mailbox
+//!   `Telemetry::upkeep`.
+//!
+//! Terms: anchor, issuer in `guide/concepts.md`; lapsed in `tls/trust/router_issuers.rs`.
 
 mod calls;
 mod survey;

@@ -1,8 +1,8 @@
 //! Renders the templates of one program, replaces their destinations, and has the program check and reload them.
 //!
 //! A template's *destination* is the file that it renders. The *program* reads that file, as nginx does, and `check`
-//! and `reload` are the operator's commands for it. A `PendingFile` is a destination whose new content the program has not
-//! accepted yet, and it can bring the previous content back.
+//! and `reload` are the operator's commands for it. A `PendingFile` is a destination whose new content the program has
+//! not accepted yet, and it can bring the previous content back.
 
 mod names;
 mod pending_file;

@@ -1,7 +1,7 @@
-//! A *trial* is a template's destination file whose new content the program that reads it has not accepted yet. The
-//! content counts as accepted once the operator's commands `check` and `reload` have succeeded.
+//! A *pending file* is a template's destination file whose new content the program that reads it has not accepted yet.
+//! The content counts as accepted once the operator's commands `check` and `reload` have succeeded.
 //!
-//! Until then, a hidden file beside the destination, the *marker*, holds the previous content. So a router that is
+//! Until then, a hidden file beside the destination, its `marker`, holds the previous content. So a router that is
 //! killed in between runs the commands again, and can still go back.
 
 use std::io;

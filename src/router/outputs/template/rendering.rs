@@ -22,11 +22,11 @@ const FUEL_MAX: u64 = 2_000_000;
 const LINE_CHARS_MAX: usize = 60;
 /// How minijinja prints a null.
 const NULL: &str = "None";
-/// A *guard* is a test by which a template shows that it expects an attribute to be missing. These guards follow the
+/// By a *presence test*, a template shows that it expects an attribute to be missing. These tests follow the
 /// attribute, as in `.zone is defined`. They are written without spaces.
-const GUARDS: [&str; 5] = ["isdefined", "isnotdefined", "isundefined", "|default", "|d("];
-/// These guards follow the attribute's quoted name, as in `"zone" in server`.
-const GUARDS_OF_NAMES: [&str; 3] = ["in", "notin", ",default="];
+const PRESENCE_TESTS: [&str; 5] = ["isdefined", "isnotdefined", "isundefined", "|default", "|d("];
+/// These tests follow the attribute's quoted name, as in `"zone" in server`.
+const TESTS_OF_NAMES: [&str; 3] = ["in", "notin", ",default="];
 
 /// Why a template cannot be rendered. The text names its file, and its line if there is one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -135,16 +135,16 @@ fn misspelt<'a>(notes: &'a Notes, text: &str) -> Option<&'a str> {
         .attributes
         .iter()
         .map(String::as_str)
-        .find(|name| !is_guarded(name, &dense))
+        .find(|name| !has_presence_test(name, &dense))
 }
 
 /// Whether the template tests for an attribute before it uses it. `dense` is the template without spaces, and with
 /// double quotes only.
-fn is_guarded(name: &str, dense: &str) -> bool {
-    let tested = GUARDS
+fn has_presence_test(name: &str, dense: &str) -> bool {
+    let tested = PRESENCE_TESTS
         .iter()
-        .flat_map(|guard| [format!(".{name}{guard}"), format!("\"{name}\"]{guard}")]);
-    let quoted = GUARDS_OF_NAMES.iter().map(|guard| format!("\"{name}\"{guard}"));
+        .flat_map(|test| [format!(".{name}{test}"), format!("\"{name}\"]{test}")]);
+    let quoted = TESTS_OF_NAMES.iter().map(|test| format!("\"{name}\"{test}"));
     tested.chain(quoted).any(|form| dense.contains(&form))
 }
 

@@ -1,9 +1,9 @@
-//! Runs an open session until it ends. It passes the controller's *offers*, which are lists, to the *keeper*, which is
-//! the task that accepts or refuses them. It returns the keeper's responses, and exchanges heartbeats. `staying`
-//! searches for a better controller while this one still serves.
+//! Runs an open session until it ends. It passes the controller's offers to the keeper. It returns the keeper's
+//! responses, and exchanges heartbeats. `staying` searches for a better controller while this one still serves.
 //!
-//! A *member* is a controller that the held list names. A *flaw* is a reason why a controller's lists are of no use. A
-//! handler that returns `Option<End>` returns `None` if the session goes on.
+//! A handler that returns `Option<End>` returns `None` if the session goes on.
+//!
+//! Terms: offer in `domain/list/acceptance/mod.rs`; keeper in `router/agent/mod.rs`; flaw in `router/sessions/flaw.rs`.
 
 mod staying;
 

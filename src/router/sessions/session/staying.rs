@@ -1,7 +1,8 @@
 //! Decides whether a session stays with its controller, and runs the search for a better controller beside it.
 //!
-//! A *flaw* is a reason why the controller's lists are of no use to the router. An *outsider* is a controller that the
-//! held list does not name. The search is the future `Session::better`, which `Session::run` polls.
+//! The search is the future `Session::better`, which `Session::run` polls.
+//!
+//! Terms: flaw in `router/sessions/flaw.rs`; outsider in `router/sessions/migration.rs`.
 
 use tokio::time::Instant;
 

@@ -9,9 +9,11 @@
 //! answered any more.
 //!
 //! After syncs, the flusher also does two chores, at most once a second. A *checkpoint* moves writes from the journal
-//! to sled. A *mark* is a small file that records how far the log is synced, so that the next start detects a lost end.
-//! `IoMode::Threads` has three threads: one syncs, one does these chores, and one requests the chores and watches for a
-//! hung sync. `IoMode::Inline` does no chores.
+//! to sled. A mark records how far the log is synced, so that the next start detects a lost end. `IoMode::Threads` has
+//! three threads: one syncs, one does these chores, and one requests the chores and watches for a hung sync.
+//! `IoMode::Inline` does no chores.
+//!
+//! Terms: mark in `storage/error.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,7 +1,9 @@
 //! Moves the writes of a quiet log to the store, long before they would fill a journal file.
 //!
-//! The *store* is sled, behind the write-ahead journal. It gets the journal's writes when the journal switches to its
-//! other file. A *checkpoint* makes that switch early.
+//! The store gets the journal's writes when the journal switches to its other file. A checkpoint makes that switch
+//! early.
+//!
+//! Terms: store in `storage/directory/format.rs`; checkpoint in `storage/log/flusher/mod.rs`.
 
 use super::JournaledLog;
 use crate::error::LogError;

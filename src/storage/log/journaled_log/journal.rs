@@ -1,6 +1,6 @@
-//! The write-ahead journal. It has two files, which are used in turn. A *group* is the writes of one sync, and takes
-//! one write and one `fdatasync`. The *store* is sled, which gets the writes of a file when the journal switches to the
-//! other file.
+//! The write-ahead journal. It has two files, which are used in turn. A *journal group* is the writes of one sync, and
+//! takes one write and one `fdatasync`. The store gets the writes of a file when the journal switches to the other
+//! file.
 //!
 //! A file grows by zeros, which are synced before they are used. An ordinary sync then changes no metadata, which would
 //! be most of its cost. Groups are numbered without gaps. A reused file still has old groups behind the new ones, and
@@ -11,6 +11,8 @@
 //!
 //! After a crash the last group may be incomplete. It was never acknowledged, and is ignored. Any other missing group
 //! was acknowledged, because a group is written only after the previous group was synced. The log is then rejected.
+//!
+//! Terms: store in `storage/directory/format.rs`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,8 +1,9 @@
-//! A memtable holds the log's writes in memory until the *store*, which is sled, has them. It keeps only their net
-//! effect on the store.
+//! A memtable holds the log's writes in memory until the store has them. It keeps only their net effect on the store.
 //!
 //! Writing a memtable to the store is idempotent: after an interruption it starts again from the beginning. Only
 //! `replay` checks that entries are consecutive. For new writes, the caller checks that with its `Extent`.
+//!
+//! Terms: store in `storage/directory/format.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 

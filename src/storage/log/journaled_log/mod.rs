@@ -1,5 +1,5 @@
-//! The log that a controller uses. It is a write-ahead journal and memtables in front of a store, which is sled. A
-//! *group* is the writes of one sync. The *active* memtable takes new writes, and is *frozen* to go to the store.
+//! The log that a controller uses. It is a write-ahead journal and memtables in front of a store, which is sled. The
+//! *active* memtable takes new writes, and is *frozen* to go to the store.
 //!
 //! ```text
 //! append, save, truncate, purge ──> memtable ──(sync)──> journal: one write, one fdatasync, then acknowledged
@@ -9,6 +9,8 @@
 //! Writes only change memory, so they never wait for the disk, even while a sync hangs. A sync waits for the store only
 //! when both journal files are full. The store records the last journal group that it has completely
 //! ([`MetaKey::JournalStart`]); after a crash the later groups are replayed.
+//!
+//! Terms: journal group in `storage/log/journaled_log/journal.rs`.
 
 mod checkpoint;
 pub(crate) mod journal;

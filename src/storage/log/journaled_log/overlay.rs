@@ -1,11 +1,13 @@
 //! The current content of the log, as two memtables that lie over the store. It knows neither files nor threads.
 //!
-//! The *store* is the sled log behind the journal. It gets the writes later, in bulk. A *memtable* holds the net effect
-//! of a series of writes in memory. New writes go to the *active* memtable, and to a queue from which the next sync
-//! takes them for the journal. To *freeze* the active memtable is to close it, so that it can be written to the store.
+//! The store gets the writes later, in bulk. A *memtable* holds the net effect of a series of writes in memory. New
+//! writes go to the active memtable, and to a queue from which the next sync takes them for the journal. To *freeze*
+//! the active memtable is to close it, so that it can be written to the store.
 //!
 //! The frozen memtable stays until the next one is frozen, even when the store has its writes. Recent entries are
 //! therefore always read from memory.
+//!
+//! Terms: store in `storage/directory/format.rs`; active in `storage/log/journaled_log/mod.rs`.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,7 +1,9 @@
 //! Where the replay of the journal starts. The store keeps this value together with the writes that it covers.
 //!
-//! The *store* is the sled log behind the journal. The journal consists of numbered *groups*, each with the writes that
-//! one fsync made durable. When the log is opened, the groups that the store lacks are replayed into the store.
+//! The journal consists of numbered journal groups. When the log is opened, the groups that the store lacks are
+//! replayed into the store.
+//!
+//! Terms: store in `storage/directory/format.rs`; journal group in `storage/log/journaled_log/journal.rs`.
 
 use std::path::Path;
 

@@ -4,8 +4,10 @@
 //! part and everything after it, acknowledged entries included. With this file, the next start rejects a log that
 //! became shorter.
 //!
-//! The *mark* is the index in the file `tail`. It is raised after a sync, at most once per [`MARK_EVERY`], and when the
+//! The mark is the index in this file. It is raised after a sync, at most once per [`MARK_EVERY`], and when the
 //! `SledLog` is dropped. So the mark may be behind the log, but is never ahead of it.
+//!
+//! Terms: mark in `storage/error.rs`.
 
 use std::fs;
 use std::io::ErrorKind;

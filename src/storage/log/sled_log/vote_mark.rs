@@ -5,14 +5,16 @@
 //! another candidate in the same term. With this file, the next start rejects a log whose vote is older than the
 //! acknowledged vote.
 //!
-//! The *mark* is the vote in that file. Here the *engine* is sled, and a vote is *acknowledged* when `SledLog::sync`
-//! returns. That sync writes the mark after the vote is durable in the engine, so the mark is never ahead. It may be
-//! behind: after a crash between the two, or if an older build, which does not write this file, used the directory.
+//! The mark is the vote in this file. A vote is *acknowledged* when `SledLog::sync` returns. That sync writes the mark
+//! after the vote is durable in the engine, so the mark is never ahead. It may be behind: after a crash between the
+//! two, or if an older build, which does not write this file, used the directory.
 //!
 //! ```text
 //! pilothouse vote of term 7 for 3 committed      or `given`
 //! crc32c 5d2e11aa                                of the line above
 //! ```
+//!
+//! Terms: engine, mark in `storage/error.rs`.
 
 use std::fs;
 use std::io::ErrorKind;

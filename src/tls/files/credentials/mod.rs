@@ -1,9 +1,9 @@
 //! Certificate, key and trust anchors of one process. They are loaded and checked together, and used only if all of
 //! them fit.
 //!
-//! An *issuer* is the CA certificate and key that sign the certificates of one role: controllers, routers or admins.
-//! The *trust anchors* are the CA certificates in the files `ca-*.pem`. The *statement* is the CA's signed and numbered
-//! list of those anchors, which `ca-controllers.pem` may contain too.
+//! The *statement* is the CA's signed and numbered list of the anchors, which `ca-controllers.pem` may contain too.
+//!
+//! Terms: anchor, issuer in `guide/concepts.md`.
 
 mod own_chain;
 mod pem_files;

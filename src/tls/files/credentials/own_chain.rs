@@ -1,7 +1,9 @@
 //! The part of a process's own chain that peers depend on: whether they would accept it, and when it ends.
 //!
-//! `Credentials::load` uses it. The chain is followed up to a *trust anchor* of controllers: a CA certificate in
-//! `ca-controllers.pem`. Routers and admins do not have the anchors of their own role, so less is checked for them.
+//! `Credentials::load` uses it. The chain is followed up to an anchor in `ca-controllers.pem`. Routers and admins do
+//! not have the anchors of their own role, so less is checked for them.
+//!
+//! Terms: anchor in `guide/concepts.md`.
 
 use rustls::pki_types::CertificateDer;
 

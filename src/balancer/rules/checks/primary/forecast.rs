@@ -1,7 +1,7 @@
 //! Predicts where `primary` will move a primary, so that a command can say so before it changes anything.
 //!
-//! `primary` has the rules by which the controllers name the primary. They prefer the server with the least `PrimaryPreference`:
-//! a regular server, then a backup, then a drained server.
+//! `primary` has the rules by which the controllers name the primary. They prefer the server with the least
+//! `PrimaryPreference`: a regular server, then a backup, then a drained server.
 
 use crate::checks::PrimaryPreference;
 

@@ -1,8 +1,9 @@
 //! Names the primary of a service. This only routes clients, and fences nothing. The application itself elects and
 //! demotes.
 //!
-//! The first primary is the first listed of the passing servers with the best [`PrimaryPreference`]. Among possible successors, the
-//! one that passes for more controllers comes first. A primary stays until it leaves the service, or one of these happens:
+//! The first primary is the first listed of the passing servers with the best [`PrimaryPreference`]. Among possible
+//! successors, the one that passes for more controllers comes first. A primary stays until it leaves the service, or
+//! one of these happens:
 //!
 //! | reason | rule |
 //! |---|---|
@@ -14,12 +15,13 @@
 //! | Other controllers have named another primary. | `adopt`, `backed_by_majority` |
 //!
 //! Each controller applies these rules for itself, and reports its choice with a *term*, a number that rises with each
-//! change of the primary. A controller is *heard* if it has a recent report, and it *backs* a server if it names that
-//! server and sees it pass. A *bad status* is a failed check to which the server did respond. *Intervals* are those of
-//! the service's health check.
+//! change of the primary. A controller *backs* a server if it names that server and sees it pass. *Intervals* are those
+//! of the service's health check.
 //!
 //! At each decision of `CheckAggregator`, `adopt` runs before `decide`. `table_tests` lists what these rules do in each
 //! history.
+//!
+//! Terms: bad status in `balancer/rules/checks/mod.rs`; heard in `balancer/rules/checks/votes.rs`.
 
 pub(super) mod forecast;
 pub(super) mod inheritance;

@@ -1,9 +1,10 @@
 //! Learns whether a server is a standby of the primary, or its equal. Both go from a bad status to passing, but that
 //! means a promotion for a standby, and only the end of a fault for an equal.
 //!
-//! A *bad status* is a failed check to which the server did respond. A *standby* has a bad status while the primary
-//! passes, as a database's replica does. An *equal* passes beside the primary, as a node of Galera does. `primary`
-//! follows a promotion at once, but waits before it moves clients to an equal.
+//! A standby has a bad status while the primary passes. An *equal* passes beside the primary, as a node of Galera does.
+//! `primary` follows a promotion at once, but waits before it moves clients to an equal.
+//!
+//! Terms: standby in `guide/concepts.md`; bad status in `balancer/rules/checks/mod.rs`.
 
 use crate::checks::votes::Votes;
 use crate::checks::{CheckOutcome, Policy};

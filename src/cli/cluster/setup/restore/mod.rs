@@ -1,8 +1,9 @@
 //! `cluster restore`: writes the invitation with which one host restores a snapshot, and points the operator's settings
 //! to that host. `daemon/controller/restoring` does the restore itself.
 //!
-//! An invitation is the secret file with which a controller starts. The settings are the operator's `client.toml`,
-//! which says how commands reach the cluster.
+//! The settings are the operator's `client.toml`, which says how commands reach the cluster.
+//!
+//! Terms: invitation in `guide/concepts.md`.
 
 mod carried;
 mod settings;

@@ -4,7 +4,7 @@
 //!
 //! A member's *record* is its part of the Raft membership, from which the list is derived. It has the addresses that
 //! routers get under that member. A stored address goes into the record of its *owner*, the member on the same host, or
-//! into all records if it has no owner. An address is *in service* unless it is drained.
+//! into all records if it has no owner. A server is *in service* if neither it nor its host is drained.
 
 pub mod moving;
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! Plans how stored services move to a new host. While a service moves, it has both its old and its new server. The
 //! number of addresses is limited, so the services may have to move in several batches.
 //!
-//! `cluster replace` uses this. The *successor* of a server on the old host is the server that replaces it on the new
-//! host. The limits apply to each member's *record*, which is the services that the membership files under it.
+//! `cluster replace` uses this. The *successor server* of a server on the old host is the one that replaces it on the
+//! new host. The limits apply to each member's record.
+//!
+//! Terms: record in `domain/list/services/definitions/mod.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,8 @@
 //! Checks that all routers had a list throughout two disasters, and followed the recovered cluster. Pure functions.
 //!
-//! The *epoch* is the first number of a list's version, and each recovery raises it. A router has *followed* a recovery
-//! once it holds a list with the higher epoch.
+//! A router has joined the recovered cluster once it holds a list with the higher epoch.
+//!
+//! Terms: epoch in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -4,8 +4,10 @@
 //! The demo runs the same commands as an operator. Each new controller has a new id and certificate, but the addresses
 //! of a lost one, as with fixed addresses or DNS names, so that routers find it with their saved lists.
 //!
-//! Each recovery starts a new *epoch*, the first number of a list's version, so that the new lists count as newer than
-//! all earlier ones. Controllers are given by their numbers in the demo, as in `controller-3`.
+//! Each recovery starts a new epoch, so that the new lists count as newer than all earlier ones. Controllers are given
+//! by their numbers in the demo, as in `controller-3`.
+//!
+//! Terms: epoch in `guide/concepts.md`.
 
 mod conclusion;
 
