@@ -73,41 +73,59 @@
 //!
 //! # For the binary
 //!
-//! The crates behind this one are internal: what this crate does not export can change in any release.
+//! The crates behind this one are internal: what this crate does not export can change in any release. Each is a folder
+//! of `src`, and its manifest limits what it may use.
+//!
+//! **The core** keeps the membership in a Raft log, derives the list from it, and registers routers:
 //!
 //! ```text
-//!              main ── cli
-//!                      │ └────────────┐
-//!                 controller        router          shells: sockets, disk, clock
-//!                  │      │           │
-//!                raft    rpc ─────────┘             raft and rpc do not know each other;
-//!                  │      │                         the controller joins them
-//!               storage  tls
-//!                  │      │
-//!                  │     net                        names and connections, below raft too
-//!                  └── domain                       pure decisions over plain values
+//!          controller          router          shells: sockets, disk, clock
+//!           │      │             │
+//!         raft    rpc ───────────┘             raft and rpc do not know each other;
+//!           │      │                           the controller joins them
+//!        storage   │
+//!           └── domain                         pure decisions over plain values
 //! ```
-//!
-//! `ops`, `proto`, `guide` and `conformance` are left out of the picture.
-//! Each folder of `src` is a crate, whose manifest limits what it may use. This one only exports the API.
 //!
 //! | crate | what it is |
 //! |---|---|
-//! | `domain` | every decision, as a plain function: list, membership, acceptance, negotiation, state |
+//! | `domain` | every decision of the core: membership, the list, its acceptance, negotiation, the replicated state |
 //! | `storage` | the only crate that knows sled: log, votes, format marker, snapshot files |
 //! | `raft` | the only crate that knows openraft: log store, state machine, peer protocol |
-//! | `rpc` | clients, wire <-> domain, errors |
+//! | `rpc` | clients, errors, and the conversions between messages and the domain |
+//! | `controller` | a running controller: it publishes the list, and serves routers and operators over gRPC |
+//! | `router` | the router agent: its sessions with controllers, and the list that it holds and saves |
+//!
+//! **The load balancer** puts the list to work:
+//!
+//! | crate | what it is |
+//! |---|---|
+//! | `balancer/rules` | every decision on servers: verdicts, the primary, their order, and which changes are safe |
+//! | `balancer/checks` | its part in a controller: runs the health checks, and sums up the services |
+//! | `balancer/forwarder` | its part in a router: forwards TCP connections |
+//!
+//! **The binary** is built on both. `main.rs` calls `cli`, which also calls the next two crates:
+//!
+//! | crate | what it is |
+//! |---|---|
+//! | `cli` | the tree of commands, and the commands of an operator |
+//! | `daemon` | runs a controller or a router as a process: its home, its first start, its reloads |
+//! | `lab` | `demo`, `bench` and `conformance` |
+//! | `console` | what those three share: input, settings, output, and the connection to a cluster |
+//!
+//! **These crates serve the others:**
+//!
+//! | crate | what it is |
+//! |---|---|
+//! | `proto` | generated messages, and the codec that bounds what decoding them may allocate |
 //! | `net` | from a host name to a connection: look-ups, last good addresses, staggered attempts |
 //! | `tls` | the only crate that knows rustls and X.509: identities, verification, reload, a small authority |
-//! | `controller` | the controller daemon: its start and stop, its gRPC services, and the health checks |
-//! | `router` | the router agent: its sessions with controllers, and the list that it holds and saves |
+//! | `ops` | events, alerts, metrics, HTTP, files, and notifications for systemd |
 //! | `conformance` | the fake controller, the fake router, and the cases that test routers |
-//! | `ops` | HTTP, metrics, events, alerts, liveness, files and notifications for systemd |
-//! | `cli` | commands and their rendering |
-//! | `guide` | pages for operators: `pilothouse help TOPIC` prints them |
-//! | `proto` | generated messages, and the codec that bounds what decoding them may allocate |
+//! | `guide` | the manual, whose pages `pilothouse help TOPIC` prints |
 //!
-//! `architecture.md` beside this file follows a list through these crates, and says where a change goes.
+//! `architecture.md` beside this file follows a list, a router and a health check through these crates, and says where
+//! a change goes.
 
 #[cfg(feature = "lab")]
 pub use pilothouse_conformance as conformance;
