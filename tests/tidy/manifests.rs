@@ -86,7 +86,7 @@ fn libraries_stay_behind_their_fences() {
 fn the_decisions_use_only_derive_macros() {
     assert_eq!(
         dependencies(&document("src/balancer/rules/Cargo.toml")).0,
-        ["pilothouse-domain", "serde", "strum"]
+        ["pilothouse-domain", "serde", "strum", "thiserror"]
     );
     assert_eq!(
         dependencies(&document("src/domain/Cargo.toml")).0,
@@ -133,7 +133,8 @@ fn the_router_library_can_be_embedded() {
 
 /// Every crate of a build with its features.
 fn features(edges: &str) -> BTreeSet<String> {
-    let listed = tree(&["--edges", edges, "--format", "{p} {f}"]);
+    // Without a target, `cargo tree` shows a crate once if build scripts use it too, with the dependencies of either use.
+    let listed = tree(&["--target", "host-tuple", "--edges", edges, "--format", "{p} {f}"]);
     listed
         .lines()
         .map(|line| line.trim_end_matches(" (*)").to_owned())

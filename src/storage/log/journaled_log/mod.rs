@@ -7,10 +7,8 @@
 //! ```
 //!
 //! Writes only change memory, so they never wait for the disk, even while a sync hangs. A sync waits for the store only
-//! when both journal files are full. The store records the last journal group that it has completely
+//! when both journal files are full. The store records the last group (see `journal`) that it has completely
 //! ([`MetaKey::JournalStart`]); after a crash the later groups are replayed.
-//!
-//! Terms: journal group in `storage/log/journaled_log/journal.rs`.
 
 mod checkpoint;
 pub(crate) mod journal;
