@@ -92,7 +92,7 @@
 //! | `domain` | every decision of the core: membership, the list, its acceptance, negotiation, the replicated state |
 //! | `storage` | the only crate that knows sled: log, votes, format marker, snapshot files |
 //! | `raft` | the only crate that knows openraft: log store, state machine, peer protocol |
-//! | `rpc` | clients, errors, and the conversions between messages and the domain |
+//! | `rpc` | clients, errors, conversions between messages and the domain, and the problems that `check` lists |
 //! | `controller` | a running controller: it publishes the list, and serves routers and operators over gRPC |
 //! | `router` | the router agent: its sessions with controllers, and the list that it holds and saves |
 //!
@@ -104,7 +104,7 @@
 //! | `balancer/checks` | its part in a controller: runs the health checks, and sums up the services |
 //! | `balancer/forwarder` | its part in a router: forwards TCP connections |
 //!
-//! **The binary** is built on both. `main.rs` calls `cli`, which also calls the next two crates:
+//! **The binary** is built on both. `main.rs` calls `cli`, which calls `daemon` and `lab`:
 //!
 //! | crate | what it is |
 //! |---|---|

@@ -1,10 +1,11 @@
 //! The command line: parses the arguments, runs an operator's command and prints its result.
 //!
-//! [`arguments`] has the tree of all commands, and `commands` calls the one that was chosen. That includes the commands
-//! of the crates `daemon` and `lab`. What all three crates share is in `console`.
+//! [`arguments`] has the tree of all commands, `entry` parses the words, and `commands` calls the command that was
+//! chosen. That includes the commands of the crates `daemon` and `lab`. What all three crates share is in `console`, as
+//! is `dashboard`.
 //!
-//! A command lives in one folder: `arguments.rs` has its flags, `render.rs` turns its result into text, and the other
-//! files run it. Each row uses only those above it.
+//! A command lives in one folder. In most folders, `arguments.rs` has its flags, `render.rs` turns its result into
+//! text, and the other files run it. Each row uses only those above it.
 //!
 //! | folder | commands |
 //! |---|---|
@@ -12,7 +13,7 @@
 //! | `cluster` | `cluster` and `admins` |
 //! | `pki` | `pki` |
 //! | `diagnose` | `status`, `check`, `debug` |
-//! | `help` | `help`, `man` |
+//! | `help` | `help`, `man`, `completions` |
 
 pub mod arguments;
 mod cluster;

@@ -4,6 +4,7 @@
 //!
 //! | folder | content |
 //! |---|---|
+//! | `error` | why a controller does not start, or stops |
 //! | [`metrics`] | what Prometheus receives |
 //! | [`list_publisher`] | publishes the list to sessions and watches |
 //! | [`config`] | the configuration as written, and as validated |

@@ -8,7 +8,7 @@
 //! Nothing here uses async, clocks, files, sockets, randomness, sled, openraft or protobuf. The callers pass in the
 //! time, the received bytes and the random numbers.
 //!
-//! Each table below describes one folder, which uses only the folders above it.
+//! Each table below describes one folder, which uses only the folders above it, except that `list` uses `feature`.
 //!
 //! `identity`: who is who.
 //!
@@ -17,6 +17,8 @@
 //! | [`text`] | How does a text from outside appear in a message? |
 //! | [`ids`], [`endpoint`] | What identifies a controller, router or cluster, and where does a controller listen? |
 //! | [`principal`] | Which identity does a certificate name? |
+//! | [`host_names`] | What is an invited controller called? |
+//! | [`release`] | Which releases work together? |
 //! | [`labels`] | How does an operator mark a router? |
 //!
 //! [`negotiation`]: which protocol version a router and a controller use.
@@ -40,6 +42,7 @@
 //! | [`token`] | Which client without a certificate may request one? |
 //! | [`invitation`] | Which new controller may decrypt the key in its invitation, and when does it become a voter? |
 //! | [`certificates`] | Which certificate does a router have, and can it still return with it? |
+//! | [`absence`] | For how long has a router been silent, and when is that stored? |
 //! | [`access`] | Which callers may call an RPC? |
 //! | [`command`] | What can a log entry change? |
 //! | [`state`] | Is a log entry accepted, and what is the state after it? |

@@ -22,9 +22,9 @@
 //! | [`candidates`] | which controllers to try next |
 //! | [`list_store`], [`config`] | the data directory and the settings |
 //!
-//! The *warm* session is the spare, which takes over if the active one ends.
+//! The status calls the oldest session active and the others *warm*. All of them do the same work.
 //!
-//! `http`, `alerts` and `templates` are cargo features, on by default.
+//! `http`, `alerts` and `templates` are cargo features, on by default. `handover` needs `http`.
 //!
 //! Terms: hold, verdict in `guide/concepts.md`; data plane in `router/outputs/mod.rs`.
 #![warn(missing_docs)]

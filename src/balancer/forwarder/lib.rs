@@ -9,8 +9,8 @@
 //! | module | content |
 //! |---|---|
 //! | [`config`], [`reports`] | what it gets from its router, and what it tells the router |
-//! | [`verdicts`], [`client_dials`] | the verdicts and primaries from all sessions; clients that wait for the first one |
-//! | `forwarders` | start, handover and stop of all |
+//! | [`verdicts`], [`client_dials`] | the verdicts and primaries from all sessions; clients that wait for the first verdict |
+//! | `forwarders` | start, handover and stop of all forwarders |
 //! | `preflight`, `parked` | whether a successor can work, and what it gets |
 //! | `port` | when the forwarder listens |
 //! | `targets`, `target`, `affinity` | the addresses, their order, and attempts to connect |

@@ -1,7 +1,7 @@
 //! Finds out why a server ignores a connection's bytes: either the server's host is lost, or the router's own link is.
 //!
-//! This test is the trace. The router probes the server with new connections, and also the other servers of the service
-//! that are not on the router's host. The caller decides from the result whether to reset the stalled connections.
+//! In a trace, the router probes the server with new connections, and also the other servers of the service that are
+//! not on the router's host. The caller decides from the result whether to reset the stalled connections.
 //!
 //! Terms: trace in `balancer/rules/silence.rs`.
 

@@ -22,9 +22,9 @@
 //!    for each server the verdict that changed last. Verdicts end with their session, except for a short time after a
 //!    reload. The primary stays, even across a restart, but clients then wait briefly for a first verdict. See
 //!    `following`, `verdicts::merged`, `first_verdict` and `balancer/forwarder/verdicts`.
-//! 6. **What had the router seen itself?** A server is down after a failed or overtaken attempt to connect. It is mute
-//!    for round robin after one unanswered connection, and for sticky forwarders and operators after three. See
-//!    `forwarding::Observations` and `balancer/forwarder/target.rs`.
+//! 6. **What had the router seen itself?** A server is down after a failed or overtaken attempt to connect (see step
+//!    8). It is mute for round robin after one unanswered connection, and for sticky forwarders and operators after
+//!    three. See `forwarding::Observations` and `balancer/forwarder/target.rs`.
 //! 7. **Which server came first?** A service with a primary uses no other server. A balanced service tries all servers
 //!    in the order of `steering::Preference`, and the failing ones last. Equal servers take turns, unless the forwarder
 //!    is sticky. See `steering::Mode::order` and `balancer/forwarder/affinity.rs`.
@@ -58,7 +58,7 @@
 //! ```
 //!
 //! The columns differ on purpose. A healthy backup has the `MajorityResult` that it passes, and the `RoutingVerdict`
-//! that it fails. In step 4, it is the other way round for the primary that readers fall back to.
+//! that it fails. In step 4, it is the other way round for the primary that a balanced service falls back to.
 //!
 //! No verdict is part of the list, or can take a balanced service away. That is P14 in `guide/promises.md`.
 //!

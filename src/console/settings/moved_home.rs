@@ -1,8 +1,8 @@
 //! Notices that a daemon's home was copied or moved. Its configuration has absolute paths, which then still lead to the
 //! old place. Relative paths would be no remedy, because they are first looked up in the working directory.
 //!
-//! A *conflict* is the home's `data` or `tls`, or a router's socket, for which the configuration names another path. If
-//! that path has no files, a router uses those in its home, and a controller refuses to start. If it has files, the
+//! In a *conflict*, the configuration names a path outside the home for `data`, `tls` or a router's socket. If that
+//! path has no files, a router uses the files in its home, and a controller refuses to start. If it has files, the
 //! daemon uses them and warns.
 //!
 //! The same comparison notices that an operator has given a router a new `data_dir`. If that directory exists and has

@@ -1,8 +1,8 @@
 //! Counts how far the routers have followed a drain. `balancer/rules/waiting.rs` has the rule.
 //!
-//! A router that has not followed is *awaited*. It is *away* if it has been silent for so long that the operator's
-//! command stops waiting for it. A router that has followed is *uncounted* if it cannot count all of its open
-//! connections.
+//! A router that has not followed the drain is *awaited*. It is *away* if it has been silent for so long that the
+//! operator's command stops waiting for it. A router that has followed is *uncounted* if it cannot count all of its
+//! open connections.
 //!
 //! Terms: drain in `guide/concepts.md`; followed in `balancer/rules/drain_wait/mod.rs`.
 

@@ -1,10 +1,9 @@
 //! Takes a controller out of service, and moves sessions between controllers, without stranding a router.
 //!
-//! A router is *stranded* if it is left without a controller, or without a server of a service. A router's *reach* is
-//! the controllers with which it recently had a session. The *present* members are those that are live, caught up and
-//! not drained.
+//! A router's *reach* is the controllers with which it recently had a session. The *present* members are those that are
+//! live, caught up and not drained.
 //!
-//! Terms: drain, output in `guide/concepts.md`.
+//! Terms: drain, output, strand in `guide/concepts.md`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -8,7 +8,9 @@ pub(super) enum Reporter {
     Router,
     /// Routers and controllers, each about itself.
     Both,
+    /// Each controller, about what it has observed itself.
     Controller,
+    /// Only the controller that leads.
     Leader,
     /// Several controllers, whose reports are one event and one alert.
     Cluster,

@@ -4,7 +4,7 @@
 //! A wiped directory gets a new incarnation. A `Lineage` is a start with the boot ids of up to `EARLIER_BOOTS_MAX`
 //! starts before it.
 //!
-//! These are pure functions. This controller's own membership can only *reject* a sender, because the sender was
+//! The checks are pure functions. This controller's own membership can only *reject* a sender, because the sender was
 //! removed or has another incarnation. In general it cannot require that the sender is known, because a controller that
 //! was away must accept a leader that was added meanwhile. Unknown senders are rejected only while this controller
 //! hears from a leader that it knows, because its membership is then current.

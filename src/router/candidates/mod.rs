@@ -1,6 +1,6 @@
 //! Orders the addresses at which a router tries to open a session. They come from these sources, best first:
 //!
-//! - The held list is the one in use.
+//! - The held list comes first.
 //! - The reserve has controllers of earlier lists. It is kept until a member of the newest list has answered.
 //! - The *previous list* is the one before the held list.
 //! - Hints come from controllers that speak only protocol 1.

@@ -1,5 +1,5 @@
-//! Sessions with controllers: by default a router keeps two, with different controllers, and never stops trying. The
-//! status calls the oldest session active and the others warm, but all of them do the same work.
+//! Sessions with controllers: by default a router keeps two, with different controllers, and never stops trying. All
+//! sessions do the same work.
 //!
 //! Each session is a task that repeats these steps: choose a candidate address, connect, run the session until it ends,
 //! wait with jitter. The keeper judges the lists that arrive. The session registry prevents two sessions with the same

@@ -6,7 +6,7 @@
 //! The sender needs no trust, because each update is checked against the files in use. New anchors and a new
 //! certificate are also written under a temporary name, and loaded from there before they count.
 //!
-//! Terms: anchor, issuer in `guide/concepts.md`.
+//! Terms: anchor, issuer in `guide/concepts.md`; statement in `tls/files/credentials/mod.rs`.
 
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;

@@ -1,10 +1,10 @@
 //! Output of `cluster upgrade …`. The JSON field names are stable.
 //!
 //! Finalizing raises the feature level to the `target`. If the cluster finalizes automatically, it first needs
-//! `soak_ms` without a blocker, of which `soaked_ms` have passed. A controller's `trial` is its round trip at the
-//! target level.
+//! `soak_ms` without a blocker, of which `soaked_ms` have passed. In each of the `trials`, a controller writes a copy
+//! of its state at the target level, and reads it back.
 //!
-//! Terms: feature level in `guide/concepts.md`.
+//! Terms: feature level in `guide/concepts.md`; blocker in `controller/admin/upgrade/finalizing.rs`.
 
 use serde::Serialize;
 

@@ -1,6 +1,7 @@
 //! `pki rotate`: renews certificates through the admin port, and replaces issuers.
 //!
-//! It saves no progress: each run finds its place from the authority's anchors and from what the controllers use.
+//! The command saves no progress: each run finds its place from the authority's anchors and from what the controllers
+//! use.
 //!
 //! | module | what it is |
 //! |---|---|

@@ -4,9 +4,10 @@
 //! The *derived* list is the newest one that this controller has built from its own log. It is *published* to routers
 //! once it has enough endorsements.
 //!
-//! The messages also carry the bridge. A router that holds a list with two signatures refuses a list with one, unless
-//! it has seen the cluster shrink. The bridge shows that with up to two earlier lists: the last one that two of its own
-//! voters signed, and the one that shrank the cluster, which a leaving voter signed too.
+//! After a cluster has shrunk to one voter, the messages also carry the bridge. A router that holds a list with two
+//! signatures refuses a list with one, unless it has seen the cluster shrink. The bridge proves the shrinking with up
+//! to two earlier lists: the last one that two of its own voters signed, and the one that shrank the cluster, which a
+//! leaving voter signed too.
 //!
 //! Terms: bridge in `controller/routers/session/mod.rs`; endorsement in `domain/list/endorsement.rs`.
 

@@ -1,8 +1,10 @@
 //! The *renewal grace*, during which a registered router may still renew a lapsed certificate.
 //!
-//! The cluster stores a router's notes from feature level 7 on.
+//! The rules also read a router's notes, such as its last certificate, which the cluster stores from feature level 7
+//! on.
 //!
-//! Terms: issuer in `guide/concepts.md`; notes in `domain/replicated/certificates/mod.rs`.
+//! Terms: issuer in `guide/concepts.md`; notes in `domain/replicated/certificates/mod.rs`; lapsed in
+//! `tls/trust/router_issuers.rs`.
 
 use super::Lapsed;
 use crate::identity::principal::Role;

@@ -4,8 +4,8 @@
 //! ```text
 //! /// A member has not answered for 60 s. Ends when …          the row in the manual
 //! MemberDown = 50 { controller: ControllerId, urgent: bool } => {
-//!     reporter: Cluster,                                       see `Reporter`
-//!     nature: Measured,                                        see `Nature`
+//!     reporter: Cluster,                                       who reports it
+//!     nature: Measured,                                        whether it lasts
 //!     severity: Warning, but Error if *urgent,
 //!     subject: Subject::Controller(controller.to_string()),
 //!     facts: [controller, urgent],                             or `name = expression`
@@ -14,11 +14,16 @@
 //! }
 //! ```
 //!
-//! The expressions see the fields by reference. Each line is required. An event of the cluster that has no duration
-//! also needs an `occasion`, and `optional_fact` names a field that is a fact if it is `Some`.
+//! Each line is required, in this order. The expressions see the fields by reference. Facts are values for programs, and
+//! `../kinds.rs` explains the reporters and natures. Some entries have a further line:
 //!
-//! The number fixes the order of the kinds, on which programs may depend. A new kind takes the next one, and a sample
-//! in `tests/samples.rs`. Then run `BLESS=1 cargo test --lib reference`.
+//! - `occasion` follows `nature: Once` if several controllers report the event. It is a number that is the same on all of
+//!   them, such as a log index.
+//! - `optional_fact` follows `facts`, and names a field that is a fact if it is `Some`.
+//!
+//! The number fixes the order of the kinds, on which programs may depend. A new kind takes the one after the last number
+//! in `tests/data/events.txt`, and a gap does not compile. Add a sample to `src/ops/events/tests/samples.rs`, and run
+//! `BLESS=1 cargo test --lib reference`. [`super::Events`] has the methods that raise and resolve an event.
 
 #[macro_use]
 mod generate;
