@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::MissedTickBehavior;
 
 use crate::balancing::checker::Checker;
 use crate::cluster::leader::Leader;
 use crate::transport::tasks::Tasks;
+use pilothouse_domain::state::ClusterState;
 use pilothouse_proto::admin::{SaveSnapshotRequest, SnapshotPiece};
+use pilothouse_raft::Node;
 use pilothouse_raft::recovery::Copy;
 use pilothouse_rpc::errors::AdminError;
 
@@ -24,9 +25,12 @@ use copies::{Copies, RESUME_WITHIN, Reader};
 /// The longest wait until this controller has applied everything that the leader had applied at the time of the
 /// request.
 const CURRENT_WITHIN: Duration = Duration::from_secs(10);
-/// The shortest time between two pieces of 1 MiB. At this pace, a state of a million routers takes half a minute, and
-/// writes hardly slow down meanwhile.
-const PIECE_EVERY: Duration = Duration::from_millis(250);
+/// The pause before a piece of 1 MiB while the cluster is writing. At this pace, a state of a million routers takes half
+/// a minute, and writes hardly slow down meanwhile.
+const PAUSE: Duration = Duration::from_millis(250);
+/// A pause is due once the log has grown by this many entries since the last pause began. So occasional writes cost
+/// little time, and an idle cluster sends at full speed.
+const ENTRIES_PER_PAUSE: u64 = 10;
 /// Pieces of 1 MiB that are buffered for a slow client.
 const PIECES_MAX: usize = 2;
 
@@ -58,6 +62,7 @@ impl Snapshots {
         if self.leader.node().me().cluster.is_none() {
             return Err(AdminError::NotMember);
         }
+        let pace = Pace(self.leader.node().read(ClusterState::applied_index));
         let reader = if request.copy.is_empty() {
             self.copy_state(request.stale).await?
         } else {
@@ -65,8 +70,9 @@ impl Snapshots {
         };
         let (sender, pieces) = mpsc::channel(PIECES_MAX);
         let copies = self.copies.clone();
+        let node = self.leader.node().clone();
         self.tasks.spawn_until_stop("snapshot for an operator", async move {
-            send_pieces(&reader, request.offset, sender).await;
+            send_pieces(&node, pace, &reader, request.offset, sender).await;
             // The copy is kept even after the last piece, because that piece may be lost with the connection. The
             // client then returns for it.
             copies.mark_idle(&reader);
@@ -92,13 +98,32 @@ impl Snapshots {
     }
 }
 
+/// The applied index at the last pause, or else at the request.
+struct Pace(u64);
+
+impl Pace {
+    const fn take_pause(&mut self, applied: u64) -> bool {
+        let is_due = applied >= self.0 + ENTRIES_PER_PAUSE;
+        if is_due {
+            self.0 = applied;
+        }
+        is_due
+    }
+}
+
 /// Sends the copy from `offset` on. It stops early if the client disconnects, or if the copy cannot be read.
-async fn send_pieces(reader: &Reader, mut offset: u64, sender: mpsc::Sender<Result<SnapshotPiece, AdminError>>) {
+async fn send_pieces(
+    node: &Node,
+    mut pace: Pace,
+    reader: &Reader,
+    mut offset: u64,
+    sender: mpsc::Sender<Result<SnapshotPiece, AdminError>>,
+) {
     let total_bytes = reader.copy.length_bytes();
-    let mut pace = tokio::time::interval(PIECE_EVERY);
-    pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while offset < total_bytes {
-        pace.tick().await;
+        if pace.take_pause(node.read(ClusterState::applied_index)) {
+            tokio::time::sleep(PAUSE).await;
+        }
         let content = match reader.copy.read(offset).await {
             Ok(content) => content,
             Err(error) => {
@@ -124,5 +149,17 @@ fn snapshot_failed(why: impl std::fmt::Display) -> AdminError {
     AdminError::StepFailed {
         step: "the snapshot".to_owned(),
         reason: why.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_once_for_every_ten_entries_and_never_in_an_idle_cluster() {
+        let mut pace = Pace(100);
+        let pauses = [100, 100, 109, 110, 119, 500, 900, 900].map(|applied| pace.take_pause(applied));
+        assert_eq!(pauses, [false, false, false, true, false, true, true, false]);
     }
 }
