@@ -62,17 +62,20 @@ impl RouterState {
     }
 }
 
-/// Whether a router meets all conditions of the filter. An empty text or a 0 in the filter is no condition. `silent_ms`
-/// is the time for which the router has certainly not been heard.
+/// Whether a router meets the filter's conditions on its id and its labels. `label` returns the value of a label. An
+/// empty text or a 0 in the filter is no condition.
 #[must_use]
-pub fn matches(filter: &RouterFilter, router: &RouterStatus, silent_ms: u64) -> bool {
+pub fn matches_name<'a>(filter: &RouterFilter, id: &str, label: impl Fn(&str) -> Option<&'a str>) -> bool {
+    id.starts_with(&filter.id_prefix)
+        && id.contains(&filter.id_contains)
+        && filter.labels.iter().all(|(name, value)| label(name) == Some(value))
+}
+
+/// Whether a router meets the other conditions. `silent_ms` is the time for which it has certainly not been heard.
+#[must_use]
+pub fn matches_status(filter: &RouterFilter, router: &RouterStatus, silent_ms: u64) -> bool {
     let is = |wanted: &str, actual: &str| wanted.is_empty() || wanted == actual;
-    router.id.contains(&filter.id_contains)
-        && filter
-            .labels
-            .iter()
-            .all(|(name, value)| router.labels.get(name) == Some(value))
-        && is(&filter.held, &router.held)
+    is(&filter.held, &router.held)
         && is(&filter.source, &router.source)
         && is(&filter.software_version, &router.software_version)
         && is(&filter.state, RouterState::of(router).as_str())
@@ -219,11 +222,17 @@ mod tests {
         }
     }
 
+    fn matches(filter: &RouterFilter, router: &RouterStatus, silent_ms: u64) -> bool {
+        let label = |name: &str| router.labels.get(name).map(String::as_str);
+        matches_name(filter, &router.id, label) && matches_status(filter, router, silent_ms)
+    }
+
     #[test]
     fn every_condition_of_a_filter_must_hold() {
         let all = RouterFilter {
             labels: router(1).labels,
             id_contains: "ge-1".into(),
+            id_prefix: "edge-".into(),
             held: "1.7".into(),
             source: "newest".into(),
             software_version: "0.1".into(),
@@ -233,7 +242,8 @@ mod tests {
             drain: None,
         };
         assert!(matches(&all, &router(1), 50) && matches(&RouterFilter::default(), &router(1), 0));
-        let changes: [fn(&mut RouterFilter); 8] = [
+        let changes: [fn(&mut RouterFilter); 9] = [
+            |filter| filter.id_prefix = "ge-1".into(),
             |filter| _ = filter.labels.insert("rack".into(), "1".into()),
             |filter| filter.id_contains.push('0'),
             |filter| filter.held.push('0'),

@@ -32,7 +32,7 @@ use pilothouse_rpc::fleet::RouterCounts;
 pub(crate) struct RouterSelection {
     pub(super) filter: RouterFilter,
     pub(super) selectors: Vec<Selector>,
-    /// The prefix of the ids. Controllers can only check that an id contains it.
+    /// The prefix of the ids. Controllers of 0.12 only check that an id contains it.
     prefix: String,
 }
 
@@ -52,9 +52,9 @@ impl RouterSelection {
         }
     }
 
-    /// Whether `filter` expresses all conditions, so that the controllers can also limit and count the result.
-    fn is_left_to_controllers(&self) -> bool {
-        self.filter.labels.len() == self.selectors.len() && self.prefix.is_empty()
+    /// Whether `filter` expresses all selectors, so that the controllers can limit the result.
+    fn has_only_plain_selectors(&self) -> bool {
+        self.filter.labels.len() == self.selectors.len()
     }
 
     pub(super) fn matches_name(&self, id: &str, labels: &BTreeMap<String, String>) -> bool {
@@ -78,7 +78,7 @@ impl RouterSelection {
             let asked = FindRoutersRequest {
                 filter: Some(self.filter.clone()),
                 after: after.clone(),
-                limit: if self.is_left_to_controllers() { left } else { 0 },
+                limit: if self.has_only_plain_selectors() { left } else { 0 },
             };
             let asking = Box::pin(async { Ok(client.find_routers(asked).await?) });
             let mut page = within(deadline, asking).await?;
@@ -148,7 +148,7 @@ impl RouterSelection {
 
     pub(crate) async fn count(&self, reach: &Reach) -> Result<RouterSummary, Failure> {
         let counted_by_controllers = count(&self.filter, reach).await?;
-        if self.is_left_to_controllers() {
+        if self.has_only_plain_selectors() && self.prefix.is_empty() {
             return Ok(counted_by_controllers);
         }
         let mut counts = RouterCounts::default();
@@ -190,6 +190,7 @@ pub(crate) fn selection(filter: Filter) -> Result<RouterSelection, Failure> {
     let filter = RouterFilter {
         labels: labels.iter().cloned().collect(),
         id_contains: prefix.clone(),
+        id_prefix: prefix.clone(),
         state,
         held,
         source,

@@ -1,43 +1,35 @@
-//! Lists and counts the routers of the cluster for operators. It joins the registrations and bans with the sessions of
-//! all controllers.
+//! Lists and counts the routers of the cluster for operators. It collects what `all_routers` searches.
 //!
 //! Registrations and bans are in the replicated state. Sessions are not stored, so they are *gathered* from the
 //! controllers for a request. A router's *silence* is the time since a controller last heard from it. The `View` of a
 //! request says which controller responds and how current it is, and is only copied into the response.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
-use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::all_routers::{AllRouters, records_from};
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::draining::DrainCount;
-use crate::cluster::presence::{ClusterSessions, RouterPresence, last_seen};
-use pilothouse_domain::absence::ContactWindow;
-use pilothouse_domain::acceptance::HeldVersion;
-use pilothouse_domain::certificates::grace::GracePolicy;
-use pilothouse_domain::controller_list::ListVersion;
+use crate::cluster::presence::ClusterSessions;
 use pilothouse_domain::ids::RouterId;
-use pilothouse_domain::negotiation::ProtocolVersion;
-use pilothouse_domain::state::{ForgetRules, RouterRecord, RouterTable};
-use pilothouse_proto::admin::{
-    ListRoutersResponse, RouterCertificate, RouterFilter, RouterStatus, RouterSummary, View,
-};
+use pilothouse_domain::state::ClusterState;
+use pilothouse_proto::admin::{ListRoutersResponse, RouterFilter, RouterSummary, View};
 use pilothouse_proto::relay::SessionsRequest;
-use pilothouse_rpc::convert::status;
-use pilothouse_rpc::fleet::{matches, summarize};
-use pilothouse_rpc::list_codec::Publication;
+use pilothouse_rpc::fleet::summarize;
 
-/// Later pages of a listing reuse the sessions that were collected for the first page, up to this age.
+/// Most routers in one page, which stays below 4 MiB even with the longest labels.
+pub(crate) const ROUTERS_PER_PAGE_MAX: usize = 500;
+/// Later pages of a listing reuse the sessions that were collected for an earlier page, up to this age.
 const CACHED_FOR: Duration = Duration::from_secs(5);
 /// The most searches at a time. Each search holds a copy of all sessions, and may visit a million routers.
 const SEARCHES_MAX: usize = 4;
 
-/// The sessions that were last collected for a first page.
+/// The sessions of all routers, as they were last collected for a page.
 type PageCache = Mutex<Option<(Instant, Arc<ClusterSessions>)>>;
 
 /// Selects the routers to return.
@@ -49,6 +41,35 @@ pub(crate) struct RouterPage {
     /// Returns only this router.
     pub(crate) only: Option<RouterId>,
     pub(crate) filter: RouterFilter,
+}
+
+impl RouterPage {
+    /// No router of the page has an earlier id.
+    fn first_id(&self) -> &str {
+        let named = self.only.as_ref().or(self.after.as_ref());
+        named.map_or("", RouterId::as_str).max(&self.filter.id_prefix)
+    }
+
+    /// How many routers from `first_id` on the page needs at most; `None` if its filter may skip any number of them.
+    fn reach(&self) -> Option<usize> {
+        let prefix = &self.filter.id_prefix;
+        let by_prefix = RouterFilter {
+            id_prefix: prefix.clone(),
+            id_contains: self.filter.id_contains.clone(),
+            ..RouterFilter::default()
+        };
+        let skips_none = self.filter == by_prefix && prefix.contains(&by_prefix.id_contains);
+        // The first may be the router `after`, and one beyond the limit shows whether there is another page.
+        skips_none.then_some(self.limit + 2)
+    }
+
+    /// No router of the page has a later id; `None` if any router may be on it.
+    fn last_id(&self, state: &ClusterState) -> Option<String> {
+        let last = records_from(&state.routers, self.first_id()).nth(self.reach()? - 1);
+        // The tilde sorts after all characters of an id.
+        let end_of_prefix = format!("{}~", self.filter.id_prefix);
+        Some(last.map_or("~", |record| record.router).min(&end_of_prefix).to_owned())
+    }
 }
 
 /// Lists and counts routers. Clones share the cache and the limit.
@@ -72,17 +93,18 @@ impl FleetCounter {
     }
 
     pub(crate) async fn page(&self, page: RouterPage, view: View) -> ListRoutersResponse {
-        self.search(self.gather(&page.clone()), move |routers| {
+        let asked = page.clone();
+        self.search(self.gather(&asked), Some(&asked), move |routers| {
             // One router beyond the limit shows whether there is another page.
+            let found = routers.matching(page.first_id(), &page.filter);
+            let found = found.skip_while(|router| page.after.as_ref().is_some_and(|after| router.id == after.as_str()));
             let mut found: Vec<_> = match &page.only {
-                Some(only) => routers.router(only.as_str(), &page.filter).into_iter().collect(),
-                None => routers
-                    .matching(page.after.as_ref(), &page.filter)
-                    .take(page.limit + 1)
-                    .collect(),
+                Some(only) => routers.only(only.as_str(), &page.filter).into_iter().collect(),
+                None => found.take(page.limit + 1).collect(),
             };
             let more = found.len() > page.limit;
             found.truncate(page.limit);
+            found.iter_mut().for_each(|router| routers.add_labels(router));
             ListRoutersResponse {
                 routers: found,
                 more,
@@ -104,6 +126,7 @@ impl FleetCounter {
         let fleet = self.clone();
         self.search(
             async { self.sessions.gather_some(request).await.into() },
+            None,
             move |routers| {
                 let count = filter.drain.as_ref().and_then(|query| {
                     DrainCount::new(
@@ -120,7 +143,7 @@ impl FleetCounter {
                     list: routers.committed.map(|version| version.to_string()).unwrap_or_default(),
                     unreachable: routers.unreachable(),
                     view: Some(view),
-                    ..summarize(routers.matching(None, &filter))
+                    ..summarize(routers.matching("", &filter))
                 }
             },
         )
@@ -141,58 +164,50 @@ impl FleetCounter {
 
     /// Collects the sessions that a page needs from all controllers, or takes them from the cache.
     async fn gather(&self, page: &RouterPage) -> Arc<ClusterSessions> {
+        if let Some(only) = &page.only {
+            return Arc::new(self.sessions.gather(only.as_str()).await);
+        }
         if page.after.is_some()
             && let Some((at, gathered)) = self.cache.lock().as_ref()
             && at.elapsed() < CACHED_FOR
         {
             return gathered.clone();
         }
-        if let Some(until) = self.last_id_of_first_page(page) {
-            // Only the sessions up to that id are collected. They are of no use to later pages, and what the cache
-            // holds is older than this listing.
+        // A long listing fills the cache, because each request may wait for a controller that hangs.
+        let is_long = page.after.is_some() && page.limit == ROUTERS_PER_PAGE_MAX;
+        if !is_long && let Some(until) = self.sessions.serving.node().read(|state| page.last_id(state)) {
+            // These sessions are of no use to later pages, and what the cache holds is older than this listing.
             *self.cache.lock() = None;
             let request = SessionsRequest {
+                from: page.first_id().to_owned(),
                 until,
                 ..Default::default()
             };
             return Arc::new(self.sessions.gather_some(request).await);
         }
         // An empty id asks for the sessions of all routers.
-        let gathered = Arc::new(
-            self.sessions
-                .gather(page.only.as_ref().map_or("", RouterId::as_str))
-                .await,
-        );
-        if page.only.is_none() {
-            *self.cache.lock() = Some((Instant::now(), gathered.clone()));
-        }
+        let gathered = Arc::new(self.sessions.gather("").await);
+        *self.cache.lock() = Some((Instant::now(), gathered.clone()));
         gathered
     }
 
-    /// The last id that a first page without a filter can need, if there are more registered routers than it holds.
-    fn last_id_of_first_page(&self, page: &RouterPage) -> Option<String> {
-        let is_plain = page.after.is_none() && page.only.is_none() && page.filter == RouterFilter::default();
-        if !is_plain {
-            return None;
-        }
-        self.sessions
-            .serving
-            .node()
-            .read(|state| Some(state.routers.iter().nth(page.limit)?.router.to_owned()))
-    }
-
-    /// Searches a copy on another thread, so that neither the state machine nor a session waits for it.
+    /// Searches a copy on another thread, so that neither the state machine nor a session waits for it. With a
+    /// `page`, the copy has only the bans that this page can need.
     async fn search<T: Send + 'static>(
         &self,
         gather: impl Future<Output = Arc<ClusterSessions>>,
+        page: Option<&RouterPage>,
         search: impl FnOnce(AllRouters) -> T + Send + 'static,
     ) -> T {
         let turn = self.searches.clone().acquire_owned().await;
         let gathered = gather.await;
         let Sessions { serving, publisher, .. } = &self.sessions;
-        let (registered, banned, forget_rules) = serving
-            .node()
-            .read(|state| (state.routers.clone(), state.banned.clone(), state.forget_rules()));
+        let from = Included(page.map_or("", RouterPage::first_id));
+        let reach = page.and_then(RouterPage::reach).unwrap_or(usize::MAX);
+        let (registered, banned, forget_rules) = serving.node().read(|state| {
+            let banned = state.banned.range::<str, _>((from, Unbounded)).take(reach);
+            (state.routers.clone(), banned.cloned().collect(), state.forget_rules())
+        });
         let all = AllRouters {
             window: self.sessions.contact_window(&gathered),
             is_undecided: Cell::default(),
@@ -211,134 +226,5 @@ impl FleetCounter {
         });
         let found = searching.await;
         found.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
-    }
-}
-
-/// A copy of everything that is known about the routers.
-struct AllRouters {
-    /// How far back the controllers together remember sessions. A longer silence may be known only as a lower bound.
-    window: ContactWindow,
-    /// Whether a router was left out only because the cluster cannot know for how long it has been silent.
-    is_undecided: Cell<bool>,
-    registered: RouterTable,
-    banned: BTreeSet<RouterId>,
-    forget_rules: ForgetRules,
-    gathered: Arc<ClusterSessions>,
-    /// The newest list that this controller offers to routers.
-    published: Option<Arc<Publication>>,
-    /// The version of the newest applied list, which may still wait for its signatures.
-    committed: Option<ListVersion>,
-    /// The rules by which a router's certificate is judged.
-    policy: GracePolicy,
-}
-
-impl AllRouters {
-    /// The ids of the controllers that did not report their sessions.
-    fn unreachable(&self) -> Vec<u64> {
-        self.gathered.unreachable.iter().map(|id| id.get()).collect()
-    }
-
-    /// Returns the routers that match the filter, in the order of their ids. It merges the registered, the connected
-    /// and the banned routers.
-    fn matching<'a>(
-        &'a self,
-        after: Option<&'a RouterId>,
-        filter: &'a RouterFilter,
-    ) -> impl Iterator<Item = RouterStatus> {
-        let range = (after.map_or(Unbounded, Excluded), Unbounded);
-        let mut registered = self
-            .registered
-            .after(after.map_or("", RouterId::as_str))
-            .map(|record| record.router)
-            .peekable();
-        let mut seen = self
-            .gathered
-            .routers
-            .range::<RouterId, _>(range)
-            .map(|(id, _)| id.as_str())
-            .peekable();
-        let mut banned = self.banned.range::<RouterId, _>(range).map(RouterId::as_str).peekable();
-        let ids = std::iter::from_fn(move || {
-            let next = *[registered.peek(), seen.peek(), banned.peek()]
-                .into_iter()
-                .flatten()
-                .min()?;
-            registered.next_if_eq(&next);
-            seen.next_if_eq(&next);
-            banned.next_if_eq(&next);
-            Some(next)
-        });
-        ids.filter_map(|id| self.router(id, filter))
-    }
-
-    /// The router, if it is registered, is banned or is connected, and matches the filter. It sets `is_undecided` if
-    /// the router might match with its real silence.
-    fn router(&self, id: &str, filter: &RouterFilter) -> Option<RouterStatus> {
-        let record = self.registered.get(id);
-        let seen = self.gathered.routers.get(id);
-        let banned = self.banned.contains(id);
-        let live = seen.map(RouterPresence::live_sessions).unwrap_or_default();
-        let is_connected = seen.is_some_and(RouterPresence::is_connected);
-        let exists = record.is_some() || banned || is_connected;
-        if !exists || (filter.silent_ms > 0 && is_connected) {
-            return None;
-        }
-        let silence = self.window.silence(last_seen(record.as_ref(), seen));
-        // A router with a session reports the expiry of its certificate itself. That does not help if it could not save
-        // the certificate, because a restart would leave it with the older one.
-        let is_cared_for = !live.is_empty() && !seen.is_some_and(RouterPresence::has_unsaved_certificate);
-        let mut router = RouterStatus {
-            certificate: record
-                .as_ref()
-                .and_then(|record| self.certificate(record, is_cared_for)),
-            silent_ms: (!is_connected).then_some(silence.ms),
-            silence_is_capped: silence.is_capped && !is_connected,
-            watches: seen.map(|seen| seen.watches.clone()).unwrap_or_default(),
-            forget_after_ms: record
-                .as_ref()
-                .and_then(|record| self.forget_rules.forget_after_ms(record)),
-            ..status::router(id, record.as_ref(), &live, |held| self.is_current(held), banned)
-        };
-        if live.is_empty() {
-            router.protocol = seen.map_or(0, |seen| seen.watch_protocol);
-        }
-        if matches(filter, &router, silence.ms) {
-            return Some(router);
-        }
-        // The real silence may be longer than the known one, so the filter is tried again with the longest possible.
-        if silence.is_capped && !silence.is_stored && matches(filter, &router, u64::MAX) {
-            self.is_undecided.set(true);
-        }
-        None
-    }
-
-    /// The state of a router's certificate; `None` if no controller has noted one. With `is_connected`, a certificate
-    /// of a trusted issuer counts as valid whatever its noted expiry.
-    fn certificate(&self, record: &RouterRecord<'_>, is_connected: bool) -> Option<RouterCertificate> {
-        let (standing, returns_until_s) = self.policy.standing(record, is_connected)?;
-        let known = record.notes.certificate?;
-        Some(RouterCertificate {
-            state: <&str>::from(standing).to_owned(),
-            not_after_s: known.not_after_s,
-            returns_until_s,
-            issuer_s: known.issuer_s,
-            anchors: record.notes.upkeep.anchors(),
-        })
-    }
-
-    /// Whether a router that reports `held` has the newest list.
-    fn is_current(&self, held: &HeldVersion) -> bool {
-        let Some(newest) = &self.published else { return false };
-        let list = &newest.held().list;
-        // A router of protocol 1 reports the digest of the flat list, the only one that it knows.
-        let ours = [newest.held().digest, newest.encoding(ProtocolVersion::FLAT).digest];
-        let differs = held
-            .digest
-            .is_some_and(|digest| ours.iter().all(|own| digest.same_content(own) == Some(false)));
-        // The published list is outdated while a newer one waits for its signatures.
-        held.cluster == list.identity().cluster
-            && held.version == list.version()
-            && Some(held.version) >= self.committed
-            && !differs
     }
 }

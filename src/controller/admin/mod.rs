@@ -2,6 +2,7 @@
 //! The background tasks that act for operators are here too, such as scheduled backups and the admission of invited
 //! controllers.
 
+mod all_routers;
 pub(crate) mod backup;
 pub(crate) mod cluster_status;
 pub(crate) mod coalesced;

@@ -17,7 +17,7 @@ use super::presence::{ClusterSessions, grouped, is_unsaved};
 use super::serving::Serving;
 use crate::balancing::Applications;
 use crate::config::ControllerConfig;
-use crate::list_publisher::ListPublisher;
+use crate::list_publisher::{IdRange, ListPublisher};
 use crate::transport::connection_quotas::session_capacity;
 use crate::transport::peers;
 use pilothouse_domain::absence::ContactWindow;
@@ -59,7 +59,6 @@ impl Sessions {
     /// Returns this controller's own response. Depending on the request, it has only counts, only ids, or whole
     /// sessions.
     pub(crate) fn own(&self, request: &SessionsRequest) -> SessionsResponse {
-        let only = &request.only;
         if request.ids_only {
             return self.own_contacts();
         }
@@ -93,10 +92,11 @@ impl Sessions {
             };
         }
         let with_primary = self.applications.checker.with_primary();
+        let ids = asked_ids(request);
         // In this order, a session that ends meanwhile is in both lists instead of in none.
-        let sessions = publisher.sessions_of(only);
-        let (ended, complete_for) = publisher.departures(only);
-        let (watching, watch_protocols) = publisher.watching(only);
+        let sessions = publisher.sessions_of(ids);
+        let (ended, complete_for) = publisher.departures(ids);
+        let (watching, watch_protocols) = publisher.watching(ids);
         let registered = node.read(|state| state.routers.clone());
         SessionsResponse {
             sessions: describe_sessions(&sessions, request, &with_primary, Some(&registered)),
@@ -112,9 +112,8 @@ impl Sessions {
     fn own_contacts(&self) -> SessionsResponse {
         // In this order, a session that ends meanwhile is in both lists instead of in none.
         let sessions = self.publisher.sessions();
-        // The empty name asks for the ended sessions of all routers.
-        let (ended, complete_for) = self.publisher.departures("");
-        let (watching, watch_protocols) = self.publisher.watching("");
+        let (ended, complete_for) = self.publisher.departures(IdRange::default());
+        let (watching, watch_protocols) = self.publisher.watching(IdRange::default());
         SessionsResponse {
             sessions: grouped(sessions.iter().map(|session| describe_contact(session))),
             ended: grouped(ended.iter().map(|session| describe_contact(session))),
@@ -186,19 +185,24 @@ impl Sessions {
     }
 }
 
-/// Converts sessions to their wire form. A non-empty `request.until` leaves out the routers with later ids.
-/// `with_primary` names the services that have a primary. With `registered`, each session is compared with its record.
+fn asked_ids(request: &SessionsRequest) -> IdRange<'_> {
+    let [from, until] = if request.only.is_empty() {
+        [&request.from, &request.until]
+    } else {
+        [&request.only; 2]
+    };
+    IdRange { from, until }
+}
+
+/// Converts sessions to their wire form. `with_primary` names the services that have a primary. With `registered`, each
+/// session is compared with its record.
 fn describe_sessions(
     sessions: &[Arc<Session>],
     request: &SessionsRequest,
     with_primary: &[String],
     registered: Option<&RouterTable>,
 ) -> Vec<LiveSession> {
-    let until = request.until.as_str();
-    let wanted = sessions
-        .iter()
-        .filter(|session| until.is_empty() || session.router.as_str() <= until);
-    let described = wanted.map(|session| LiveSession {
+    let described = sessions.iter().map(|session| LiveSession {
         lacks_record: registered.is_some_and(|registered| lacks_record(session, registered)),
         ..describe_session(session, request, with_primary)
     });

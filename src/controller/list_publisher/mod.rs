@@ -23,7 +23,7 @@ use tokio::sync::watch;
 
 use self::history::{CommittedList, ListHistory};
 use self::sessions::Occupancy;
-pub(crate) use self::sessions::send_away;
+pub(crate) use self::sessions::{IdRange, send_away};
 pub use self::subscription::Subscription;
 use super::metrics::Metrics;
 use pilothouse_domain::acceptance::{HeldVersion, Refusal};

@@ -8,6 +8,7 @@
 //! Terms: session in `guide/concepts.md`; watch in `controller/list_publisher/mod.rs`.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -43,6 +44,20 @@ pub(super) struct Occupancy {
     /// Whether a router may hold a newer list than the published one. Every status request asks, and looking at 10,000
     /// sessions takes milliseconds.
     pub(super) may_be_ahead: bool,
+}
+
+/// The router ids from one text to another, both included. An empty text is no bound, so the default is all ids.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct IdRange<'a> {
+    pub(crate) from: &'a str,
+    pub(crate) until: &'a str,
+}
+
+impl IdRange<'_> {
+    fn of<T>(self, by_router: &BTreeMap<RouterId, T>) -> impl Iterator<Item = (&RouterId, &T)> {
+        let onwards = by_router.range::<str, _>((Included(self.from), Unbounded));
+        onwards.take_while(move |(router, _)| self.until.is_empty() || router.as_str() <= self.until)
+    }
 }
 
 /// The open watches of one router.
@@ -216,14 +231,10 @@ impl ListPublisher {
         sessions
     }
 
-    /// The live session of the named router, or all sessions if `only` is empty.
-    #[must_use]
-    pub fn sessions_of(&self, only: &str) -> Vec<Arc<LiveSession>> {
-        match RouterId::new(only) {
-            Ok(router) => self.session_of(&router).into_iter().collect(),
-            Err(_) if only.is_empty() => self.sessions(),
-            Err(_) => Vec::new(),
-        }
+    /// The live sessions of some routers.
+    pub(crate) fn sessions_of(&self, ids: IdRange<'_>) -> Vec<Arc<LiveSession>> {
+        let sessions = &self.occupancy.lock().sessions;
+        ids.of(sessions).map(|(_, session)| session.clone()).collect()
     }
 
     #[must_use]
@@ -247,28 +258,18 @@ impl ListPublisher {
         self.occupancy.lock().sessions.contains_key(router)
     }
 
-    /// The routers that have a watch here, and the protocol of each. A non-empty `only` names the one router to look for.
-    pub(crate) fn watching(&self, only: &str) -> (Vec<String>, Vec<u32>) {
+    /// Which of these routers have a watch here, and the protocol of each.
+    pub(crate) fn watching(&self, ids: IdRange<'_>) -> (Vec<String>, Vec<u32>) {
         let watches = &self.occupancy.lock().watches;
         let describe = |(router, watches): (&RouterId, &Watches)| (router.to_string(), watches.protocol.get());
-        if only.is_empty() {
-            watches.iter().map(describe).unzip()
-        } else {
-            watches.get_key_value(only).into_iter().map(describe).unzip()
-        }
+        ids.of(watches).map(describe).unzip()
     }
 
-    /// The ended session of the named router, or all ended sessions if `only` is empty. The duration says how far back
-    /// no ended session is missing.
-    pub(crate) fn departures(&self, only: &str) -> (Vec<Arc<LiveSession>>, Duration) {
+    /// The ended sessions of some routers. The duration says how far back no ended session is missing.
+    pub(crate) fn departures(&self, ids: IdRange<'_>) -> (Vec<Arc<LiveSession>>, Duration) {
         let departures = &self.occupancy.lock().departures;
-        let session = |(_, session): &(_, Arc<LiveSession>)| session.clone();
-        let sessions = match RouterId::new(only) {
-            Ok(router) => departures.sessions.get(&router).map(session).into_iter().collect(),
-            Err(_) if only.is_empty() => departures.sessions.values().map(session).collect(),
-            Err(_) => Vec::new(),
-        };
-        (sessions, departures.complete_for())
+        let sessions = ids.of(&departures.sessions).map(|(_, (_, session))| session.clone());
+        (sessions.collect(), departures.complete_for())
     }
 
     /// The router ids that two hosts use at the same time.

@@ -155,7 +155,7 @@ pub fn uses_older(session: &relay::LiveSession, current: impl Fn(&HeldVersion) -
 
 /// A router in the list of routers. `record` is its registration if there is one, and `sessions` has its sessions, each
 /// with the id of its controller. `current` says whether a list is the current one. The caller fills in `certificate`,
-/// `silent_ms`, `silence_is_capped`, `watches` and `forget_after_ms`.
+/// `labels`, `silent_ms`, `silence_is_capped`, `watches` and `forget_after_ms`.
 #[must_use]
 pub fn router(
     id: &str,
@@ -199,11 +199,7 @@ pub fn router(
         last_heard_ms: latest.map(|session| session.last_heard_ms),
         silent_ms: None,
         silence_is_capped: false,
-        labels: record
-            .iter()
-            .flat_map(|record| record.labels())
-            .map(|(name, value)| (name.into(), value.into()))
-            .collect(),
+        labels: Default::default(),
         registered_ms: record.map_or(0, |record| record.history.registered_ms),
         updated_ms: record.map_or(0, |record| record.history.updated_ms),
         source: latest.map(|session| session.source.clone()).unwrap_or_default(),

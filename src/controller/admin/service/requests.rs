@@ -3,7 +3,7 @@
 
 use tonic::Status;
 
-use crate::admin::fleet::RouterPage;
+use crate::admin::fleet::{ROUTERS_PER_PAGE_MAX, RouterPage};
 use crate::events::audit::Action;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::services::ADDRESSES_PER_CONTROLLER_MAX;
@@ -12,9 +12,6 @@ use pilothouse_proto::admin::{FindRoutersRequest, ListRoutersRequest, RetireServ
 use pilothouse_rpc::convert::InvalidRequest;
 use pilothouse_rpc::errors::AdminError;
 use pilothouse_rpc::fleet::RouterState;
-
-/// Most routers in one page, which stays below 4 MiB even with the longest labels.
-const ROUTERS_PER_PAGE_MAX: usize = 500;
 
 /// Parses the request for one page of routers. A limit of 0 asks for the largest page. An empty `after` starts at the
 /// first router, and a non-empty `only` selects the one router with that id.

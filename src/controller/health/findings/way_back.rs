@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::cluster::all_sessions::Sessions;
-use crate::list_publisher::ListPublisher;
+use crate::list_publisher::{IdRange, ListPublisher};
 use crate::transport::peers::count_request;
 use pilothouse_domain::acceptance::RefusalKind;
 use pilothouse_domain::ids::{ClusterId, ControllerId, RouterId};
@@ -136,7 +136,7 @@ fn long_lasting<'a, K: Ord + Clone + 'a>(
 /// count.
 fn foreign_routers(publisher: &ListPublisher, cluster: ClusterId) -> Option<Event> {
     // The empty id asks for the ended sessions of all routers.
-    let (ended, _) = publisher.departures("");
+    let (ended, _) = publisher.departures(IdRange::default());
     let mut routers = Vec::new();
     for session in ended {
         let has_refused = session.read(|facts| facts.last_refusal.parse() == Ok(RefusalKind::ForeignCluster));
