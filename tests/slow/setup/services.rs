@@ -69,3 +69,14 @@ async fn one_of_two_voters_is_replaced_only_on_an_explicit_request() {
     site.shows("cluster services show", &format!("web {second} {third} --check"))
         .await;
 }
+
+#[tokio::test]
+async fn service_without_a_working_server_is_called_down() {
+    let (site, _founder) = Site::running().await;
+    let dead = format!("cluster services set dead {} --check tcp", site.host(9));
+    site.run(&format!("{dead} --dry-run")).await.is(0, "dead would be down");
+    site.run(&dead).await.is(0, "the service dead is down");
+    let working = format!("cluster services set peers {} --check tcp", site.host(1));
+    let set = site.run(&working).await.is(0, "");
+    assert!(!set.err.contains("down"), "{set:?}");
+}

@@ -220,9 +220,7 @@ impl Review<'_> {
         }
         match risk(&before.situation, &after, has_new_check) {
             Some(risk) if !self.is_retired(name) => self.refuse_unless_accepted(name, &risk, &after, response)?,
-            _ if !after.works_anywhere() => response
-                .warnings
-                .push(format!("the service {name} is at risk: {}", Risk::NoneWorks)),
+            _ if !after.works_anywhere() => response.warnings.push(self.warning(name, &Risk::NoneWorks)),
             _ => {}
         }
         Ok(())
@@ -289,6 +287,16 @@ impl Review<'_> {
         warnings
     }
 
+    fn warning(&self, name: &ServiceName, risk: &Risk) -> String {
+        match risk {
+            Risk::NoneWorks if self.asked.dry_run => format!("the service {name} would be down: {risk}"),
+            Risk::NoneWorks => {
+                format!("the service {name} is down: none of its addresses accepts connections and passes the check")
+            }
+            _ => format!("the service {name} is at risk: {risk}"),
+        }
+    }
+
     /// Fails with the risk. If the operator accepts the risk, it only adds a warning.
     fn refuse_unless_accepted(
         &self,
@@ -298,7 +306,7 @@ impl Review<'_> {
         response: &mut DefineServiceResponse,
     ) -> Result<(), AdminError> {
         if self.asked.accepts_risk {
-            response.warnings.push(format!("the service {name} is at risk: {risk}"));
+            response.warnings.push(self.warning(name, risk));
             return Ok(());
         }
         let mut reason = after.explain(risk);
