@@ -66,7 +66,7 @@ pub struct AgentStatus {
     pub reserve: Vec<ReserveController>,
     /// Number of hints. These are the plain addresses that controllers of protocol 1 send instead of a signed list.
     pub hints: usize,
-    /// Whether the cluster has acknowledged the router's registration since the start.
+    /// Whether the cluster has acknowledged the router's registration since the start, and has not banned it since.
     pub registered: bool,
     /// The configured outputs.
     pub outputs: Vec<OutputStatus>,

@@ -179,7 +179,7 @@ async fn handshake(
     let mut incoming = client
         .session(ReceiverStream::new(messages))
         .await
-        .inspect_err(|status| note_denial(context, status))
+        .inspect_err(|status| note_denial(context, reason_of(status)))
         .map_err(ended)?
         .into_inner();
     let welcome = match incoming
@@ -189,7 +189,10 @@ async fn handshake(
         .and_then(|message| message.kind)
     {
         Some(Kind::Welcome(welcome)) => welcome,
-        Some(Kind::Refused(refused)) => return Err(DialError::Refused(Box::new(refused))),
+        Some(Kind::Refused(refused)) => {
+            note_denial(context, Some(&refused.reason));
+            return Err(DialError::Refused(Box::new(refused)));
+        }
         Some(_) => return Err(DialError::Invalid("the first message is neither Welcome nor Refused")),
         None => return Err(DialError::Ended("the stream ended".into())),
     };
@@ -226,11 +229,12 @@ async fn handshake(
 }
 
 /// Tells the task that looks after the certificate if a controller has refused a lapsed certificate or a banned router.
-fn note_denial(context: &Context, status: &Status) {
-    let mut mailbox = context.telemetry.upkeep.lock();
-    mailbox.hints.has_lapsed |= reason_of(status) == Some(Denial::Lapsed.code());
-    if reason_of(status) == Some(Denial::Banned.code()) {
-        mailbox.banned_at = Some(Instant::now());
+fn note_denial(context: &Context, reason: Option<&str>) {
+    context.telemetry.upkeep.lock().hints.has_lapsed |= reason == Some(Denial::Lapsed.code());
+    if reason == Some(Denial::Banned.code()) {
+        context.telemetry.upkeep.lock().banned_at = Some(Instant::now());
+        // A ban deletes the registration.
+        context.telemetry.update(|status| status.registered = false);
     }
 }
 

@@ -170,6 +170,8 @@ async fn banned_router_keeps_its_list_and_reconnects_after_the_ban() {
     assert!(operator.ban(&edge).await.unwrap());
     eventually("no session is left", async || (live() == 0).then_some(())).await;
     assert_eq!(held(), Some(before), "it keeps its list");
+    let says_registered = async |expected| (status.borrow().registered == expected).then_some(());
+    eventually("its status shows the loss of its record", || says_registered(false)).await;
     assert!(operator.allow(&edge).await.unwrap());
     eventually("it is back", async || (live() == 2).then_some(())).await;
     let registered = || {
@@ -179,5 +181,6 @@ async fn banned_router_keeps_its_list_and_reconnects_after_the_ban() {
             .read(|state| state.routers.contains(&edge))
     };
     eventually("and registered", async || registered().then_some(())).await;
+    eventually("as its status says", || says_registered(true)).await;
     router.stop().await;
 }
