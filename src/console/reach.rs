@@ -209,6 +209,13 @@ pub fn endpoints(reach: &Reach) -> Result<Vec<Endpoint>, Failure> {
     Ok(find_destination(&with_usual_file(reach), Path::new(ADMIN_SOCKET))?.endpoints)
 }
 
+/// Whether neither the flags nor this host's files and daemons lead to a controller or to the CA of a cluster.
+pub fn knows_no_controller(reach: &Reach) -> bool {
+    let destination = find_destination(&with_usual_file(reach), Path::new(ADMIN_SOCKET));
+    let has_other_roles = homes::config(homes::CONTROLLER).is_some() || homes::authority().is_dir();
+    destination.is_ok_and(|found| found == Destination::default()) && !has_other_roles
+}
+
 /// Waits for `asking`, and fails after the deadline. A terminal shows that the command waits if it takes long.
 pub async fn within<T>(deadline: Duration, asking: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut asking = std::pin::pin!(tokio::time::timeout(deadline, asking));

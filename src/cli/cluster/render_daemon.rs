@@ -74,13 +74,7 @@ pub(crate) fn controller(own: &Inspection, style: Style) -> String {
 /// A router's report about itself, as text. `own` is the status from its HTTP API, with its `conditions` added.
 #[must_use]
 pub(crate) fn router(own: &Value, style: Style) -> String {
-    // The primary of one service may be a server of another service too, where it rightly fails a check for replicas.
-    // So each forwarder is judged with the passing primaries of all forwarders.
-    let primaries: Vec<_> = items(own, "outputs")
-        .flat_map(servers)
-        .filter(|server| server["primary"] == true && verdict(server) == Some(Verdict::Passing))
-        .map(|server| &server["address"])
-        .collect();
+    let primaries = passing_primaries(own);
     let sessions: Vec<_> = items(own, "sessions")
         .map(|session| {
             format!(
@@ -93,7 +87,7 @@ pub(crate) fn router(own: &Value, style: Style) -> String {
     let registered = if own["registered"] == true {
         "yes"
     } else {
-        "not since its start"
+        "no controller confirms it"
     };
     let mut lines = vec![
         (
@@ -120,10 +114,21 @@ pub(crate) fn router(own: &Value, style: Style) -> String {
     if own["outputs"].as_array().is_some_and(Vec::is_empty) {
         lines.push(("output", NO_OUTPUT.to_owned()));
     }
-    with_problems(style, lines, router_problems(own, &primaries))
+    with_problems(style, lines, router_problems(own))
 }
 
-fn router_problems(router: &Value, primaries: &[&Value]) -> Vec<String> {
+/// The primary of one service may be a server of another service too, where it rightly fails a check for replicas. So
+/// each forwarder is judged with the passing primaries of all forwarders.
+fn passing_primaries(router: &Value) -> Vec<&Value> {
+    items(router, "outputs")
+        .flat_map(servers)
+        .filter(|server| server["primary"] == true && verdict(server) == Some(Verdict::Passing))
+        .map(|server| &server["address"])
+        .collect()
+}
+
+pub(crate) fn router_problems(router: &Value) -> Vec<String> {
+    let primaries = &passing_primaries(router);
     let mut problems = Vec::new();
     for condition in items(router, "conditions") {
         let message = text_or_hyphen(&condition["message"]);
@@ -246,14 +251,18 @@ fn without_address(output: &Value, primaries: &[&Value]) -> Option<String> {
     is_down.then(|| format!("{target} has no working address (hint: see `pilothouse cluster services`)"))
 }
 
-/// Whether the router wants more usable sessions than it has, and its list has enough controllers for another. Its
-/// failed attempts to connect matter only then. An open session is not usable if its endpoint is in `failures`.
-fn lacks_session(router: &Value) -> bool {
-    let sessions = router["sessions"].as_array().into_iter().flatten();
-    let open = sessions
+/// An open session is not usable if its endpoint is in `failures`.
+pub(crate) fn usable_sessions(router: &Value) -> usize {
+    items(router, "sessions")
         .filter(|session| session["state"] != "connecting")
         .filter(|session| router["failures"][session["endpoint"].as_str().unwrap_or_default()].is_null())
-        .count();
+        .count()
+}
+
+/// Whether the router wants more usable sessions than it has, and its list has enough controllers for another. Its
+/// failed attempts to connect matter only then.
+fn lacks_session(router: &Value) -> bool {
+    let open = usable_sessions(router);
     let listed = router["held"]["controllers"].as_array().map_or(usize::MAX, Vec::len);
     open < listed
         && router["sessions_wanted"]

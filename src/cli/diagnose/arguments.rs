@@ -31,7 +31,8 @@ pub struct CheckArguments {
 pub enum DebugCommand {
     /// Write status, checks, events, and the metrics, log and configuration of every controller into one tar file
     ///
-    /// It contains no keys, tokens or credentials, but addresses and the ids of routers and operators.
+    /// It contains no keys, tokens or credentials, but addresses and the ids of routers and operators. On a host that
+    /// has only a router, it has that router's checks, status, list and metrics.
     Bundle {
         /// The file to create
         #[arg(default_value = "pilothouse-debug.tar")]

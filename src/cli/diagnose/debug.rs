@@ -9,6 +9,7 @@ use futures::future::join_all;
 
 use super::arguments::DebugCommand;
 use super::check;
+use super::lone_router::{self, LoneRouter};
 use crate::cluster::naming::IdOrName;
 use crate::cluster::render::status_json;
 use crate::cluster::status;
@@ -23,8 +24,12 @@ use pilothouse_console::output::progress::Progress;
 use pilothouse_console::output::text::json;
 use pilothouse_console::process::logging;
 use pilothouse_console::reach::{ANSWER_MAX, connect, request, within};
+use pilothouse_daemon::health::{router_api, router_metrics};
 use pilothouse_ops::events::{Severity, since_1970};
 use pilothouse_proto::admin::{InspectRequest, RouterFilter, SetLogFilterRequest};
+
+const NOT_ON_A_ROUTER: &str = "the router's log, which it does not keep, and the cluster: attach that log, and a bundle \
+    from the operator's machine";
 
 pub(crate) async fn dispatch(command: DebugCommand, console: Console) -> Result<ExitStatus, Failure> {
     match command {
@@ -88,8 +93,8 @@ async fn log_level(
     outcome
 }
 
-/// The files of a bundle, as names and contents. A bundle is made when something is broken, so it needs only the
-/// cluster's status. Any other part that cannot be collected is noted in `missing`.
+/// The files of a bundle, as names and contents. A bundle is made when something is broken, so it needs at most
+/// the cluster's status. Any other part that cannot be collected is noted in `missing`.
 #[derive(Default)]
 struct Bundle {
     files: Vec<(String, String)>,
@@ -97,7 +102,7 @@ struct Bundle {
 }
 
 impl Bundle {
-    async fn collect(reach: &Reach) -> Result<Self, Failure> {
+    async fn of_cluster(reach: &Reach) -> Result<Self, Failure> {
         let (status, members) = request(reach, async |mut client| {
             let status = client.status().await?;
             let members = status::inspect_members(
@@ -153,6 +158,25 @@ impl Bundle {
         Ok(bundle)
     }
 
+    async fn of_router(router: &LoneRouter, reach: &Reach) -> Self {
+        let config = router.config.as_deref();
+        let deadline = reach.deadline_or(ANSWER_MAX);
+        let (checks, status, list, metrics) = tokio::join!(
+            router.check(reach),
+            lone_router::status(config, reach),
+            within(deadline, router_api(config, "/api/v1/controllers")),
+            within(deadline, router_metrics(config)),
+        );
+        let mut bundle = Self::default();
+        bundle.add("router/checks.txt", checks.map(|checks| checks.text(Style::PLAIN)));
+        bundle.add("router/status.json", status.map(|status| json(&status)));
+        bundle.add("router/list.json", list.map(|list| json(&list)));
+        bundle.add("router/metrics.txt", metrics);
+        bundle.missing.push(NOT_ON_A_ROUTER.to_owned());
+        bundle.add("missing.txt", Ok(bundle.missing.join("\n")));
+        bundle
+    }
+
     fn add(&mut self, name: &str, content: Result<String, Failure>) {
         match content {
             Ok(content) => self.files.push((name.to_owned(), content)),
@@ -175,7 +199,10 @@ impl Bundle {
 
 async fn bundle(path: &Path, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
     let progress = Progress::begin(console, "collecting …");
-    let bundle = Bundle::collect(reach).await?;
+    let bundle = match LoneRouter::find(reach) {
+        Some(router) => Bundle::of_router(&router, reach).await,
+        None => Bundle::of_cluster(reach).await?,
+    };
     drop(progress);
     // The file is private, and gets its name only once it is complete.
     let written = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path)).and_then(|file| {

@@ -3,4 +3,5 @@
 pub(crate) mod arguments;
 pub(crate) mod check;
 pub(crate) mod debug;
+mod lone_router;
 pub(crate) mod status;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::lone_router;
 use crate::cluster::render::services;
 use crate::cluster::render_daemon;
 use crate::cluster::status::Status;
@@ -13,10 +14,10 @@ use pilothouse_console::output::exit::ExitStatus;
 use pilothouse_console::output::failure::Failure;
 use pilothouse_console::output::table::facts;
 use pilothouse_console::output::text::json;
-use pilothouse_console::reach::{ANSWER_MAX, repeat, request, within};
+use pilothouse_console::reach::{repeat, request};
 use pilothouse_daemon::config::arguments::DaemonKind;
 use pilothouse_daemon::config::detect_role;
-use pilothouse_daemon::health::{has_router_variables, router_api};
+use pilothouse_daemon::health::has_router_variables;
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::InspectRequest;
 
@@ -100,16 +101,7 @@ async fn show_other(other: &OtherDaemon, reach: &Reach, console: Console) -> Res
 }
 
 async fn show_router(file: Option<&Path>, reach: &Reach, console: Console) -> Result<ExitStatus, Failure> {
-    let asking = async {
-        tokio::try_join!(
-            router_api(file, "/api/v1/status"),
-            router_api(file, "/api/v1/conditions")
-        )
-    };
-    let (mut own, conditions) = within(reach.deadline_or(ANSWER_MAX), asking).await?;
-    if let Some(own) = own.as_object_mut() {
-        own.insert("conditions".to_owned(), conditions);
-    }
+    let own = lone_router::status(file, reach).await?;
     console.data(&match reach.output.output {
         Output::Json => json(&own),
         Output::Table => render_daemon::router(&own, console.style()),

@@ -1,6 +1,6 @@
 //! `health`: requests `/readyz` or `/livez` of a daemon, at the HTTP address in its configuration.
 //!
-//! `status` and `router check` read a router's HTTP API through this module too.
+//! `status`, `check`, `debug bundle` and `router check` read a router's HTTP API through this module too.
 
 pub mod arguments;
 
@@ -27,6 +27,7 @@ use pilothouse_tls::{TlsConfig, webhook_tls};
 
 const READINESS: &str = "/readyz";
 const LIVENESS: &str = "/livez";
+const METRICS: &str = "/metrics";
 /// Status of a passed check.
 const YES: u16 = 200;
 /// Status of a failed check; the body has one line for each part.
@@ -131,6 +132,14 @@ pub async fn router_api(config: Option<&Path>, path: &str) -> Result<serde_json:
             .hint("restart it with this version")
     };
     serde_json::from_str(&body).map_err(unknown)
+}
+
+/// The metrics of the router with this configuration.
+pub async fn router_metrics(config: Option<&Path>) -> Result<String, Failure> {
+    let listener = configured_listener(config)?;
+    let (status, body) = probe(&listener, METRICS).await?;
+    judge(&listener.name(), METRICS, status, &body)?;
+    Ok(body)
 }
 
 /// The latest error of each controller address that a running router could not use. Returns `None` if the router does

@@ -131,3 +131,44 @@ async fn enrolling_again_renews_the_named_router_and_makes_no_second_one() {
     site.run("status --home home-1").await.is(0, "leader");
     site.run("status --home keys").await.is(1, "keys/router.toml");
 }
+
+#[tokio::test]
+async fn host_with_only_a_router_is_checked_and_bundled() {
+    let (site, _founder) = Site::running().await;
+    site.share_token().await;
+    let line = "router run --token-file token --id edge-1 --label rack=7";
+    let mut router = Process::of(&mut site.command(line), &site.at("router.log"));
+    site.shows("routers list -l rack=7", "edge-1").await;
+    site.run("check").await.is(0, "quorum");
+
+    let operator = site.at("config");
+    let away = site.at("away");
+    fs::rename(&operator, &away).unwrap();
+    site.shows("check", "it runs, and reports no problem").await;
+    site.run("check").await.is(0, "the cluster is not checked");
+    site.run("check --wait --timeout 1s").await.is(1, "only a router");
+    site.run("check --routers").await.is(1, "only a router");
+    site.run("debug bundle running.tar").await.is(0, "running.tar");
+    let bundle = fs::read_to_string(site.at("running.tar")).unwrap();
+    for content in [
+        "is configured consistently",
+        "\"registered\": true",
+        "router/list.json",
+        "# TYPE pilothouse_",
+    ] {
+        assert!(bundle.contains(content), "{content}: {bundle}");
+    }
+    assert!(!bundle.contains("PRIVATE KEY"));
+
+    fs::rename(&away, &operator).unwrap();
+    site.run("routers ban edge-1").await.is(0, "is banned");
+    fs::rename(&operator, &away).unwrap();
+    site.shows("status", "no controller confirms it").await;
+    site.shows("check", "has no session").await.is(1, "banned");
+
+    router.kill().await;
+    site.run("check").await.is(1, "does not respond");
+    site.run("debug bundle stopped.tar")
+        .await
+        .is(0, "missing: router/status.json");
+}

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::arguments::CheckArguments;
+use super::lone_router::LoneRouter;
 use crate::cluster::render::services::conditions;
 use crate::cluster::status::inspect_members;
 use pilothouse_console::flags::Reach;
@@ -43,19 +44,24 @@ const PASSES_WITHIN: Duration = Duration::from_secs(300);
 const FIRST_HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn dispatch(mut asked: CheckArguments, console: Console) -> Result<ExitStatus, Failure> {
-    // A router's file cannot say how to reach a controller, so it implies `--pre`. A pipe is not examined, because it
-    // can be read only once.
-    let file = asked.reach.config.as_deref().filter(|file| file.is_file());
-    asked.pre |= !asked.routers && matches!(detect_role(file), Ok(DaemonKind::Router));
+    let lone_router = LoneRouter::find(&asked.reach).filter(|_| !asked.routers);
+    // A router's file cannot say how to reach a controller, so it implies `--pre`.
+    asked.pre |= lone_router.is_some() && asked.reach.config.is_some();
+    // Scripts restart the next controller once `--wait` passes, so a router must not stand in for the cluster.
+    let lone_router = lone_router.filter(|_| !asked.wait);
+    if lone_router.is_some() && !asked.pre {
+        console.note("note: this host has only a router, so the cluster is not checked");
+    }
     let deadline = Instant::now() + asked.reach.deadline_or(PASSES_WITHIN);
     let progress = Progress::begin(console, "checking …");
     let mut failed_at = Instant::now();
     loop {
-        let findings = match asked {
-            CheckArguments { pre: true, .. } => or_failed("configuration", of_host(&asked.reach).await),
-            CheckArguments { routers: true, .. } => of_routers(&asked.reach).await,
-            CheckArguments { wait: true, .. } => between_restarts(of_cluster(&asked.reach).await),
-            _ => of_cluster(&asked.reach).await,
+        let findings = match &lone_router {
+            _ if asked.pre => or_failed("configuration", of_host(&asked.reach).await),
+            Some(router) => or_failed("configuration", router.check(&asked.reach).await),
+            None if asked.routers => of_routers(&asked.reach).await,
+            None if asked.wait => between_restarts(of_cluster(&asked.reach).await),
+            None => of_cluster(&asked.reach).await,
         };
         if findings.worst() == Severity::Error {
             failed_at = Instant::now();
