@@ -258,8 +258,19 @@ def check_go_build_beside_other_plugins():
         subprocess.run([clone / "proto/examples/go/build"], env=variables, check=True, timeout=FIRST_START_S)
 
 
+def check_go_modules():
+    """Go reads go.mod, which names each library that the example imports, and no other."""
+    folder = ROOT / "proto/examples/go"
+    module = json.loads(subprocess.check_output(["go", "mod", "edit", "-json"], cwd=folder))
+    required = {library["Path"] for library in module["Require"]}
+    imported = re.findall(r'^\t"(\w+\.\w.*)"$', "".join(file.read_text() for file in folder.glob("*.go")), re.MULTILINE)
+    assert {next((name for name in required if path.startswith(name)), path) for path in imported} == required
+
+
 assert blocks("proto/README.md") == blocks(PAGES["python"])
 for example in sys.argv[2:] or [*PAGES, "complete"]:
+    if example == "go":
+        check_go_modules()
     if example == "go" and shutil.which("dpkg"):
         check_go_build_beside_other_plugins()
     with running_demo() as running:
