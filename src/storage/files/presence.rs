@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use rustix::fs::{AtFlags, CWD, StatxFlags, makedev, statx};
+
 #[derive(Debug, Default)]
 pub(crate) struct WatchedFiles {
     /// Open files, each with the inode that its path must still lead to.
@@ -72,7 +74,19 @@ fn inode_at(path: &Path) -> io::Result<Inode> {
     })
 }
 
+/// Unlike `inode_at`, this does not ask for the file's times. After that question, Linux changes them at the very next
+/// write, and the sync must then store the inode too.
+fn is_in_place(path: &Path, expected: &Inode) -> bool {
+    statx(CWD, path, AtFlags::empty(), StatxFlags::INO).is_ok_and(|found| {
+        let device = makedev(found.stx_dev_major, found.stx_dev_minor);
+        (device, found.stx_ino) == (expected.device, expected.number)
+    })
+}
+
 fn is_lost(path: &Path, expected: &Inode) -> bool {
+    if is_in_place(path, expected) {
+        return false;
+    }
     match inode_at(path) {
         Ok(found) => found != *expected,
         Err(error) => proves_absence(error),
@@ -98,6 +112,14 @@ mod tests {
         let watched = WatchedFiles::new([path.clone()], Vec::new()).unwrap();
         change(&path).unwrap();
         watched.lost().is_some()
+    }
+
+    #[test]
+    fn quick_check_recognizes_only_the_same_file() {
+        let [file, other] = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+        let inode = inode_at(file.path()).unwrap();
+        assert!(is_in_place(file.path(), &inode));
+        assert!(!is_in_place(other.path(), &inode));
     }
 
     #[test]
