@@ -4,6 +4,8 @@
 //! may outlive its session. The ports close such connections themselves, and follow `Node::access_changes` as this file
 //! does.
 
+use std::time::Duration;
+
 use crate::list_publisher::ListPublisher;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_raft::Node;
@@ -12,13 +14,18 @@ use pilothouse_rpc::session::Farewell;
 
 /// Sessions that are compared in one read of the state. No entry can be applied meanwhile.
 const SESSIONS_PER_READ: usize = 256;
+/// The pause after a search of all sessions. One command may ban thousands of routers, each with a log entry.
+const SEARCH_PAUSE: Duration = Duration::from_millis(50);
 
 /// Ends the sessions of banned routers, until the node stops.
 pub(crate) async fn end_banned_sessions(node: Node, publisher: std::sync::Arc<ListPublisher>) {
     let mut changes = node.access_changes();
     loop {
         changes.borrow_and_update();
-        end_banned(&node, &publisher);
+        if node.read(|state| !state.banned.is_empty()) {
+            end_banned(&node, &publisher);
+            tokio::time::sleep(SEARCH_PAUSE).await;
+        }
         if changes.changed().await.is_err() {
             return;
         }
@@ -43,9 +50,6 @@ pub(crate) async fn until_banned(node: &Node, router: &RouterId) {
 }
 
 fn end_banned(node: &Node, publisher: &ListPublisher) {
-    if node.read(|state| state.banned.is_empty()) {
-        return;
-    }
     for batch in publisher.sessions().chunks(SESSIONS_PER_READ) {
         let banned: Vec<_> = node.read(|state| {
             batch

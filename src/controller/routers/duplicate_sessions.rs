@@ -4,6 +4,7 @@
 //! router's process. Within one controller, the publisher finds duplicates without registrations.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::broadcast::error::RecvError;
 
@@ -15,6 +16,8 @@ use pilothouse_rpc::session::LiveSession;
 
 /// Sessions that are compared in one read of the state. No entry can be applied meanwhile.
 const SESSIONS_PER_READ: usize = 256;
+/// Registrations collect for this long after the last one was handled, so that not every log entry wakes another thread.
+const COLLECT_FOR: Duration = Duration::from_millis(10);
 
 /// Ends the sessions that applied registrations supersede, until the node stops.
 pub(crate) async fn end_duplicates(node: Node, publisher: Arc<ListPublisher>) {
@@ -31,6 +34,9 @@ pub(crate) async fn end_duplicates(node: Node, publisher: Arc<ListPublisher>) {
             Err(RecvError::Closed) => return,
         };
         end_outdated(&node, &publisher, &sessions);
+        if registered.is_empty() {
+            tokio::time::sleep(COLLECT_FOR).await;
+        }
     }
 }
 

@@ -75,10 +75,13 @@ pub(super) async fn run(
     // A registration that did not fit into the last batch, and begins the next one.
     let mut left_over = None;
     let mut may_grow = false;
+    let mut was_alone = true;
     while let Some(first) = next(&mut left_over, &mut queue).await {
         // Yielding lets ready tasks queue their registrations, because an entry costs the cluster far more than a
-        // registration.
-        tokio::task::yield_now().await;
+        // registration. A single client would only wait for it.
+        if !was_alone {
+            tokio::task::yield_now().await;
+        }
         if may_grow && queue.len() + 1 < REGISTRATIONS_PER_ENTRY_MAX {
             // This task runs on Raft's runtime, where yielding does not let the calls run. So it waits for a task that
             // only yields on the runtime of the calls, which gives them a turn to queue their registrations.
@@ -95,6 +98,7 @@ pub(super) async fn run(
             }
             batch.push(waiting);
         }
+        was_alone = batch.len() == 1;
         may_grow = batch.len() >= BUSY_BATCH_MIN && left_over.is_none();
         settle(&node, &metrics, &arrivals, batch).await;
     }
