@@ -52,6 +52,16 @@ impl RouterSelection {
         }
     }
 
+    /// Narrows the selection to the longest prefix that these sorted ids share, so that a search skips most others.
+    pub(super) fn around(mut self, ids: &[String]) -> Self {
+        if let (Some(first), Some(last)) = (ids.first(), ids.last()) {
+            let shared = first.chars().zip(last.chars()).take_while(|(one, other)| one == other);
+            self.prefix = shared.map(|(one, _)| one).collect();
+            self.filter.id_prefix.clone_from(&self.prefix);
+        }
+        self
+    }
+
     /// Whether `filter` expresses all selectors, so that the controllers can limit the result.
     fn has_only_plain_selectors(&self) -> bool {
         self.filter.labels.len() == self.selectors.len()

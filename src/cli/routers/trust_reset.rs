@@ -35,6 +35,7 @@ pub(super) async fn trust_reset(
     if ids.is_empty() {
         return Err(Failure::new("no router has these labels").hint("`pilothouse routers list -o json` shows them"));
     }
+    let selection = selection.around(&ids);
     let offered = offer(&ids, reach).await?;
     await_followers(&selection, &offered, reach).await?;
     // A router is `current` once it holds and uses the cluster's list. An id that the cluster does not know stays behind.
