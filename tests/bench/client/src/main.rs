@@ -19,6 +19,7 @@ mod own_records;
 mod probe;
 mod registry;
 mod script;
+mod send;
 mod session;
 mod streams;
 mod transport;
@@ -45,6 +46,7 @@ const USAGE: &str = "usage:
   bench-client registry SYSTEM latency MEMBER CONSUMERS RECORD COUNT
   bench-client registry SYSTEM load MEMBER CONSUMERS RECORD COUNT WRITERS
   bench-client registry SYSTEM list MEMBER COUNT PAGE
+  bench-client send ADDRESS PATH FILE
   bench-client readdress ADMIN MEMBER ID TURN AUTHORITY
   bench-client transfer SYSTEM ADMIN MEMBER ID
   bench-client add-learner SYSTEM ADMIN PEER
@@ -118,6 +120,9 @@ async fn run(arguments: &[&str]) -> Result<(), Box<dyn Error>> {
             fleet::run(&addresses(seeds)?, first as usize, routers).await?;
         }
         ["registry", system, ref command @ ..] => println!("{}", registry::run(system.parse()?, command).await?),
+        ["send", address, path, file] => {
+            println!("{}", send::run(address.parse()?, path, &std::fs::read(file)?).await?)
+        }
         ["readdress", admin, member, id, turn, authority] => {
             let (system, transport) = (call::System::Pilothouse, authority.parse::<Authority>()?.admin());
             let (admin, member) = (admin.parse()?, member.parse()?);
