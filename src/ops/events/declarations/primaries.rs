@@ -107,7 +107,7 @@ events! {
                then set the service with `--no-primary`",
     }
 
-    /// A service has a primary, but no controller has a check with `primary = true` for it. Routers stay with the last
+    /// A service has a primary, but no controller has a check that can choose it. Routers stay with the last
     /// primary. Ends when the check is back, or the service is set with `--no-primary`.
     CheckLost = 95 { service: String } => {
         reporter: Overview,

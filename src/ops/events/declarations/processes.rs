@@ -14,7 +14,7 @@ events! {
         hint: "the task was restarted; this is a bug in this build: report it",
     }
 
-    /// The address of the router's HTTP API is taken. Ends when the router listens.
+    /// The address of the router's HTTP API is taken, or is a socket on a read-only disk. Ends when the router listens.
     NotListening = 29 { at: String, message: String } => {
         reporter: Router,
         nature: Lasting,

@@ -109,7 +109,7 @@ events! {
         },
     }
 
-    /// A host name of a service has never resolved, so the templates leave its address out. Ends when all resolve.
+    /// The host name of a server has never resolved, so the templates have no IP address for it. Ends when all resolve.
     NameUnresolved = 66 { message: String } => {
         reporter: Router,
         nature: Measured,
