@@ -97,7 +97,7 @@ fn unknown_command_gets_a_tip_from_another_group() {
 }
 
 #[test]
-fn check_on_a_routers_host_suggests_status_and_no_new_cluster() {
+fn check_on_a_routers_host_points_to_the_router_and_no_new_cluster() {
     let state = tempfile::tempdir().unwrap();
     let variables = [("XDG_STATE_HOME", state.path().to_str().unwrap())];
     let elsewhere = with_environment(&["check"], &variables);
@@ -105,10 +105,14 @@ fn check_on_a_routers_host_suggests_status_and_no_new_cluster() {
 
     std::fs::create_dir_all(state.path().join("pilothouse/router")).unwrap();
     written(state.path(), "pilothouse/router/router.toml", "id = \"edge-1\"\n");
-    let answer = with_environment(&["check"], &variables);
-    assert_eq!(answer.code, 1, "{}", answer.err);
-    assert!(answer.out.contains("`pilothouse status`"), "{}", answer.out);
-    assert!(!answer.out.contains("cluster init"), "{}", answer.out);
+    let of_router = ["check"].as_slice();
+    let of_cluster = ["check", "--routers"].as_slice();
+    for (arguments, expected) in [(of_router, "data_dir: is missing"), (of_cluster, "`pilothouse status`")] {
+        let answer = with_environment(arguments, &variables);
+        assert_eq!(answer.code, 1, "{}", answer.err);
+        assert!(answer.out.contains(expected), "{}", answer.out);
+        assert!(!answer.out.contains("cluster init"), "{}", answer.out);
+    }
 }
 
 #[test]
