@@ -72,7 +72,7 @@ pub(super) fn make_room(path: &Path, new: Option<&ClusterState>, console: Consol
     Ok(())
 }
 
-/// `None` if the new snapshot has all the history of the old one.
+/// `None` if the new snapshot can take the place of the old one in every restore.
 fn reason_to_keep(old: Option<&ClusterState>, new: Option<&ClusterState>) -> Option<&'static str> {
     let Some(new) = new else {
         return Some("cannot be compared with the new snapshot");
@@ -88,6 +88,9 @@ fn reason_to_keep(old: Option<&ClusterState>, new: Option<&ClusterState>) -> Opt
         Some("is from the other side of a recovery or restore")
     } else if index(old) > index(new) {
         Some("has later changes than the new snapshot")
+    } else if old.level < new.level {
+        // An older release can restore only this one.
+        Some("is from before an upgrade was finalized")
     } else {
         None
     }
@@ -97,6 +100,7 @@ fn reason_to_keep(old: Option<&ClusterState>, new: Option<&ClusterState>) -> Opt
 mod tests {
     use super::*;
     use pilothouse_domain::controller_list::{ClusterIdentity, Epoch};
+    use pilothouse_domain::feature::FeatureLevel;
     use pilothouse_domain::ids::{ClusterId, RecoveryId};
     use pilothouse_domain::state::LogPosition;
 
@@ -135,5 +139,21 @@ mod tests {
         }
         assert!(reason_to_keep(None, Some(&old)).is_some());
         assert!(reason_to_keep(Some(&old), None).is_some());
+    }
+
+    #[test]
+    fn keeps_the_snapshot_that_an_older_release_can_restore() {
+        let at = |level, index| ClusterState {
+            level: Some(level),
+            ..state([1, 5, 1, index])
+        };
+        let before = at(FeatureLevel::NINE, 10);
+        let not_finalized = at(FeatureLevel::NINE, 11);
+        let finalized = at(FeatureLevel::TEN, 11);
+        assert_eq!(reason_to_keep(Some(&before), Some(&not_finalized)), None);
+        assert_eq!(
+            reason_to_keep(Some(&before), Some(&finalized)),
+            Some("is from before an upgrade was finalized")
+        );
     }
 }
