@@ -87,7 +87,7 @@ pub(crate) fn router(own: &Value, style: Style) -> String {
     let registered = if own["registered"] == true {
         "yes"
     } else {
-        "no controller confirms it"
+        "no, as far as it knows"
     };
     let mut lines = vec![
         (

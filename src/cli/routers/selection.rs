@@ -141,6 +141,7 @@ impl RouterSelection {
         staleness::warn(&View::of(&overall), console);
         listing.finish(&overall)?;
         let none = match self.filter.silent_ms {
+            0 if !range.after.is_empty() => "no matching router follows that id",
             0 => "no such router is registered",
             _ => "no matching router is known to have been silent for that long",
         };

@@ -140,6 +140,8 @@ async fn host_with_only_a_router_is_checked_and_bundled() {
     let mut router = Process::of(&mut site.command(line), &site.at("router.log"));
     site.shows("routers list -l rack=7", "edge-1").await;
     site.run("check").await.is(0, "quorum");
+    site.run("routers list --after z").await.is(0, "follows that id");
+    site.run("routers list --prefix z").await.is(0, "no such router");
 
     let operator = site.at("config");
     let away = site.at("away");
@@ -163,7 +165,7 @@ async fn host_with_only_a_router_is_checked_and_bundled() {
     fs::rename(&away, &operator).unwrap();
     site.run("routers ban edge-1").await.is(0, "is banned");
     fs::rename(&operator, &away).unwrap();
-    site.shows("status", "no controller confirms it").await;
+    site.shows("status", "registered  no,").await;
     site.shows("check", "has no session").await.is(1, "banned");
 
     router.kill().await;
