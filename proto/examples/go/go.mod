@@ -1,6 +1,6 @@
 module example.org/router
 
-go 1.24.0
+go 1.24
 
 require (
 	github.com/BurntSushi/toml v1.5.0
