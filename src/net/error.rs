@@ -65,7 +65,7 @@ impl DialError {
         }
     }
 
-    /// Whether the process at any address [hangs](Failure::hangs).
+    /// Whether the process at any address [hangs](AddressFailure::hangs).
     #[must_use]
     pub fn hangs(&self) -> bool {
         matches!(self, Self::Unreached { failures, .. } if failures.iter().any(|failure| failure.hangs))

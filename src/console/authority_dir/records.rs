@@ -100,7 +100,7 @@ impl AuthorityDir<'_> {
         names
     }
 
-    /// Whether the folder of the operators is marked as [`COMPLETE`].
+    /// Whether the folder of the operators is marked as complete.
     pub fn knows_its_operators(&self) -> bool {
         let mark = fs::read_to_string(self.0.join(OPERATORS).join(COMPLETE));
         mark.is_ok_and(|mark| mark.is_empty() || Some(mark) == self.identity_of_operators_folder())
