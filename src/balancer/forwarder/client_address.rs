@@ -1,8 +1,9 @@
 //! The address of a client, by which an operator follows one connection through the log.
 
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 
-use tokio::net::TcpStream;
+use rustix::net::{SocketAddrAny, getpeername};
 use tracing::Span;
 
 /// The address is unknown only for a client that had reset its connection before this process took it over.
@@ -10,12 +11,12 @@ use tracing::Span;
 pub(super) struct ClientAddress(Option<SocketAddr>);
 
 impl ClientAddress {
-    pub(super) const fn new(address: SocketAddr) -> Self {
-        Self(Some(address))
+    pub(super) fn new(address: Option<SocketAddrAny>) -> Self {
+        Self(address.and_then(|address| address.try_into().ok()))
     }
 
-    pub(super) fn of(client: &TcpStream) -> Self {
-        Self(client.peer_addr().ok())
+    pub(super) fn of(client: &impl AsFd) -> Self {
+        Self::new(getpeername(client).ok().flatten())
     }
 
     /// Each step opens a span of its own. A span that was opened with the connection would stay disabled if the

@@ -22,7 +22,7 @@ use super::config::Forward;
 use super::refusals::ClientRefusal;
 use super::relay::Relay;
 use super::reports::{ForwarderReports, RouterReports};
-use super::{ForwardMetrics, Forwarder, PAUSE_TIMEOUT, Shared, preflight, sockets};
+use super::{ForwardMetrics, Forwarder, PAUSE_TIMEOUT, Shared, preflight, sockets, threads};
 use crate::parked::{Connection, Listener, Parked, Socket};
 use crate::verdicts::{Selection, Verdicts};
 use pilothouse_balancer_rules::steering::ResetReason;
@@ -137,13 +137,8 @@ impl Forwarders {
             }
         }
         for (forwarder, client) in waiting {
-            match sockets::adopt(client) {
-                Ok(client) => {
-                    let from = ClientAddress::of(&client);
-                    forwarder.admit(client, from);
-                }
-                Err(_) => forwarder.refusals.add(ClientRefusal::Handover),
-            }
+            let from = ClientAddress::of(&client);
+            forwarder.admit(client, from);
         }
         if !self.removed.is_empty() {
             let removed: Vec<_> = self.removed.iter().map(|(forwarder, _)| forwarder.clone()).collect();
@@ -186,13 +181,7 @@ impl Forwarders {
                 match (socket.listener, socket.connection, &heir) {
                     (Some(listener), _, Some(heir)) => heir.inherit_listener(descriptors.pop(), &listener),
                     (Some(_), _, None) => {}
-                    (None, Some(connection), _) => match owner.resume(connection, descriptors) {
-                        Some(relay) => {
-                            let from = ClientAddress::of(&relay.client);
-                            tokio::spawn(owner.connections.add(relay, from, owner.permit()));
-                        }
-                        None => owner.refusals.add(ClientRefusal::Handover),
-                    },
+                    (None, Some(connection), _) => owner.inherit_connection(connection, descriptors),
                     (None, None, Some(heir)) => waiting.extend(descriptors.pop().map(|client| (heir.clone(), client))),
                     (None, None, None) => owner.refusals.add(ClientRefusal::Handover),
                 }
@@ -349,6 +338,17 @@ impl Forwarder {
         if let (Ok(mut port), Some(descriptor)) = (self.port.try_lock(), descriptor) {
             port.inherit(descriptor, listener.is_shared);
         }
+    }
+
+    fn inherit_connection(&self, parked: Connection, descriptors: Vec<OwnedFd>) {
+        let thread = threads::next();
+        // The sockets are registered with the thread that runs the connection.
+        let _thread = thread.enter();
+        let Some(relay) = self.resume(parked, descriptors) else {
+            return self.refusals.add(ClientRefusal::Handover);
+        };
+        let from = ClientAddress::of(&relay.client);
+        thread.spawn(self.connections.add(relay, from, self.permit()));
     }
 
     /// Takes up a parked connection. Returns `None` if the record is malformed, or if the kernel has no memory for the

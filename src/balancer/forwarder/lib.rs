@@ -21,6 +21,7 @@
 //! | `trace` | tells a lost host from a lost link |
 //! | `dead_host` | leaves a host that answers nothing after about a second |
 //! | `sockets` | options and probes |
+//! | `threads` | the threads that accept clients and pass bytes |
 //! | `refusals`, `resets`, `metrics`, `client_address` | what the operator sees |
 //!
 //! Terms: verdict in `guide/concepts.md`; target in `balancer/forwarder/target.rs`; probe in
@@ -46,15 +47,19 @@ mod sockets;
 mod strays;
 mod target;
 mod targets;
+mod threads;
 mod trace;
 pub mod verdicts;
 
 use std::collections::BTreeSet;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::io::unix::AsyncFd;
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -106,6 +111,8 @@ struct Shared {
 
 struct Forwarder {
     config: Forward,
+    /// The thread of the accepting task.
+    thread: Handle,
     /// The accepting task holds this lock.
     port: tokio::sync::Mutex<Port>,
     targets: Mutex<Targets>,
@@ -141,9 +148,11 @@ impl Forwarder {
             metrics.clone(),
             (tasks.random)() as usize,
         );
+        let thread = threads::next();
         let forwarder = Arc::new(Self {
             config: config.clone(),
-            port: Port::new(config.listen, Keepalive::within(config.lost_after)).into(),
+            port: Port::new(config.listen, Keepalive::within(config.lost_after), thread.clone()).into(),
+            thread,
             targets: Mutex::new(targets),
             connections: Arc::default(),
             own_limit: Arc::new(Semaphore::new(config.connections_max)),
@@ -161,10 +170,11 @@ impl Forwarder {
                 ..tasks.clone()
             },
         });
-        // The shared token is cancelled when `Forwarders` is dropped. This task then resets the remaining connections.
+        // The shared token is cancelled when `Forwarders` is dropped. This task then resets the remaining connections,
+        // even if the caller's runtime has ended.
         let ending = forwarder.clone();
         let dropped = tasks.stop.clone();
-        tokio::spawn(async move {
+        forwarder.thread.spawn(async move {
             dropped.cancelled().await;
             ending.end().await;
         });
@@ -179,9 +189,10 @@ impl Forwarder {
         let running = self.clone();
         let watching = self.clone();
         let reporter = reporter.clone();
+        self.tasks.spawn("forwarder", move || watching.clone().watch());
+        let _thread = self.thread.enter();
         self.tasks
             .spawn("forwarder", move || running.clone().run(reporter.clone()));
-        self.tasks.spawn("forwarder", move || watching.clone().watch());
         listening.and(saved.map_or(Ok(()), |list| self.check_service_is_listed(&list)))
     }
 
@@ -369,13 +380,13 @@ impl Forwarder {
 
     /// Accepts clients for as long as it is polled. A client that is refused is reset, so that it does not take the
     /// refusal for an empty response.
-    async fn accept(self: &Arc<Self>, listener: Option<&TcpListener>) {
+    async fn accept(self: &Arc<Self>, listener: Option<&AsyncFd<OwnedFd>>) {
         let Some(listener) = listener else {
             return std::future::pending().await;
         };
         loop {
-            match listener.accept().await {
-                Ok((client, from)) => self.admit(client, ClientAddress::new(from)),
+            match sockets::accept(listener).await {
+                Ok((client, from)) => self.admit(client, from),
                 Err(error) => {
                     if descriptors::is_exhausted(&error) {
                         self.refusals.add(ClientRefusal::Descriptors);
@@ -395,14 +406,14 @@ impl Forwarder {
 
     /// Starts a client's task, or refuses the client at the connection limit. To make room, it may reset a half-closed
     /// connection.
-    fn admit(self: &Arc<Self>, client: TcpStream, from: ClientAddress) {
+    fn admit(self: &Arc<Self>, client: OwnedFd, from: ClientAddress) {
         let mut permit = self.permit();
         if permit.is_none() && self.connections.evict() {
             permit = self.permit();
         }
         match permit {
             Some(permit) => {
-                tokio::spawn(self.clone().serve(client, from, permit, self.connecting.token()));
+                threads::next().spawn(self.clone().serve(client, from, permit, self.connecting.token()));
             }
             None => self.refuse(from, ClientRefusal::Limit),
         }
@@ -417,11 +428,15 @@ impl Forwarder {
     /// Connects a client to a server, and passes their bytes until the connection ends.
     async fn serve(
         self: Arc<Self>,
-        client: TcpStream,
+        client: OwnedFd,
         from: ClientAddress,
         permit: Permit,
         connecting: TaskTrackerToken,
     ) {
+        // This fails only if the kernel cannot watch further descriptors.
+        let Ok(client) = sockets::adopt(client) else {
+            return self.refuse(from, ClientRefusal::Descriptors);
+        };
         // The attempt is boxed, so that an idle connection does not keep its memory.
         let (server, link) = match Box::pin(self.connect_for(&client).instrument(from.span())).await {
             Dialed::Connected(server, link) => (server, link),

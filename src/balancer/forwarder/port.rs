@@ -2,10 +2,13 @@
 //! port number, the forwarder leaves the port to that application, which could not start otherwise. It does listen if
 //! the two addresses do not overlap, once it has seen the application running.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 
-use tokio::net::TcpListener;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::runtime::Handle;
 
 use super::sockets;
 use pilothouse_balancer_rules::silence::Keepalive;
@@ -13,7 +16,9 @@ use pilothouse_balancer_rules::silence::Keepalive;
 pub(super) struct Port {
     at: SocketAddr,
     keepalive: Keepalive,
-    listener: Option<TcpListener>,
+    /// The thread that accepts the clients, and thus waits for the listener.
+    thread: Handle,
+    listener: Option<AsyncFd<OwnedFd>>,
     /// The application and the forwarder have listened at the same time, so the application does not bind all addresses.
     is_shared: bool,
     /// The listener was bound or inherited since the last call of `take_is_new`.
@@ -21,17 +26,18 @@ pub(super) struct Port {
 }
 
 impl Port {
-    pub(super) const fn new(at: SocketAddr, keepalive: Keepalive) -> Self {
+    pub(super) const fn new(at: SocketAddr, keepalive: Keepalive, thread: Handle) -> Self {
         Self {
             at,
             keepalive,
+            thread,
             listener: None,
             is_shared: false,
             is_new: false,
         }
     }
 
-    pub(super) const fn listener(&self) -> Option<&TcpListener> {
+    pub(super) const fn listener(&self) -> Option<&AsyncFd<OwnedFd>> {
         self.listener.as_ref()
     }
 
@@ -42,13 +48,13 @@ impl Port {
 
     /// Gives up the listener, with whether the port is shared.
     pub(super) fn release(&mut self) -> Option<(OwnedFd, bool)> {
-        Some((self.listener.take()?.into_std().ok()?.into(), self.is_shared))
+        Some((self.listener.take()?.into_inner(), self.is_shared))
     }
 
     /// Takes over the listener of an earlier forwarder. If that fails, the next update listens again.
     pub(super) fn inherit(&mut self, listener: OwnedFd, is_shared: bool) {
         let _ = sockets::keep_alive(&listener, self.keepalive);
-        self.listener = TcpListener::from_std(listener.into()).ok();
+        self.listener = self.register(listener).ok();
         self.is_shared = is_shared;
         self.is_new = true;
     }
@@ -70,12 +76,18 @@ impl Port {
             ));
         }
         if self.listener.is_none() {
-            let listener = sockets::listen(self.at, self.keepalive);
+            let listener = sockets::listen(self.at, self.keepalive).and_then(|listener| self.register(listener));
             self.listener = Some(listener.map_err(|error| format!("cannot listen: {error}{}", remedy(&error)))?);
             self.is_new = true;
         }
         self.is_shared = !own.is_empty() && (self.is_shared || is_running());
         Ok(())
+    }
+
+    #[allow(deprecated, reason = "its successor is unsafe; an `OwnedFd` meets the conditions of both")]
+    fn register(&self, listener: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+        let _thread = self.thread.enter();
+        AsyncFd::with_interest(listener, Interest::READABLE)
     }
 }
 
@@ -90,11 +102,11 @@ pub(super) fn covers(listen: SocketAddr, at: SocketAddr) -> bool {
     at.port() == listen.port() && (ip == listen.ip().to_canonical() || (takes_family && sockets::is_own(ip)))
 }
 
-fn remedy(error: &std::io::Error) -> &'static str {
+fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
-        std::io::ErrorKind::AddrInUse => "; free the port, or choose another",
-        std::io::ErrorKind::PermissionDenied => "; choose a port from 1024 on, or grant CAP_NET_BIND_SERVICE",
-        std::io::ErrorKind::AddrNotAvailable => "; choose an address of this host",
+        io::ErrorKind::AddrInUse => "; free the port, or choose another",
+        io::ErrorKind::PermissionDenied => "; choose a port from 1024 on, or grant CAP_NET_BIND_SERVICE",
+        io::ErrorKind::AddrNotAvailable => "; choose an address of this host",
         _ => "",
     }
 }

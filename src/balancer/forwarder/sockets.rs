@@ -15,16 +15,18 @@ use futures::FutureExt as _;
 use nix::sys::socket::getsockopt;
 use nix::{getsockopt_impl, libc, sockopt_impl};
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, socket_with, sockopt};
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, acceptfrom_with, socket_with, sockopt};
 use tokio::io::Interest;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::io::unix::AsyncFd;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::client_address::ClientAddress;
 use pilothouse_balancer_rules::silence::{Keepalive, Retransmissions};
 
 /// Timeout of one attempt to connect: a round trip of 3 s, and a lost SYN.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-const BACKLOG: u32 = 4_096;
+const BACKLOG: i32 = 4_096;
 /// The value of `TcpInfo::state` while neither side has ended the connection.
 const ESTABLISHED: u8 = 1;
 /// The state of a listener in `/proc/net/tcp`.
@@ -86,19 +88,27 @@ fn socket(at: SocketAddr) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-pub(super) fn bind(at: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = TcpSocket::from_std_stream(socket(at)?.into());
-    socket.set_reuseaddr(true)?;
-    socket.bind(at)?;
+pub(super) fn bind(at: SocketAddr) -> io::Result<OwnedFd> {
+    let socket = socket(at)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    rustix::net::bind(&socket, &at)?;
     Ok(socket)
 }
 
 /// Listens at an address. Accepted connections inherit the listener's options.
-pub(super) fn listen(at: SocketAddr, keepalive: Keepalive) -> io::Result<TcpListener> {
+pub(super) fn listen(at: SocketAddr, keepalive: Keepalive) -> io::Result<OwnedFd> {
     let socket = bind(at)?;
-    socket.set_nodelay(true)?;
+    sockopt::set_tcp_nodelay(&socket, true)?;
     keep_alive(&socket, keepalive)?;
-    socket.listen(BACKLOG)
+    rustix::net::listen(&socket, BACKLOG)?;
+    Ok(socket)
+}
+
+/// Accepts a client. Unlike tokio's `accept`, this leaves it to the caller which thread waits for the socket.
+pub(super) async fn accept(listener: &AsyncFd<OwnedFd>) -> io::Result<(OwnedFd, ClientAddress)> {
+    let accept = |listener: &OwnedFd| Ok(acceptfrom_with(listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?);
+    let (client, from) = listener.async_io(Interest::READABLE, accept).await?;
+    Ok((client, ClientAddress::new(from)))
 }
 
 /// Whether a program listens at an address of this host. The test binds the address instead of connecting to it, so the
@@ -150,7 +160,7 @@ pub(super) fn write_before_fin(stream: &TcpStream, bytes: &[u8]) -> io::Result<u
     }
 }
 
-/// Registers a non-blocking socket with the runtime.
+/// Registers a non-blocking socket with the current runtime.
 pub(super) fn adopt(descriptor: OwnedFd) -> io::Result<TcpStream> {
     TcpStream::from_std(descriptor.into())
 }

@@ -3,6 +3,8 @@
 use std::io::ErrorKind;
 
 use pilothouse_net::connect_to;
+use pilothouse_router::config::RouterFile;
+use pilothouse_router::{Agent, AgentParts};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{applied, cli, on_router, reconfigure, router_shows, serving};
@@ -54,6 +56,38 @@ async fn passes_bytes_and_half_closes_without_any_controller() {
     ] {
         assert!(metrics.contains(&line), "{line}\n{metrics}");
     }
+}
+
+#[test]
+fn embedded_router_forwards_while_its_runtime_stands_still() {
+    let outside = tokio::runtime::Runtime::new().unwrap();
+    let _outside = outside.enter();
+    let at = free_port();
+    let _serving = application(1, at);
+    let mut fleet = outside.block_on(serving(1, at));
+    let port = outside.block_on(forward(&mut fleet, "", ""));
+    outside.block_on(fleet.routers[0].1.kill());
+    let text = std::fs::read_to_string(&fleet.routers[0].1.config).unwrap();
+    let config = toml_edit::de::from_str::<RouterFile>(&text)
+        .unwrap()
+        .validate()
+        .unwrap();
+
+    // This runtime runs its tasks only during `block_on`.
+    let program = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let agent = program.block_on(Agent::start(config, AgentParts::default())).unwrap();
+    let (_, mut stream) = outside.block_on(connect(port)).unwrap();
+    assert!(outside.block_on(echoes(&mut stream)));
+
+    drop(program);
+    drop(agent);
+    assert!(
+        outside.block_on(is_reset(&mut stream)),
+        "the connection ends with its router"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
