@@ -84,7 +84,10 @@ impl Port {
         Ok(())
     }
 
-    #[allow(deprecated, reason = "its successor is unsafe; an `OwnedFd` meets the conditions of both")]
+    #[allow(
+        deprecated,
+        reason = "its successor is unsafe; an `OwnedFd` meets the conditions of both"
+    )]
     fn register(&self, listener: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
         let _thread = self.thread.enter();
         AsyncFd::with_interest(listener, Interest::READABLE)

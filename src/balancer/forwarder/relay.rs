@@ -107,6 +107,9 @@ impl Relay {
         let was_unused = before == [0, 0] && !self.up.is_done && !self.down.is_done;
         let up = self.up.poll(cx, &mut self.client, &mut self.server, &self.down);
         let down = self.down.poll(cx, &mut self.server, &mut self.client, &self.up);
+        if self.down.read_bytes == 0 {
+            sockets::acknowledge_promptly(&self.server);
+        }
         // The first event on a connection helps to detect a mute server, which accepts connections but sends nothing.
         if was_unused && let Some(opening) = self.opening(up.is_ready(), down.is_ready()) {
             self.link.opened(opening);
@@ -301,5 +304,49 @@ impl Pipe {
         self.broken = written.as_ref().err().map(io::Error::kind);
         self.is_done = self.broken.is_some();
         written.unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use rustix::net::sockopt::tcp_quickack;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::metrics::ForwardMetrics;
+    use crate::target::Target;
+
+    /// A relay that has not been polled yet, its client, and the listener of its server.
+    async fn connected() -> (Relay, TcpStream, TcpListener) {
+        let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = pilothouse_net::connect_to(port.local_addr().unwrap()).await.unwrap();
+        let (accepted, _) = port.accept().await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string().parse().unwrap();
+        let metrics = ForwardMetrics::default().add(&address);
+        let target = Target::new(&address, port.local_addr().unwrap(), metrics);
+        let (server, link) = target.connect().await.unwrap();
+        (Relay::new(accepted, server, link), client, listener)
+    }
+
+    #[tokio::test]
+    async fn first_answer_is_acknowledged_promptly_whenever_the_client_sends() {
+        // For each turn of the relay, whether the client has sent a byte before it.
+        for turns in [[true, false], [false, true], [true, true]] {
+            let (mut relay, mut client, listener) = connected().await;
+            for has_sent in turns {
+                if has_sent {
+                    client.write_u8(7).await.unwrap();
+                    relay.client.peek(&mut [0]).await.unwrap();
+                }
+                assert!(relay.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+                assert_eq!(tcp_quickack(&relay.server), Ok(true), "{turns:?}");
+            }
+            let (mut server, _) = listener.accept().await.unwrap();
+            assert_eq!(server.read_u8().await.unwrap(), 7);
+        }
     }
 }

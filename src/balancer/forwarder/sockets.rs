@@ -130,10 +130,12 @@ pub(super) fn listeners_at(port: u16) -> usize {
 /// Connects to an address. Unlike tokio's `connect`, this asks for the socket's error only if there is one, which saves
 /// a system call. The relay turns Nagle's algorithm off later.
 ///
-/// Turning `TCP_QUICKACK` off would save two packets for each connection. But it would delay the first answer of a
-/// server that has Nagle's algorithm on, and the greeting of a server that speaks first.
+/// The last ACK of the handshake is held back, so that it can travel with the client's first bytes. That saves a
+/// packet, and the server a wake-up. Until the server has sent bytes, the caller must call [`acknowledge_promptly`]
+/// after each write, and before each wait.
 pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {
     let socket = socket(at)?;
+    sockopt::set_tcp_quickack(&socket, false)?;
     match rustix::net::connect(&socket, &at) {
         Ok(()) | Err(Errno::INPROGRESS) => {}
         Err(error) => return Err(error.into()),
@@ -144,6 +146,15 @@ pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {
         return Err(stream.take_error()?.unwrap_or(ErrorKind::ConnectionReset.into()));
     }
     Ok(stream)
+}
+
+/// Sends the ACK that [`connect`] has held back, unless bytes have carried it. A server that speaks first waits for it.
+///
+/// After such a handshake, each early write makes Linux delay its next ACK too, and a server with Nagle's algorithm
+/// would wait 40 ms in the middle of its first answer. This call also prevents that delay.
+pub(super) fn acknowledge_promptly(stream: &TcpStream) {
+    // It cannot fail on an open socket.
+    let _ = sockopt::set_tcp_quickack(stream, true);
 }
 
 /// Whether the runtime has seen the peer's FIN, and no reset. It takes no system call.
