@@ -15,9 +15,9 @@ use crate::identity::ids::{ControllerId, ControllerName, Zone};
 use crate::list::services::{Address, ServiceName};
 
 /// Most services that a router keeps although its list lacks them.
-pub const KEPT_SERVICES_MAX: usize = 64;
-/// The most addresses that a router keeps of each such service, so that they fit into the file of the list.
-pub const KEPT_ADDRESSES_MAX: usize = 16;
+const KEPT_SERVICES_MAX: usize = 64;
+/// The most addresses that a router keeps of all such services, so that they fit into the file of the list.
+const KEPT_ADDRESSES_MAX: usize = 1024;
 
 /// One address of a service, with the member that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -91,8 +91,10 @@ impl Catalog {
             .into_iter()
             .filter(|(name, _)| !listed.contains_key(name) && !services.retired().contains(name));
         let mut kept: BTreeMap<_, _> = missing.take(KEPT_SERVICES_MAX).collect();
+        // With equal shares, one huge service cannot push out the others.
+        let share = KEPT_ADDRESSES_MAX / kept.len().max(1);
         for backends in kept.values_mut() {
-            backends.truncate(KEPT_ADDRESSES_MAX);
+            backends.truncate(share);
         }
         Self(kept)
     }

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::catalog::{Backend, Catalog, KEPT_ADDRESSES_MAX, KEPT_SERVICES_MAX};
+pub use self::catalog::{Backend, Catalog};
 pub use self::defect::Defect;
 pub use self::derivation::{AppliedFacts, ListState};
 pub use self::offered::{OfferedController, OfferedList};

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::change::membership_change::{Current, Refusal, Request, plan};
 use crate::fixtures::{self, id, identity, ids, membership};
-use crate::list::controller_list::{Backend, Catalog, ControllerList, KEPT_ADDRESSES_MAX, KEPT_SERVICES_MAX};
+use crate::list::controller_list::{Backend, Catalog, ControllerList};
 use crate::list::membership::{Member, Membership};
 use crate::replicated::state::LogPosition;
 
@@ -190,13 +190,32 @@ fn shared_address_belongs_to_its_first_member_in_service() {
     }
 }
 
+/// How many servers a router keeps of each service, if its next list lacks services with these numbers of servers.
+fn kept_servers(servers: &[usize]) -> Vec<usize> {
+    let mut listed = Vec::new();
+    for (service, &count) in servers.iter().enumerate() {
+        for port in 1..=count {
+            let backend = Backend::new(format!("h:{port}").parse().unwrap(), id(1), "c".parse().unwrap());
+            listed.push((name(&format!("s{service}")), backend));
+        }
+    }
+    let kept = Catalog::from_iter(listed).missing_in(&list(&Services::default()));
+    kept.iter().map(|(_, backends)| backends.len()).collect()
+}
+
+#[test]
+fn router_keeps_every_server_of_a_missing_service() {
+    assert_eq!(kept_servers(&[32]), [32]);
+    // Each of three controllers has as many servers in its file as it may.
+    assert_eq!(kept_servers(&[81, 15]), [81, 15]);
+}
+
 #[test]
 fn kept_services_are_bounded() {
-    let backend = |port| Backend::new(format!("h:{port}").parse().unwrap(), id(1), "c".parse().unwrap());
-    let many = (0..70).flat_map(|n| (1..20).map(move |port| (name(&format!("s{n}")), backend(port))));
-    let kept = many.collect::<Catalog>().missing_in(&list(&Services::default()));
-    let sizes: Vec<_> = kept.iter().map(|(_, backends)| backends.len()).collect();
-    assert_eq!(sizes, [KEPT_ADDRESSES_MAX; KEPT_SERVICES_MAX]);
+    assert_eq!(kept_servers(&[19; 70]), [16; 64]);
+    assert_eq!(kept_servers(&[2000]), [1024]);
+    // A huge service does not push out another.
+    assert_eq!(kept_servers(&[2000, 32]), [512, 32]);
 }
 
 #[test]
