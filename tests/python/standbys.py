@@ -50,6 +50,7 @@ STATES = """
     restart_and_controllers_down      | 3    | 2
     disk_not_mounted                  | none | none
     older_folder_below_the_disk       | none | none
+    kind_changed_on_the_missing_disk  | none | none
     no_server_has_ever_passed         | none | none
     no_server_passes_any_more         | 2    | 1
     all_servers_pass_from_the_start   | 1    | 1
@@ -334,7 +335,7 @@ def restart_and_controllers_down(network):
 
 def lose_disk(world):
     """The router learns of a failover, and then finds the folder `below` in place of its data."""
-    world.serve().fail_over()
+    world.fail_over()
     world.kill_controller(1)
     world.stop_router()
     os.rename("disk", "unmounted")
@@ -347,7 +348,7 @@ def disk_not_mounted(network):
     os.mkdir("disk")
     os.mkdir("below")
     world.set_data_dir("disk")
-    lose_disk(world)
+    lose_disk(world.serve())
     assert os.listdir("disk") == []
     assert "home_differs" in conditions()
 
@@ -357,6 +358,24 @@ def older_folder_below_the_disk(network):
     for folder in "disk", "below":
         shutil.copytree("edge/data", folder)
     world.set_data_dir("disk")
+    lose_disk(world.serve())
+
+
+def kind_changed_on_the_missing_disk(network):
+    world = World(network, ldap_flags="")
+    os.mkdir("disk")
+    os.mkdir("below")
+    world.set_data_dir("disk")
+    world.start_router()
+    # A reload replaces the agent, which has to know the home too.
+    pathlib.Path("own.j2").write_text(OWN_TEMPLATE + "\n")
+    succeed("router reload --home edge")
+    succeed(f"cluster services set ldap --backup {ldap([2])} --primary")
+    succeed("cluster services set web --primary --accept-risk strand-routers")
+    expect(ldap={1}, web={1})
+    # The home must also forget a primary.
+    succeed("cluster services set web --no-primary --accept-risk strand-routers")
+    expect(web=set(NUMBERS))
     lose_disk(world)
 
 

@@ -14,7 +14,7 @@ use super::host_daemons::{SYSTEM_SETTINGS, SYSTEM_STATE};
 use super::{first_process, user_home};
 use pilothouse_domain::text::shell_word;
 use pilothouse_ops::files::{open_regular, text};
-use pilothouse_router::list_store::HOME_STARTS;
+use pilothouse_router::list_store::{HOME_PRIMARIES, HOME_STARTS};
 
 pub const CONTROLLER: &str = "controller";
 pub const ROUTER: &str = "router";
@@ -135,9 +135,13 @@ fn misplaced_home(role: &str, usual: &Path) -> Option<PathBuf> {
 pub fn misplacement(role: &str, config: Option<PathBuf>) -> Option<String> {
     let usual = usual_home(role);
     let home = misplaced_home(role, &usual).filter(|home| config == Some(config_in(home, role)))?;
-    // The daemon writes this file again from its data.
-    let record = if role == CONTROLLER { HISTORY } else { HOME_STARTS };
-    let forget = format!(" && rm -f {record}");
+    // The daemon writes these files again from its data.
+    let records: &[&str] = if role == CONTROLLER {
+        &[HISTORY]
+    } else {
+        &[HOME_STARTS, HOME_PRIMARIES]
+    };
+    let forget = format!(" && rm -f {}", records.join(" "));
     let backups = if home.join(BACKUPS).is_dir() { " backups" } else { "" };
     let from = home.display();
     let to = usual.display();

@@ -160,6 +160,7 @@ impl Occupant {
         if is_configured || has_key || self.kind.has_data_in(&self.home.join("data")) {
             entries.push("data".to_owned());
             entries.push(pilothouse_router::list_store::HOME_STARTS.to_owned());
+            entries.push(pilothouse_router::list_store::HOME_PRIMARIES.to_owned());
         }
         if is_configured || has_key {
             entries.push("tls".to_owned());

@@ -102,8 +102,9 @@ pub(crate) fn run(
         }
         // The copy was made before the log was set up.
         copied.log();
-        if predecessor.is_none() {
-            starts::log(starts::count(flags, &config));
+        let home = starts::home(flags);
+        if let (Some(home), None) = (&home, &predecessor) {
+            starts::log(starts::count(home, flags, &config));
         }
         // A successor may fail its checks, because the old router then continues. An ordinary start only logs them.
         match predecessor {
@@ -116,7 +117,7 @@ pub(crate) fn run(
             conditions.push(moved.at_start()?);
         }
         let id = config.id.clone();
-        handover::run(config, ready, stop, changes, predecessor, conditions)
+        handover::run(config, home, ready, stop, changes, predecessor, conditions)
             .await
             .map_err(|error| match error {
                 RunError::Agent(AgentError::Open(OpenError::Locked { path, holder })) if flags.is_enrolled() => {

@@ -16,6 +16,7 @@ mod alerts;
 mod runtime;
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,7 +106,7 @@ pub struct Agent {
     lists: watch::Receiver<Option<HeldList>>,
     pub(super) zone: Option<Zone>,
     pub(super) verdicts: Arc<pilothouse_balancer_forwarder::verdicts::Verdicts>,
-    saved_primaries: SavedPrimaries,
+    pub(super) saved_primaries: SavedPrimaries,
     status: watch::Receiver<AgentStatus>,
     liveness: Liveness,
     /// A handle to the current keeper; `None` during a restart.
@@ -132,15 +133,19 @@ impl Agent {
     /// # Errors
     /// [`AgentError::Open`] if another process uses the directory.
     pub async fn start(config: RouterConfig, parts: AgentParts) -> Result<Self, AgentError> {
-        let mut agent = Self::start_without_forwarders(config, parts).await?;
+        let mut agent = Self::start_without_forwarders(config, parts, None).await?;
         // There are no sockets to take over from an earlier agent.
         agent.forwarders.start(Parked::default());
         Ok(agent)
     }
 
     /// Works like `start`, but leaves it to the caller to start the forwarders. After a reload or an upgrade, they take
-    /// over the sockets of the earlier forwarders.
-    pub(super) async fn start_without_forwarders(config: RouterConfig, parts: AgentParts) -> Result<Self, AgentError> {
+    /// over the sockets of the earlier forwarders. A daemon's `home` remembers which services have a primary.
+    pub(super) async fn start_without_forwarders(
+        config: RouterConfig,
+        parts: AgentParts,
+        home: Option<PathBuf>,
+    ) -> Result<Self, AgentError> {
         let opened = open(&config, &parts).await?;
         let mut registry = Registry::default();
         pilothouse_ops::process::register(&mut registry);
@@ -187,7 +192,7 @@ impl Agent {
             probe,
             stop,
         });
-        let saved_primaries = runtime.keep_primaries(&side_tasks).await;
+        let saved_primaries = runtime.keep_primaries(&side_tasks, home).await;
         // Wait for the first start, so that the saved list is published when this function returns.
         let tasks = runtime.start_parts(opened).await;
         let (forwarders, applying) = outputs::start(&runtime.config, &side_tasks, &runtime.telemetry, &mut registry);

@@ -20,6 +20,7 @@ use pilothouse_net::Resolver;
 use pilothouse_ops::KeyedLogThrottle;
 use pilothouse_ops::events::Event;
 use pilothouse_ops::side_tasks::{SideTasks, panic_message};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -114,10 +115,11 @@ impl AgentRuntime {
     }
 
     /// Loads the saved primaries, and starts the task that saves new ones.
-    pub(super) async fn keep_primaries(&self, tasks: &SideTasks) -> SavedPrimaries {
+    pub(super) async fn keep_primaries(&self, tasks: &SideTasks, home: Option<PathBuf>) -> SavedPrimaries {
         let verdicts = &self.telemetry.verdicts;
         let saved = SavedPrimaries::new(
             &self.config.data_dir,
+            home,
             self.parts.disk.clone(),
             verdicts.primaries.subscribe(),
         );

@@ -7,6 +7,7 @@
 //! Terms: park in `balancer/forwarder/forwarders.rs`.
 
 use std::io::{self, Read as _};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,12 +69,13 @@ enum Transition {
 /// process.
 ///
 /// `predecessor` is the old process, if this one was started for an upgrade. `conditions` are lasting problems that the
-/// caller has found at the start, and that each agent is to report.
+/// caller has found at the start, and that each agent is to report. `home` is the router's home, if it has one.
 ///
 /// # Errors
 /// [`RunError`]
 pub async fn run(
     config: RouterConfig,
+    home: Option<PathBuf>,
     ready: ReadySignal,
     stop: CancellationToken,
     mut changes: Changes<RouterConfig>,
@@ -82,8 +84,8 @@ pub async fn run(
 ) -> Result<(), RunError> {
     let mut running = match predecessor {
         // `stop` does not cancel a takeover, because dropping the received sockets would reset the connections.
-        Some(predecessor) => Running::take_over(config, predecessor).await?,
-        None => match stop.run_until_cancelled(start(&config)).await {
+        Some(predecessor) => Running::take_over(config, home, predecessor).await?,
+        None => match stop.run_until_cancelled(start(&config, home)).await {
             Some(agent) => Running::begin(agent?, config, Parked::default()).await,
             None => return Ok(()),
         },
@@ -142,11 +144,15 @@ fn latest(status: &Arc<Mutex<ServiceStatus>>) -> ServiceStatus {
 }
 
 impl Running {
-    async fn take_over(config: RouterConfig, predecessor: Predecessor) -> Result<Self, RunError> {
+    async fn take_over(
+        config: RouterConfig,
+        home: Option<PathBuf>,
+        predecessor: Predecessor,
+    ) -> Result<Self, RunError> {
         predecessor
             .send_ready_and_await_release(id_and_directory(&config))
             .await?;
-        let agent = start(&config).await?;
+        let agent = start(&config, home).await?;
         let running = Self::begin(agent, config, predecessor.take().await?).await;
         predecessor.ended().await;
         Ok(running)
@@ -228,8 +234,9 @@ impl Running {
         // This resolves the condition of an earlier failed change. The caller's report reaches only the next agent,
         // which has events of its own.
         change::report(&Ok(Changed::default()), self.agent.events());
+        let home = self.agent.saved_primaries.home.clone();
         let forwarders = self.stop_except_forwarders().await;
-        let agent = start_again(&config).await?;
+        let agent = start_again(&config, home).await?;
         let mut running = Self::begin(agent, config, forwarders.park().await).await;
         changed.warnings.append(&mut running.warnings);
         Ok(Transition::Continues(running.into(), Ok(changed)))
@@ -254,6 +261,7 @@ impl Running {
             return Ok(self.refuse(successor.dismiss(&error).await));
         }
         let config = self.config.clone();
+        let home = self.agent.saved_primaries.home.clone();
         let forwarders = self.stop_except_forwarders().await;
         // If the successor fails, `parked` is `None` unless the forwarders have already given up their sockets.
         let (parked, error) = match successor.release_and_await_start(forwarders.connections()).await {
@@ -264,7 +272,7 @@ impl Running {
             },
         };
         let reason = successor.dismiss(&error).await;
-        let agent = start_again(&config).await?;
+        let agent = start_again(&config, home).await?;
         let parked = match parked {
             Some(parked) => parked,
             None => forwarders.park().await,
@@ -273,21 +281,21 @@ impl Running {
     }
 }
 
-async fn start(config: &RouterConfig) -> Result<Agent, AgentError> {
-    Agent::start_without_forwarders(config.clone(), AgentParts::default()).await
+async fn start(config: &RouterConfig, home: Option<PathBuf>) -> Result<Agent, AgentError> {
+    Agent::start_without_forwarders(config.clone(), AgentParts::default(), home).await
 }
 
 /// Like `start`, but makes up to `START_ATTEMPTS_MAX` attempts, because another process may still have the data
 /// directory, such as a successor that was just killed.
-async fn start_again(config: &RouterConfig) -> Result<Agent, AgentError> {
+async fn start_again(config: &RouterConfig, home: Option<PathBuf>) -> Result<Agent, AgentError> {
     for _ in 1..START_ATTEMPTS_MAX {
-        match start(config).await {
+        match start(config, home.clone()).await {
             Ok(agent) => return Ok(agent),
             Err(error) => tracing::warn!(%error, "cannot open the data directory again; retrying"),
         }
         tokio::time::sleep(START_PAUSE).await;
     }
-    start(config).await
+    start(config, home).await
 }
 
 /// What a successor must have in common with this process.

@@ -46,6 +46,7 @@ pub use copy::{copy_state, is_copy_of, was_copied_to};
 pub use disk::{Disk, HostDisk};
 pub use frame::FileDefect;
 pub use inspect::{FileState, FileView, Inspection, SavedListView, inspect};
+pub use primaries::HOME_PRIMARIES;
 pub(crate) use primaries::SavedPrimaries;
 pub use record::{Generation, RESERVE_MAX, RegistrationId, ReserveController, Trust};
 pub use replace::SaveError;

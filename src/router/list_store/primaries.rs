@@ -1,5 +1,8 @@
 //! Saves the last primary of each service, so that a router that starts without a controller goes on forwarding. An
 //! unusable file is overwritten when the router next learns of a primary.
+//!
+//! The router's home gets the same record without the addresses. If the disk of the data directory is missing, that
+//! tells the router which services of an older list it must not spread over all servers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +22,10 @@ use pilothouse_balancer_rules::verdicts::Primary;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_ops::blocking;
 
+/// The file in the data directory.
 pub(super) const FILE: &str = "primaries";
+/// The file in the home.
+pub const HOME_PRIMARIES: &str = "router-primaries";
 /// Time after a failed write before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two writes.
@@ -69,31 +75,43 @@ impl SavedRecord for Primaries {
 
 /// The saved primaries; none if their file is missing or unusable.
 pub(super) fn read(dir: &Path) -> Primaries {
-    let saved = read_record(&HostDisk, &dir.join(FILE));
-    saved.ok().flatten().unwrap_or_default()
+    read_file(&dir.join(FILE))
 }
 
-fn write(disk: &dyn Disk, dir: &Path, primaries: &Primaries) -> io::Result<()> {
-    let temporary = dir.join(format!("{FILE}{TEMPORARY}"));
-    disk.replace(&dir.join(FILE), &temporary, &primaries.seal())
+fn read_file(file: &Path) -> Primaries {
+    read_record(&HostDisk, file).ok().flatten().unwrap_or_default()
 }
 
-/// Forgets the address of each primary, but not which services have one. The caller has locked the directory.
-pub(super) fn forget_addresses(dir: &Path) -> io::Result<()> {
-    let mut saved = read(dir);
-    if saved.values().all(|known| known.primary.is_none()) {
-        return Ok(());
-    }
-    for known in saved.values_mut() {
+fn write(disk: &dyn Disk, dir: &Path, name: &str, primaries: &Primaries) -> io::Result<()> {
+    let temporary = dir.join(format!("{name}{TEMPORARY}"));
+    disk.replace(&dir.join(name), &temporary, &primaries.seal())
+}
+
+/// Makes a file say which services have a primary, but not which server that is.
+fn write_without_addresses(dir: &Path, name: &str, mut primaries: Primaries) -> io::Result<()> {
+    for known in primaries.values_mut() {
         known.primary = None;
     }
-    write(&HostDisk, dir, &saved)
+    if read_file(&dir.join(name)) == primaries {
+        return Ok(());
+    }
+    write(&HostDisk, dir, name, &primaries)
+}
+
+/// Forgets the address of each primary in an outdated directory, and adds the services that the home knows to have one.
+/// The caller has locked the directory.
+pub(super) fn distrust(dir: &Path, home: &Path) -> io::Result<()> {
+    let mut primaries = read(dir);
+    primaries.extend(read_file(&home.join(HOME_PRIMARIES)));
+    write_without_addresses(dir, FILE, primaries)
 }
 
 /// Keeps the file equal to the router's primaries. Clones share the file.
 #[derive(Debug, Clone)]
 pub(crate) struct SavedPrimaries {
     dir: PathBuf,
+    /// `None` for a router that is embedded, or configured by hand.
+    pub(crate) home: Option<PathBuf>,
     disk: Arc<dyn Disk>,
     current: watch::Receiver<Primaries>,
     /// What the file has. The lock lets one write run at a time.
@@ -101,9 +119,15 @@ pub(crate) struct SavedPrimaries {
 }
 
 impl SavedPrimaries {
-    pub(crate) fn new(data_dir: &Path, disk: Arc<dyn Disk>, current: watch::Receiver<Primaries>) -> Self {
+    pub(crate) fn new(
+        data_dir: &Path,
+        home: Option<PathBuf>,
+        disk: Arc<dyn Disk>,
+        current: watch::Receiver<Primaries>,
+    ) -> Self {
         Self {
             dir: data_dir.to_owned(),
+            home,
             disk,
             current,
             written: Arc::default(),
@@ -127,8 +151,14 @@ impl SavedPrimaries {
         blocking(move || {
             let mut written = file.written.lock();
             let current = file.current.borrow().clone();
+            // The home comes first, so that it never knows less than the directory. It may be read-only.
+            if let Some(home) = &file.home
+                && let Err(error) = write_without_addresses(home, HOME_PRIMARIES, current.clone())
+            {
+                tracing::warn!(%error, "cannot note in the home which services have a primary");
+            }
             if *written != current {
-                write(&*file.disk, &file.dir, &current)?;
+                write(&*file.disk, &file.dir, FILE, &current)?;
                 *written = current;
             }
             Ok(())

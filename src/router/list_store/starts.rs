@@ -39,7 +39,7 @@ pub fn count_start(home: &Path, data_dir: &Path, was_left: bool) -> io::Result<D
     let of_home = read(&home.join(HOME_STARTS));
     let of_data = read(&data_dir.join(STARTS));
     let age = if of_data < of_home || (was_left && of_home == 0) {
-        primaries::forget_addresses(data_dir)?;
+        primaries::distrust(data_dir, home)?;
         DataAge::Outdated
     } else {
         DataAge::Current
@@ -70,11 +70,16 @@ fn write(dir: &Path, name: &str, number: u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::sync::Arc;
 
+    use tokio::sync::watch;
+
+    use super::super::SavedPrimaries;
     use super::super::record::SavedRecord as _;
     use super::*;
     use pilothouse_balancer_rules::following::{Known, Primaries};
     use pilothouse_balancer_rules::verdicts::Primary;
+    use pilothouse_domain::controller_list::Epoch;
 
     #[test]
     fn only_data_that_has_missed_a_start_loses_its_primaries() {
@@ -103,5 +108,38 @@ mod tests {
             assert_eq!(primaries::read(&data), expected, "{of_home:?} {of_data:?} {was_left}");
             assert_eq!(files.map(|file| fs::read_to_string(file).unwrap()), [next; 2]);
         }
+    }
+
+    #[tokio::test]
+    async fn outdated_data_learns_from_the_home_which_services_have_a_primary() {
+        let home = tempfile::tempdir().unwrap();
+        let disk = tempfile::tempdir().unwrap();
+        let below = tempfile::tempdir().unwrap();
+        let known = |primary| {
+            Primaries::from([(
+                "db".parse().unwrap(),
+                Known {
+                    primary,
+                    epoch: Epoch::new(2),
+                },
+            )])
+        };
+        let primary = Primary {
+            term: 1,
+            address: "h:1".parse().unwrap(),
+        };
+        let (sender, current) = watch::channel(known(Some(primary)));
+        let saved = SavedPrimaries::new(disk.path(), Some(home.path().to_owned()), Arc::new(HostDisk), current);
+        count_start(home.path(), disk.path(), false).unwrap();
+        saved.save().await.unwrap();
+        count_start(home.path(), below.path(), false).unwrap();
+        assert_eq!(primaries::read(below.path()), known(None));
+
+        // The operator makes the service plain.
+        sender.send_replace(Primaries::new());
+        saved.save().await.unwrap();
+        let blank = tempfile::tempdir().unwrap();
+        count_start(home.path(), blank.path(), false).unwrap();
+        assert_eq!(primaries::read(blank.path()), Primaries::new());
     }
 }
