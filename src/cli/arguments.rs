@@ -53,6 +53,8 @@ pub enum Command {
     Members(Reach),
     /// Find what needs repair in the whole cluster, or on this host before a start; exit code 1 if a check fails
     ///
+    /// With a router's --home or --config, or on a host that has only a router, it checks that running router instead.
+    ///
     /// With `-o json`: `result` (ok, warn or fail), and `checks` with `check`, `result`, `finding` and `hint`.
     Check(CheckArguments),
     /// Run or check a controller

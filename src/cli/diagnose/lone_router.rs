@@ -14,9 +14,8 @@ use pilothouse_console::reach::{ANSWER_MAX, knows_no_controller, within};
 use pilothouse_daemon::config::arguments::DaemonKind;
 use pilothouse_daemon::config::detect_role;
 use pilothouse_daemon::health::{has_router_variables, router_api};
+use pilothouse_domain::text::shell_word;
 use pilothouse_ops::events::Severity;
-
-const SHOW_MORE: &str = "`pilothouse status` shows more";
 
 pub(super) struct LoneRouter {
     /// `None` if variables configure the router.
@@ -45,9 +44,10 @@ impl LoneRouter {
         // The router's own problems repeat these lines.
         findings.checks.retain(|line| line.code != "sessions");
         match status(self.config.as_deref(), reach).await {
-            Ok(own) => judge(&own, &mut findings),
+            Ok(own) => judge(&own, &show_more(reach), &mut findings),
             Err(failure) => {
                 let (problem, hint) = failure.into_texts();
+                let hint = format!("{hint}; to test only the host before a start, add --pre");
                 findings.push(Severity::Error, "router", &problem, &hint);
             }
         }
@@ -55,17 +55,25 @@ impl LoneRouter {
     }
 }
 
-fn judge(own: &Value, findings: &mut Findings) {
+/// The hint that leads to the status of the router that this command checks.
+fn show_more(reach: &Reach) -> String {
+    match &reach.config {
+        Some(file) => format!("`pilothouse status --config {}` shows more", shell_word(file.display())),
+        None => "`pilothouse status` shows more".to_owned(),
+    }
+}
+
+fn judge(own: &Value, hint: &str, findings: &mut Findings) {
     if usable_sessions(own) == 0 {
         findings.push(
             Severity::Error,
             "sessions",
             "the router has no session with a controller",
-            SHOW_MORE,
+            hint,
         );
     }
     let good = "it runs, and reports no problem";
-    findings.expect_none("router", good, router_problems(own), Severity::Warning, SHOW_MORE);
+    findings.expect_none("router", good, router_problems(own), Severity::Warning, hint);
 }
 
 /// The status of a running router, with its `conditions` added.

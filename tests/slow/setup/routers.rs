@@ -167,9 +167,23 @@ async fn host_with_only_a_router_is_checked_and_bundled() {
     fs::rename(&operator, &away).unwrap();
     site.shows("status", "registered  no,").await;
     site.shows("check", "has no session").await.is(1, "banned");
+    let named = "--home state/pilothouse/router";
+    let without_session = site.run(&format!("check {named}")).await;
+    without_session.is(
+        1,
+        "`pilothouse status --config state/pilothouse/router/router.toml` shows more",
+    );
+    site.run(&format!("check --routers {named}"))
+        .await
+        .is(2, "leave out --routers");
 
     router.kill().await;
     site.run("check").await.is(1, "does not respond");
+    site.run(&format!("check {named}")).await.is(1, "add --pre");
+    site.run(&format!("check --wait --timeout 1s {named}"))
+        .await
+        .is(1, "does not respond");
+    site.run(&format!("check --pre {named}")).await.is(0, "edge-1");
     site.run("debug bundle stopped.tar")
         .await
         .is(0, "missing: router/status.json");

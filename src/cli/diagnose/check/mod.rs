@@ -43,14 +43,19 @@ const PASSES_WITHIN: Duration = Duration::from_secs(300);
 /// A member that has just started gets its first hash with the leader's next announcement, within about 5 s.
 const FIRST_HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn dispatch(mut asked: CheckArguments, console: Console) -> Result<ExitStatus, Failure> {
-    let lone_router = LoneRouter::find(&asked.reach).filter(|_| !asked.routers);
-    // A router's file cannot say how to reach a controller, so it implies `--pre`.
-    asked.pre |= lone_router.is_some() && asked.reach.config.is_some();
-    // Scripts restart the next controller once `--wait` passes, so a router must not stand in for the cluster.
-    let lone_router = lone_router.filter(|_| !asked.wait);
+pub(crate) async fn dispatch(asked: CheckArguments, console: Console) -> Result<ExitStatus, Failure> {
+    let lone_router = LoneRouter::find(&asked.reach);
+    if asked.routers && lone_router.is_some() && asked.reach.config.is_some() {
+        return Err(
+            Failure::usage("--routers asks the controllers, but this is the configuration of a router")
+                .hint("leave out --routers to check this router, or --home and --config to check all routers"),
+        );
+    }
+    let lone_router = lone_router.filter(|_| !asked.routers);
+    // Scripts restart the next controller once `--wait` passes, so a router counts then only if it is named.
+    let lone_router = lone_router.filter(|_| !asked.wait || asked.reach.config.is_some());
     if lone_router.is_some() && !asked.pre {
-        console.note("note: this host has only a router, so the cluster is not checked");
+        console.note("note: this checks one router; the cluster is not checked");
     }
     let deadline = Instant::now() + asked.reach.deadline_or(PASSES_WITHIN);
     let progress = Progress::begin(console, "checking …");
