@@ -25,6 +25,7 @@ from scripted import (
     check,
     clients,
     refused,
+    run,
     succeed,
 )
 from servers import NUMBERS, host
@@ -161,6 +162,29 @@ def replacement_without_room_is_refused_first(network):
     succeed(REPLACE)
 
 
+def replacement_asks_about_lost_settings_first(network):
+    site = Site(network)
+    succeed(f"cluster services set api {addresses()}")
+    site.start_server(4)
+    site.add_controller(4)
+    until("the new member", lambda: len(report("cluster", "status")["members"]) == 4)
+
+    def copy_backups_on(number):
+        site.kill_controller(number)
+        site.start_controller(number, "--set=backup.after_save=sync")
+        succeed("check --wait")
+
+    copy_backups_on(1)
+    before, unconfirmed = stored(), REPLACE.removesuffix(" --yes")
+    answer = run(unconfirmed)
+    assert answer.returncode == 2 and "copy the table [backup]" in answer.stderr, answer
+    assert stored() == before
+    assert report("cluster", "status")["failure_tolerance"] == 1
+    assert "copy the table [backup]" in succeed(f"{unconfirmed} --dry-run").stderr
+    copy_backups_on(4)
+    assert "copy the table" not in succeed(unconfirmed).stderr
+
+
 def changes_show_their_difference(network):
     Site(network)
     table = '{url="http://{address}/ready", liveness_url="http://{address}/live?key=secret"}'
@@ -205,6 +229,7 @@ if __name__ == "__main__":
         dead_primary_stays_until_it_has_a_successor,
         readers_fall_back_to_the_primary,
         replacement_without_room_is_refused_first,
+        replacement_asks_about_lost_settings_first,
         changes_show_their_difference,
         unset_reaches_a_controller_that_is_down,
     ]

@@ -24,7 +24,7 @@ use pilothouse_console::output::text::json;
 use pilothouse_console::reach::{CHANGE_MAX, WAIT_MAX, request, resolve_destination, within};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_proto::admin::change_request::Change as Wire;
-use pilothouse_proto::admin::{ChangePlan, ChangeRequest};
+use pilothouse_proto::admin::{ChangePlan, ChangeRequest, StatusResponse};
 
 /// Makes one change of the membership, after a dry run or a question if the flags call for that. `name` is the change
 /// as the output calls it, and `change` has the flags of the command.
@@ -58,31 +58,54 @@ pub(super) fn removal(id: ControllerId, leaving: &RemovalFlags) -> ChangeRequest
     }
 }
 
-/// Removes a controller. The leader refuses if fewer than `voters_min` voters would be left; 0 sets no such limit.
-pub(crate) async fn remove(
+/// `cluster remove`
+pub(super) async fn remove(
     id: ControllerId,
-    voters_min: u32,
     leaving: &RemovalFlags,
     change: &ChangeFlags,
     console: Console,
 ) -> Result<ExitStatus, Failure> {
     // An error is ignored here, because the removal itself then fails with a better reason.
     let before = super::status::ask(&change.reach).await.unwrap_or_default();
-    primaries::announce(&before, &primaries::without_member(&before, id.get()), console);
-    for address in stored_on(&before, id.get()) {
-        console.note(&format!(
-            "warning: {address} on its host stays in its services; `pilothouse cluster services set` changes them"
-        ));
-    }
-    let last_settings = super::leaving::last_settings(id.get(), &before, &change.reach).await;
+    confirm_lost_settings(id, &before, change, console).await?;
+    remove_member(id, 0, &before, leaving, change, console).await
+}
+
+/// Warns of settings that the cluster would lose with the controller `id`. It then asks, except with `--yes` or
+/// `--dry-run`.
+pub(super) async fn confirm_lost_settings(
+    id: ControllerId,
+    cluster: &StatusResponse,
+    change: &ChangeFlags,
+    console: Console,
+) -> Result<(), Failure> {
+    let last_settings = super::leaving::last_settings(id.get(), cluster, &change.reach).await;
     last_settings.iter().for_each(|warning| console.note(warning));
     if !last_settings.is_empty() && !change.yes && !change.dry_run {
         confirm(console)?;
     }
+    Ok(())
+}
+
+/// Removes a controller. The leader refuses if fewer than `voters_min` voters would be left; 0 sets no such limit.
+pub(super) async fn remove_member(
+    id: ControllerId,
+    voters_min: u32,
+    before: &StatusResponse,
+    leaving: &RemovalFlags,
+    change: &ChangeFlags,
+    console: Console,
+) -> Result<ExitStatus, Failure> {
+    primaries::announce(before, &primaries::without_member(before, id.get()), console);
+    for address in stored_on(before, id.get()) {
+        console.note(&format!(
+            "warning: {address} on its host stays in its services; `pilothouse cluster services set` changes them"
+        ));
+    }
     if !plan_and_confirm(&removal(id, leaving), change, console).await? {
         return Ok(ExitStatus::Done);
     }
-    super::leaving::save_audit_entries(id.get(), &before, &change.reach, console).await;
+    super::leaving::save_audit_entries(id.get(), before, &change.reach, console).await;
     let request = ChangeRequest {
         voters_min,
         ..removal(id, leaving)
@@ -100,7 +123,7 @@ pub(super) async fn remove_if_needed(
     console: Console,
 ) -> Result<ExitStatus, Failure> {
     if !needed::is_done(&Wire::Remove(id.get()), &change.reach).await? {
-        return remove(id, 0, leaving, change, console).await;
+        return remove(id, leaving, change, console).await;
     }
     // An earlier run may have removed the controller, and then been interrupted while it waited for routers.
     if !change.dry_run {

@@ -77,8 +77,7 @@ pub(crate) async fn dispatch(command: ClusterCommand, console: Console) -> Resul
             if if_needed.is_given {
                 return membership::remove_if_needed(id, &leaving, &change, console).await;
             }
-            // The 0 sets no minimum for the number of voters that remain.
-            membership::remove(id, 0, &leaving, &change, console).await
+            membership::remove(id, &leaving, &change, console).await
         }
         Replace(arguments) => replace::run(arguments, console).await,
         ClusterCommand::Drain {

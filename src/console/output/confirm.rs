@@ -7,10 +7,10 @@ use super::failure::Failure;
 
 pub fn confirm(console: Console) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
-        return Err(
-            Failure::usage("this needs a confirmation, but stdin is not a terminal; nothing was changed")
-                .hint("confirm with --yes"),
-        );
+        return Err(Failure::usage(
+            "this change needs a confirmation, but stdin is not a terminal, so it was not made",
+        )
+        .hint("confirm with --yes"));
     }
     console.note("continue? [y/N]");
     let mut answer = String::new();
@@ -18,6 +18,6 @@ pub fn confirm(console: Console) -> Result<(), Failure> {
     if matches!(answer.trim(), "y" | "Y" | "yes") {
         Ok(())
     } else {
-        Err(Failure::new("nothing was changed"))
+        Err(Failure::new("this change was not made"))
     }
 }

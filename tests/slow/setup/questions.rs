@@ -37,7 +37,7 @@ async fn asks_before_an_unreachable_invitation_and_a_ban_of_the_caller() {
         declining(&site, risky)
             .await
             .is(1, warning)
-            .is(1, "nothing was changed");
+            .is(1, "this change was not made");
         site.run(risky).await.is(2, "confirm with --yes");
         site.run(&format!("{risky} --yes")).await.is(0, warning);
     }

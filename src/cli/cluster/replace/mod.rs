@@ -80,6 +80,7 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
         console.note(&format!("note: {note}"));
     }
     if replacement.asked.change.dry_run {
+        replacement.confirm_lost_settings().await?;
         return replacement.show_dry_run(&draft, &cluster, tolerance).await;
     }
 
@@ -87,6 +88,8 @@ pub(super) async fn run(mut asked: ClusterReplace, console: Console) -> Result<E
     let mut plan = replacement.plan_with(replacement.add_newcomer().await?).await?;
     // Another replacement may have removed a voter since the draft was checked.
     plan.voters_min = draft.voters_min;
+    // The new controller's settings count only once it is a member. Nothing has moved yet.
+    replacement.confirm_lost_settings().await?;
     for (at, step) in plan.steps.iter().enumerate() {
         console.note(&plan.describe(step));
         let wait = Wait::new(replacement.asked.change.reach.deadline_or(OPERATOR_TIMEOUT), console);
@@ -121,6 +124,10 @@ fn member(cluster: &StatusResponse, id: u64) -> Result<MemberStatus, Failure> {
 impl Replacement {
     async fn cluster(&self) -> Result<StatusResponse, Failure> {
         status::of_leader(&self.reach).await
+    }
+
+    async fn confirm_lost_settings(&self) -> Result<(), Failure> {
+        membership::confirm_lost_settings(self.old, &self.cluster().await?, &self.asked.change, self.console).await
     }
 
     const fn accepts_risk(&self) -> bool {
@@ -256,7 +263,8 @@ impl Replacement {
                 let servers = stored_on(&self.cluster().await?, plan.new.id);
                 self.until_new_host_works(plan, servers.iter(), START_IT, wait).await?;
                 let ClusterReplace { leaving, change, .. } = &self.asked;
-                membership::remove(self.old, plan.voters_min, leaving, change, self.console)
+                let before = self.cluster().await?;
+                membership::remove_member(self.old, plan.voters_min, &before, leaving, change, self.console)
                     .await
                     .map(drop)
             }
