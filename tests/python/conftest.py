@@ -72,12 +72,17 @@ class Script(pytest.File):
         if suite.takes_binary:
             program.append(BINARY)
         command = [*program, *(word.format(**PATHS) for word in suite.arguments.split())]
-        listed = {"cases": ["all"], "at_once": 1}
+        listed = {"cases": ["all"], "at_once": 1, "alone": []}
         if not suite.is_one_test:
             listed = json.loads(subprocess.check_output([*command, "--list"], timeout=120))
-        pool = concurrent.futures.ThreadPoolExecutor(listed["at_once"])
+        others = [name for name in listed["cases"] if name not in listed["alone"]]
+        yield from self.side_by_side(suite, command, listed["alone"], 1)
+        yield from self.side_by_side(suite, command, others, listed["at_once"])
+
+    def side_by_side(self, suite, command, names, at_once):
+        pool = concurrent.futures.ThreadPoolExecutor(at_once)
         self.config.add_cleanup(functools.partial(pool.shutdown, cancel_futures=True))
-        for name in listed["cases"]:
+        for name in names:
             if any(word in name for word in suite.only):
                 own = command if suite.is_one_test else [*command, f"--case={name}"]
                 case = Case.from_parent(self, name=f"{name}[{suite.marker}]", command=own, pool=pool)

@@ -31,6 +31,8 @@ EDGE, ONE, TWO = "10.9.1.2", "10.9.2.1", "10.9.2.2"
 CLONE_NEWNET, TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x40000000, 0x400454CA, 0x1, 0x1000
 PORTS = {"peer": 7001, "router": 7002, "admin": 7003, "http": 7004}
 CASES_AT_ONCE = 24
+# The names of cases that keep the processors busy. They run first, one at a time.
+CASES_ALONE = []
 
 
 def sh(line):
@@ -239,13 +241,15 @@ def main(cases):
     """
     enter_case(cases)
     if "--list" in sys.argv:
-        print(json.dumps({"cases": list(cases), "at_once": CASES_AT_ONCE}))
+        print(json.dumps({"cases": list(cases), "at_once": CASES_AT_ONCE, "alone": CASES_ALONE}))
         return
     words = [word for word in sys.argv[2:] if not word.startswith("--")]
     names = [name for name in cases if not words or any(word in name for word in words)]
     names = [word.removeprefix("--case=") for word in sys.argv if word.startswith("--case=")] or names
+    failed = [name for name in names if name in CASES_ALONE and run(name) is None]
+    others = [name for name in names if name not in CASES_ALONE]
     with concurrent.futures.ThreadPoolExecutor(CASES_AT_ONCE) as pool:
-        failed = [name for name, output in zip(names, pool.map(run, names)) if output is None]
+        failed += [name for name, output in zip(others, pool.map(run, others)) if output is None]
     sys.exit(f"failed: {failed}" if failed or not names else 0)
 
 

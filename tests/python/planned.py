@@ -235,5 +235,6 @@ if __name__ == "__main__":
     ]
     CASES = {case.__name__: case for case in ALL}
     hosts.CASES_AT_ONCE = 4
+    hosts.CASES_ALONE = [ten_services_are_replaced.__name__]
     hosts.enter_case(CASES, hosts.Switch)
     hosts.main(CASES)
