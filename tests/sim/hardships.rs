@@ -57,16 +57,14 @@ pub(crate) async fn endure(world: &'static World, hardship: Hardship, rng: &mut 
         Hardship::SlowDisksAndKill => {
             let sync_us = pick(rng, &[350_000, 600_000, 1_000_000]);
             all.iter().for_each(|host| host.set(Setting::SyncUs, sync_us));
-            without(world, leader, writes(15)).await;
+            without(world, leader, patiently(world, writes(15))).await;
         }
         Hardship::UnevenDisksAndKill => {
             // Without the leader, every majority needs one of them.
             for host in rest.sample(rng, all.len() / 2) {
                 host.set(Setting::SyncUs, rng.random_range(500_000..=2_500_000));
             }
-            let usual_wait_ms = world.registration_wait_ms.replace(TWO_SLOW_SYNCS_MS);
-            without(world, leader, writes(30)).await;
-            world.registration_wait_ms.set(usual_wait_ms);
+            without(world, leader, patiently(world, writes(30))).await;
         }
         Hardship::UnevenLinksAndKill => {
             world.network.slow_down(&links, || rng.random_range(40..=150));
@@ -140,6 +138,13 @@ async fn without(world: &World, leader: &Daemon, demand: impl Future) {
     let terms = term().await - before;
     world.record().count(format!("successions in {terms} terms"), 1);
     leader.release();
+}
+
+/// Lets clients outwait two slow syncs. A client that gives up earlier misses writes that the cluster commits.
+async fn patiently(world: &World, demand: impl Future) {
+    let usual_wait_ms = world.registration_wait_ms.replace(TWO_SLOW_SYNCS_MS);
+    demand.await;
+    world.registration_wait_ms.set(usual_wait_ms);
 }
 
 /// Leaves the leader only a follower that has missed entries. A bare majority can talk, with or without that follower.
