@@ -1,14 +1,15 @@
 //! The fake router with the expectations of tests: a missing or unexpected message fails the test.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use pilothouse_conformance::client::{self, FakeRouter, acknowledgement};
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_control_client::RouterControlClient;
 use pilothouse_proto::router::router_message::Kind as Says;
 use pilothouse_proto::router::{
-    ControllerList, EventsTaken, Goodbye, Hello, ListUpdate, Refused, RegisterRequest, RegisterResponse, Welcome,
-    register_response::Effect,
+    ControllerList, EventsTaken, Goodbye, Hello, ListUpdate, Refused, RegisterRequest, RegisterResponse,
+    RouterHeartbeat, Welcome, register_response::Effect,
 };
 use prost::Message;
 use tonic::Status;
@@ -65,6 +66,8 @@ pub fn hello(router: &str, boot: u8) -> Hello {
     }
 }
 
+const HEARTBEAT_EVERY: Duration = Duration::from_millis(500);
+
 /// One session.
 pub struct Session(FakeRouter);
 
@@ -98,6 +101,18 @@ impl Session {
     pub async fn say(&self, says: Says) {
         // If the session has ended, the test notices it when it reads.
         self.0.outgoing().send_patiently(says).await;
+    }
+
+    /// Sends heartbeats for as long as it is polled, and ignores the controller's messages. The controller ends a
+    /// session that is silent for 20 s, and a test may take longer on a busy machine.
+    pub async fn keep_open(mut self) {
+        let mut beat = tokio::time::interval(HEARTBEAT_EVERY);
+        loop {
+            tokio::select! {
+                _ = beat.tick() => self.say(Says::Heartbeat(RouterHeartbeat::default())).await,
+                heard = self.next() => assert!(heard.is_some_and(|heard| heard.is_ok()), "the session stays open"),
+            }
+        }
     }
 
     /// The next message, the status that ended the stream, or `None` at its regular end.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use pilothouse_domain::ids::RouterId;
 use pilothouse_proto::admin::{FindRoutersRequest, RouterFilter};
+use tokio::task::JoinSet;
 
 use support::controllers::cluster::Cluster;
 use support::controllers::router::{Session, hello, register, registration};
@@ -27,8 +28,8 @@ const FLEET: [(&str, &str); 14] = [
 ];
 
 /// The sessions are spread over all controllers, and last as long as the result.
-async fn make_fleet(cluster: &Cluster) -> Vec<Session> {
-    let mut sessions = Vec::new();
+async fn make_fleet(cluster: &Cluster) -> JoinSet<()> {
+    let mut sessions = JoinSet::new();
     for ((id, kinds), controller) in FLEET.into_iter().zip(cluster.controllers.iter().cycle()) {
         if kinds.contains('r') {
             let mut request = registration(id, 1, 1);
@@ -36,7 +37,8 @@ async fn make_fleet(cluster: &Cluster) -> Vec<Session> {
             register(controller.router, request).await.unwrap();
         }
         if kinds.contains('c') {
-            sessions.push(Session::welcomed(controller.router, hello(id, 1)).await.0);
+            let (session, _) = Session::welcomed(controller.router, hello(id, 1)).await;
+            sessions.spawn(session.keep_open());
         }
         if kinds.contains('b') {
             let router = RouterId::new(id).unwrap();

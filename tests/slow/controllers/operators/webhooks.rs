@@ -194,16 +194,10 @@ async fn restarted_controller_alerts_on_active_conditions_of_its_routers() {
 
 /// Keeps the session of a router with an active condition open until the task is aborted.
 async fn keep_session(controller: SocketAddr, router: &'static str) {
-    let (mut session, _) = Session::welcomed(controller, hello(router, 1)).await;
+    let (session, _) = Session::welcomed(controller, hello(router, 1)).await;
     // Conditions are sent once, as routers do.
     session.say(active_condition()).await;
-    let mut beat = tokio::time::interval(Duration::from_millis(200));
-    loop {
-        tokio::select! {
-            _ = beat.tick() => session.say(Says::Heartbeat(RouterHeartbeat::default())).await,
-            heard = session.next() => assert!(heard.is_some_and(|heard| heard.is_ok()), "the session stays open"),
-        }
-    }
+    session.keep_open().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
