@@ -6,7 +6,7 @@ use pilothouse_domain::ids::RouterId;
 use pilothouse_proto::admin::{FindRoutersRequest, RouterFilter};
 use tokio::task::JoinSet;
 
-use support::controllers::cluster::Cluster;
+use support::controllers::cluster::{Cluster, eventually};
 use support::controllers::router::{Session, hello, register, registration};
 
 /// The letters say whether the router is registered, connected or banned.
@@ -74,7 +74,12 @@ async fn every_page_has_the_right_routers_with_their_sessions() {
                     after: after.into(),
                     limit,
                 };
-                let page = operator.find_routers(asked.clone()).await.unwrap();
+                // On a busy machine a controller may respond too late, and the page then says so.
+                let page = eventually("a page with the sessions of all controllers", async || {
+                    let page = operator.find_routers(asked.clone()).await.unwrap();
+                    page.unreachable.is_empty().then_some(page)
+                })
+                .await;
                 let mut found = Vec::new();
                 for router in &page.routers {
                     let labels = router.registered.then(|| ("name".to_owned(), router.id.clone()));
