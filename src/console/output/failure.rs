@@ -42,7 +42,7 @@ impl Failure {
     #[must_use]
     pub fn hint(self, hint: impl Into<String>) -> Self {
         Self {
-            hint: Some(hint.into()),
+            hint: Some(hint.into()).filter(|hint| !hint.is_empty()),
             ..self
         }
     }
@@ -233,6 +233,11 @@ mod tests {
     fn omits_a_cause_that_the_message_includes() {
         let failure = Failure::from(std::io::Error::other("disk on fire")).doing("cannot open /x: disk on fire; water");
         assert_eq!(plain(&failure), "error: cannot open /x: disk on fire; water\n");
+    }
+
+    #[test]
+    fn an_empty_hint_prints_no_line() {
+        assert_eq!(plain(&Failure::new("no room").hint("")), "error: no room\n");
     }
 
     #[test]

@@ -247,7 +247,9 @@ async fn try_checks(config: &ControllerConfig, findings: &mut Findings) {
             (Err(why), _) => (Severity::Error, why),
             (_, None) => (
                 Severity::Warning,
-                "was not run, because this controller has no such service".to_owned(),
+                "was not run, because this configuration lists no servers for it; the name is right if \
+                 `pilothouse cluster services` shows it"
+                    .to_owned(),
             ),
             (_, Some((_, addresses))) => match attempts.run(&addresses[0]).await {
                 result if result.outcome == CheckOutcome::Passed => {

@@ -42,7 +42,7 @@ fn advice(why: &io::Error) -> &'static str {
     match why.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ", because the disk is full",
         io::ErrorKind::ReadOnlyFilesystem => ", because the disk is read-only",
-        io::ErrorKind::InvalidData => ", because it is no text, and PEM is needed",
+        io::ErrorKind::InvalidData => ", because it is not text, and PEM is needed",
         _ => ": check that the directory exists and that this user has access",
     }
 }

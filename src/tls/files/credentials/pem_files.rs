@@ -70,7 +70,7 @@ fn read_up_to(path: &Path, bytes_max: u64) -> Result<String, CredentialsError> {
     file.read_to_end(&mut bytes).map_err(failed)?;
     text::decode(&bytes).map_err(|why| CredentialsError::Content {
         path: path.to_path_buf(),
-        reason: format!("is no text, but PEM is needed ({why})"),
+        reason: format!("is not text, but PEM is needed ({why})"),
     })
 }
 
