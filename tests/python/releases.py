@@ -240,6 +240,8 @@ def use_the_old_credentials(site):
     if old.level >= 7:
         site.start_controller(NEW, 5)
         site.await_members(NEW, (*MEMBERS, 5))
+        # Once it is up, it announces its services and its zone. Each of them makes a new list.
+        until("the settings of controller 5", lambda: site.contents(NEW)["members"][5].keys() >= {"services", "zone"})
 
 
 def restore(site, written):
