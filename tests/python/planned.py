@@ -185,6 +185,29 @@ def replacement_asks_about_lost_settings_first(network):
     assert "copy the table" not in succeed(unconfirmed).stderr
 
 
+def dry_run_of_a_replacement_foresees_the_tolerance(network):
+    site = Site(network)
+    site.add_controller(4)
+    until("the new member", lambda: len(report("cluster", "status")["members"]) == 4)
+
+    def foresees(figures):
+        shown = succeed(f"{REPLACE} --dry-run").stdout
+        assert f"failure tolerance: {figures} afterwards" in shown, shown
+
+    foresees("1 now, 1")
+    succeed("cluster drain 2 --yes")
+    foresees("0 now, 0")
+    succeed("cluster undrain 2")
+    succeed("cluster drain 1 --yes")
+    foresees("0 now, 1")
+    succeed("cluster undrain 1")
+    site.kill_controller(1)
+    until("the loss", lambda: "down" in [member["state"] for member in report("cluster", "status")["members"]])
+    foresees("0 now, 1")
+    succeed(REPLACE)
+    assert report("cluster", "status")["failure_tolerance"] == 1
+
+
 def changes_show_their_difference(network):
     Site(network)
     table = '{url="http://{address}/ready", liveness_url="http://{address}/live?key=secret"}'
@@ -230,6 +253,7 @@ if __name__ == "__main__":
         readers_fall_back_to_the_primary,
         replacement_without_room_is_refused_first,
         replacement_asks_about_lost_settings_first,
+        dry_run_of_a_replacement_foresees_the_tolerance,
         changes_show_their_difference,
         unset_reaches_a_controller_that_is_down,
     ]

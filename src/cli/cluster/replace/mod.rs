@@ -185,7 +185,7 @@ impl Replacement {
     ) -> Result<ExitStatus, Failure> {
         let mut shown = ChangePlan {
             failure_tolerance_before: cluster.failure_tolerance,
-            failure_tolerance_after: tolerance.unwrap_or(cluster.failure_tolerance),
+            failure_tolerance_after: tolerance.unwrap_or_else(|| plan.tolerance_after_exchange(cluster)),
             ..ChangePlan::default()
         };
         match self.find_newcomer().await? {

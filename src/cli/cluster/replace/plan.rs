@@ -12,12 +12,14 @@ use crate::cluster::services::primaries::{self, Move};
 use crate::cluster::services::show::{drain_line, set_line};
 use pilothouse_console::output::failure::Failure;
 use pilothouse_console::output::text::{known, listed};
+use pilothouse_domain::membership::majority;
 use pilothouse_domain::services::Address;
 use pilothouse_domain::services::definitions::moving::{Batch, Moves, NoRoom};
 use pilothouse_domain::services::definitions::{Definition, Definitions};
 use pilothouse_proto::admin::ServiceStatus;
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 use pilothouse_rpc::convert::services::from_wire;
+use pilothouse_rpc::convert::status::MemberState;
 
 pub(super) enum Step {
     /// Adds the new servers of these stored services, drains the old ones, and deletes them.
@@ -88,6 +90,18 @@ impl Plan {
         }
         Err(Failure::new("another change has taken a voter, so this replacement would lower the failure tolerance")
             .hint("replace one host at a time, each with its own --peer; `pilothouse check` shows what is still drained"))
+    }
+
+    /// The failure tolerance once the new controller has taken over the old controller's vote.
+    pub(super) fn tolerance_after_exchange(&self, cluster: &StatusResponse) -> u32 {
+        if !votes(&self.old) || is_present(&self.old) {
+            return cluster.failure_tolerance;
+        }
+        let voters = Vec::from_iter(cluster.members.iter().filter(|member| votes(member)));
+        let present = voters.iter().filter(|voter| is_present(voter)).count();
+        let spare = (present + 1).saturating_sub(majority(voters.len()));
+        // A broken link may keep the tolerance below the number of spare voters.
+        (spare as u32).min(cluster.failure_tolerance + 1)
     }
 
     pub(super) fn describe(&self, step: &Step) -> String {
@@ -239,6 +253,11 @@ fn voters_afterwards(cluster: &StatusResponse, old: u64, new: u64) -> u32 {
 
 pub(super) fn votes(member: &MemberStatus) -> bool {
     member.role == "voter"
+}
+
+/// Whether the member counts for the failure tolerance, if it votes.
+fn is_present(member: &MemberStatus) -> bool {
+    !member.drained && !MemberState::of(member).is_silent()
 }
 
 /// The stored services, without their checks.

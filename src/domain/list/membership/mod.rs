@@ -211,7 +211,8 @@ pub(crate) fn shortfall(set: &BTreeSet<ControllerId>, counted: &BTreeSet<Control
 }
 
 /// The smallest number that is more than half of the voters.
-const fn majority(voters: usize) -> usize {
+#[must_use]
+pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
