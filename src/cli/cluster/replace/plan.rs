@@ -219,7 +219,7 @@ impl Plan {
             });
             if moves_nothing {
                 warnings.push(format!(
-                    "no address of the service {name} matches a host of {old} alone, so none moves"
+                    "no server of the service {name} moves, because none is on a host that only {old} uses"
                 ));
             } else if stored.is_none() && old_lists && !new_lists {
                 warnings.push(format!("{old} has services.{name} in its file, and {new} does not"));

@@ -47,8 +47,9 @@ pub(crate) async fn dispatch(asked: CheckArguments, console: Console) -> Result<
     let lone_router = LoneRouter::find(&asked.reach);
     if asked.routers && lone_router.is_some() && asked.reach.config.is_some() {
         return Err(
-            Failure::usage("--routers asks the controllers, but this is the configuration of a router")
-                .hint("leave out --routers to check this router, or --home and --config to check all routers"),
+            Failure::usage("--routers asks the controllers, but this is the configuration of a router").hint(
+                "leave out --routers to check this router, or leave out --home and --config to check all routers",
+            ),
         );
     }
     let lone_router = lone_router.filter(|_| !asked.routers);
