@@ -96,7 +96,7 @@ impl CredentialStore {
     pub fn save(&self) -> Result<(), RenewalError> {
         let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
         match &self.current().unsaved {
-            Some(chain) => self.write(chain),
+            Some(unsaved) => self.write(&unsaved.pem),
             None => Ok(()),
         }
     }

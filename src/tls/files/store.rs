@@ -199,9 +199,9 @@ impl CredentialStore {
     }
 
     /// Loads the files and puts them to use. It blocks.
-    fn reload(&self) -> Result<Arc<Credentials>, String> {
+    pub(crate) fn reload(&self) -> Result<Arc<Credentials>, String> {
         let _turn = REPLACING.lock().unwrap_or_else(PoisonError::into_inner);
-        let loaded = Credentials::load(&self.files).map_err(|why| why.to_string())?;
+        let loaded = self.current().load_again(&self.files).map_err(|why| why.to_string())?;
         let credentials = Arc::new(self.check_successor(loaded)?);
         self.current.send_replace(Arc::clone(&credentials));
         Ok(credentials)

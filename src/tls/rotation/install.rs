@@ -116,7 +116,8 @@ impl CredentialStore {
                 Vec::new()
             }
         };
-        let loaded = self.check_successor(Credentials::load(&next)?).map_err(refused)?;
+        let loaded = self.current().load_again(&next)?;
+        let loaded = self.check_successor(loaded).map_err(refused)?;
         // Every certificate is public, so anyone could send an earlier certificate, or the present one with a shorter
         // chain.
         let is_same = loaded.chain().next() == present.chain().next();

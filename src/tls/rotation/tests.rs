@@ -134,6 +134,43 @@ fn only_a_trusted_issuer_of_controllers_changes_anchors() {
     assert_eq!(host.store.current().offered_anchors(), 1);
 }
 
+/// A router that has renewed its certificate, and has not saved it yet.
+fn with_unsaved_certificate() -> Host {
+    let host = Host::new("router/edge-7");
+    let request = host.store.request().unwrap();
+    let renewed = sign(&issuer(RoleKind::Router, 2), "router/edge-7", &request, 1);
+    let staged = host.store.stage_renewal(&renewed, &request).unwrap();
+    staged.use_from_memory().unwrap();
+    host
+}
+
+#[test]
+fn unsaved_certificate_outlasts_new_anchors() {
+    let host = with_unsaved_certificate();
+    let renewed = host.store.current().leaf().clone();
+    let new = issuer(RoleKind::Controller, 1);
+    let anchors = stated(1, &[&host.controllers, &new], &host.controllers);
+    host.store.install(&anchors).unwrap();
+    assert_eq!(*host.store.current().leaf(), renewed);
+    // The changed file of the anchors causes a reload.
+    host.store.reload().unwrap();
+    assert_eq!(*host.store.current().leaf(), renewed);
+    assert_eq!(host.store.current().anchors_number(), 1);
+    host.store.save().unwrap();
+    assert_eq!(*Credentials::load(host.store.files()).unwrap().leaf(), renewed);
+}
+
+#[test]
+fn certificate_of_an_operator_replaces_an_unsaved_one() {
+    let host = with_unsaved_certificate();
+    let by_hand = sign(&host.routers, "router/edge-7", &host.store.request().unwrap(), 5);
+    fs::write(&host.store.files().certificate, by_hand).unwrap();
+    host.store.reload().unwrap();
+    let on_disk = Credentials::load(host.store.files()).unwrap();
+    assert_eq!(host.store.current().leaf(), on_disk.leaf());
+    assert!(!host.store.has_unsaved());
+}
+
 #[test]
 fn anchors_never_go_backwards() {
     let host = Host::new("router/edge-7");

@@ -34,6 +34,14 @@ use crate::trust::verify::TrustAnchors;
 use crate::validity::Validity;
 use pilothouse_domain::principal::{RoleKind, TrustDomain};
 
+/// A chain that comes from a renewal, and is not on the disk yet.
+#[derive(Clone)]
+pub(crate) struct Unsaved {
+    pub(crate) pem: String,
+    /// The chain that was on the disk at the renewal.
+    replaces: Vec<CertificateDer<'static>>,
+}
+
 /// Paths of the credentials, and which identity the certificate must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CredentialFiles {
@@ -75,8 +83,7 @@ pub struct Credentials {
     chain: Vec<CertificateDer<'static>>,
     /// Whether the last certificate of `chain` is a self-signed CA certificate.
     ends_in_root: bool,
-    /// The chain as PEM, if it comes from a renewal and is not on the disk yet.
-    pub(crate) unsaved: Option<String>,
+    pub(crate) unsaved: Option<Unsaved>,
     /// Verifies peers against the trust anchors of their role.
     anchors: TrustAnchors,
     /// The trust anchors of controllers, without those of the other roles.
@@ -126,8 +133,20 @@ impl Credentials {
         // This entry in the handshake shows controllers that the certificate would not survive a restart.
         let client = Arc::make_mut(&mut credentials.configs.client);
         client.alpn_protocols.push(UNSAVED_PROTOCOL.to_vec());
-        credentials.unsaved = Some(pem.to_owned());
+        credentials.unsaved = Some(Unsaved {
+            pem: pem.to_owned(),
+            replaces: certificates(&files.certificate).unwrap_or_default(),
+        });
         Ok(credentials)
+    }
+
+    /// Loads the files again. An unsaved chain stays in use, unless another chain was put on the disk meanwhile.
+    pub(crate) fn load_again(&self, files: &CredentialFiles) -> Result<Self, CredentialsError> {
+        let on_disk = certificates(&files.certificate)?;
+        match &self.unsaved {
+            Some(unsaved) if unsaved.replaces == on_disk => Self::load_unsaved(files, &unsaved.pem),
+            _ => Self::load_with(files, on_disk),
+        }
     }
 
     /// Loads the other files around `chain`, which begins with the leaf and must not be empty.
