@@ -32,8 +32,8 @@ pub(super) enum Nature {
     /// A condition: it lasts until the process that raised it resolves it. Raising it again is a new event if any of
     /// its fields has changed.
     Lasting,
-    /// A condition whose values change with every check. Raising it again is a new event only if its severity has
-    /// changed.
+    /// A condition whose values change with every check. Raising it again updates those values, and is a new event only
+    /// if its severity has changed.
     Measured,
 }
 

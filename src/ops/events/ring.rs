@@ -83,19 +83,8 @@ impl EventRing {
             .get_mut(&name)
             .filter(|before| event.repeats(&before.event))
         {
-            // A repetition is no new event. But for these kinds operators must see the current reason, so the active
-            // condition gets the new values.
-            if matches!(
-                name.0,
-                Kind::ServiceDown
-                    | Kind::AddressFailing
-                    | Kind::CheckDisagrees
-                    | Kind::RoutersDependent
-                    | Kind::RoutersForeign
-                    | Kind::AddressOutdated
-            ) {
-                before.event = event;
-            }
+            // A repetition is no new event, but operators must see the current values.
+            before.event = event;
             return None;
         }
         let before = self.lasting.get(&name);

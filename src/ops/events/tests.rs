@@ -196,6 +196,23 @@ fn changed_measurements_alone_cause_no_event() {
 }
 
 #[test]
+fn active_condition_has_the_newest_measurement() {
+    let events = Events::default();
+    let disk_low = |free_mib| Event::DiskLow {
+        controller: "1".parse().unwrap(),
+        free_mib,
+        free_inodes: None,
+    };
+    events.raise(disk_low(511));
+    events.raise(disk_low(3));
+    assert_eq!(events.active_conditions()[0].event, disk_low(3));
+    assert_eq!(
+        Vec::from_iter(events.kept().into_iter().map(|kept| kept.event)),
+        [disk_low(511)]
+    );
+}
+
+#[test]
 fn events_without_duration_are_kept_each_time() {
     let mut ring = EventRing::default();
     assert_eq!(ring.raise(superseded(1), at(1)), Some(1));
