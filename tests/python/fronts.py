@@ -45,6 +45,12 @@ def report(*arguments):
     return json.loads(pilothouse(*arguments, "-o", "json").stdout)
 
 
+def check_findings():
+    """The lines of `pilothouse check` that are not ok, without the warnings about the speed of the test's machine."""
+    unrelated = ("link_slow", "disk_slow")
+    return [one for one in report("check")["checks"] if one["result"] != "ok" and one["check"] not in unrelated]
+
+
 def connections(process, address):
     return sh(f"ss -Htnp state established dst {address}").count(f"pid={process.pid},")
 

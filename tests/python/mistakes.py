@@ -16,7 +16,7 @@ import time
 import hosts
 from cluster import OLDER
 from fleet_on_hosts import RECOVERY, ROUTERS, Fleet, commands_in, from_the_manual, said
-from fronts import done, report
+from fronts import check_findings, done, report
 from hosts import Switch, pilothouse, sh, until
 from servers import host
 
@@ -315,7 +315,7 @@ def edit_address(fleet, number, old, new):
 
 
 def await_clean_check():
-    until("check has no finding", lambda: all(line["result"] == "ok" for line in report("check")["checks"]), 90)
+    until("check has no finding", lambda: not check_findings(), 90)
 
 
 def write_on_the_first_alone(fleet):
@@ -390,7 +390,7 @@ def all_hosts_are_renumbered(network):
         spare = [f"also lists controller {number} at https://{host(number + offset)}:7001" for number in fleet.members]
 
         def has_only_reminders():
-            findings = [line for line in report("check")["checks"] if line["result"] != "ok"]
+            findings = check_findings()
             assert not re.search(r"set-address \d", str(findings))
             return len(findings) == len(spare) and all(reminder in str(findings) for reminder in spare)
 

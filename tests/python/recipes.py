@@ -14,15 +14,13 @@ import time
 import hosts
 import servers
 from cluster import Cluster
-from fronts import Recipe, Router, add_and_reload, done, report
+from fronts import Recipe, Router, add_and_reload, check_findings, done
 from hosts import sh, start, until
 from loads import fetch
 from servers import NUMBERS, host
 
 # Longer than a fault must last to raise a warning.
 GREEN_S = 15
-# Warnings about the speed of the test's machine.
-UNRELATED = ("link_slow", "disk_slow", "lag")
 
 
 def deploy(recipe):
@@ -34,8 +32,7 @@ def deploy(recipe):
 def problems():
     """The lines of `pilothouse check` that are not ok."""
     time.sleep(0.5)
-    lines = [one for one in report("check")["checks"] if one["result"] != "ok" and one["check"] not in UNRELATED]
-    return [f"{one['check']}: {one['finding']}" for one in lines]
+    return [f"{one['check']}: {one['finding']}" for one in check_findings() if one["check"] != "lag"]
 
 
 def assert_stays_green():
