@@ -56,7 +56,7 @@ def random_router(draw, number):
 
 def registration(router, labels, boot):
     pairs = [(7, message((1, name), (2, value))) for name, value in labels.items()]
-    return message((1, router), (2, "0.13.0"), (3, boot), (4, 1), (5, 1), (6, 2), *pairs)
+    return message((1, router), (2, "0.14.0"), (3, boot), (4, 1), (5, 1), (6, 2), *pairs)
 
 
 def server():

@@ -15,4 +15,4 @@ resources:
 images:
   # Set your registry (newName) and the digest in an overlay.
   - name: pilothouse
-    newTag: 0.13.0
+    newTag: 0.14.0

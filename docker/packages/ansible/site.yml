@@ -1,6 +1,6 @@
 ---
 # Forms a cluster, enrolls its routers, and upgrades both. docker/packages/README.md explains how to use it:
-#   ansible-playbook -i inventory.ini site.yml -e pilothouse_package="$PWD/pilothouse_0.13.0-1_amd64.deb"
+#   ansible-playbook -i inventory.ini site.yml -e pilothouse_package="$PWD/pilothouse_0.14.0-1_amd64.deb"
 #
 # Ansible ends a run only if a whole batch fails at once, and a host that has dropped out earlier prevents that. So each
 # play checks for itself that the hosts before it have finished.
