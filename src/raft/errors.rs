@@ -10,7 +10,7 @@ use crate::peers::identity::PeerRejected;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId, ControllerName};
-use pilothouse_domain::release::TooOld;
+use pilothouse_domain::release::{Release, SOFTWARE_VERSION, TooOld};
 use pilothouse_domain::state::LogPosition;
 
 #[derive(Debug, thiserror::Error)]
@@ -147,8 +147,12 @@ pub enum EnlistRefusal {
         sender: ControllerId,
         founder: ControllerId,
     },
-    #[error("{0}: {hint}", hint = TooOld::hint())]
-    TooOld(OldPeer),
+    #[error(
+        "this controller runs version {SOFTWARE_VERSION}, which works only with {} or newer: {}",
+        Release::PREVIOUS,
+        TooOld::hint()
+    )]
+    TooOld,
     #[error("this controller cannot write its identity to disk: {reason}")]
     Disk { reason: String },
 }

@@ -68,7 +68,7 @@ const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 const NOT_MEMBER: &str = "not_member";
 /// Metadata: the number of times that controllers forwarded the request.
 pub const HOPS_METADATA: &str = "pilothouse-hops";
-/// Metadata: the version of the client. Clients of version 0.12 and older, and other programs, do not send it.
+/// Metadata: the version of the client. Other programs do not send it.
 const VERSION_METADATA: &str = "pilothouse-version";
 /// Metadata: the operator that a controller forwards the request for.
 pub const OPERATOR_METADATA: &str = "pilothouse-operator";

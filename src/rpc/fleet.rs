@@ -139,8 +139,6 @@ impl RouterCounts {
         }
         match state {
             RouterState::Disconnected | RouterState::Departed | RouterState::Banned => {}
-            // A controller of version 0.12 does not report the protocol of a watch.
-            RouterState::Watching if router.protocol == 0 => {}
             RouterState::Watching => self.protocols.add(&router.protocol.to_string(), router),
             RouterState::Current | RouterState::Behind | RouterState::Refusing => self.add_session(router, state),
         }

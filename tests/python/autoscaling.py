@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Hosts come and go with the token of their launch template, which never ends and outlasts a restore.
 
-Usage: autoscaling.py BINARY [--older=ABSOLUTE_PATH] [--long] [WORD…]
+Usage: autoscaling.py BINARY [--long] [WORD…]
 
 The leader searches for silent routers every 40 s. So a case that claims that a router stays also has a *witness*: a
 router that has fallen silent later, and that the leader forgets.
@@ -16,7 +16,7 @@ import sys
 import time
 
 import hosts
-from cluster import OLDER, Cluster, on_loopback
+from cluster import Cluster, on_loopback
 from fronts import report
 from hosts import BINARY, EDGE, Switch, beside, sh, start, until
 from scripted import STEADY, refused, run, succeed
@@ -45,7 +45,7 @@ class Site(Cluster):
 
     def recover(self):
         self.kill_controller(1)
-        sh(f"{OLDER if self.older else BINARY} controller recover --home c1 --yes")
+        sh(f"{BINARY} controller recover --home c1 --yes")
         self.start_controller(1)
         await_leader()
 
@@ -357,26 +357,6 @@ def only_a_lost_prefix_token_of_this_cluster_returns(_network):
     refused(enrollment("auto-1", "token"), "token_expired")
 
 
-def an_older_cluster_refuses_until_it_is_upgraded(_network):
-    site = Site(older=[1])
-    token = create("token", "--prefix auto- --uses 2")
-    site.recover()
-    fails_without_a_new_token("--from token --uses 2", "upgrade")
-    fails_without_a_new_token("--prefix next- --uses 2 --ttl never", "upgrade")
-
-    stop(site.controllers[1])
-    site.older = []
-    site.start_controller(1)
-    await_leader()
-    assert report("cluster", "status")["feature_level"] == 9
-    fails_without_a_new_token("--prefix next- --uses 2 --ttl never", "finalize")
-    assert_is_stored_again("token", token, "--uses 2")
-    enroll("auto-1")
-    succeed("cluster upgrade finalize --wait")
-    create("next", "--prefix next- --uses 2 --ttl never")
-    enroll("next-1", "next")
-
-
 def relay(port, target):
     """Passes TCP through, as a load balancer does. Returns its URL, and the list of the connections that it accepts."""
     listener = socket.create_server((EDGE, port))
@@ -492,13 +472,7 @@ def cases():
     found += [only_a_prefix_token_can_last, uses_limit_the_routers_that_exist, check_warns_of_no_departed_router]
     found += [a_rotation_ends_the_token, flags_override_the_token_after_a_recovery]
     found += [only_a_lost_prefix_token_of_this_cluster_returns, compose_keeps_its_token_while_it_works]
-    if is_older_0_12():
-        found.append(an_older_cluster_refuses_until_it_is_upgraded)
     return {case.__name__: case for case in found}
-
-
-def is_older_0_12():
-    return OLDER and " 0.12." in sh(f"{OLDER} --version")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """An operator who keeps every default loses no backup, leaks no secret, and is not rolled back by a repeated start.
 
-Usage: defaults.py BINARY [--older=BINARY] [WORD...]. `--older` is release 0.12, and adds a case with it.
+Usage: defaults.py BINARY [WORD...]
 """
 
 import itertools
@@ -12,7 +12,6 @@ import pty
 import re
 import shutil
 import subprocess
-import sys
 
 import hosts
 from fleet_on_hosts import Fleet, from_the_manual, said
@@ -21,7 +20,6 @@ from hosts import BINARY, Switch, pilothouse, sh, start, until
 from servers import host
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-OLDER = next((flag.removeprefix("--older=") for flag in sys.argv if flag.startswith("--older=")), None)
 OWN = pathlib.Path(".config/pilothouse")
 CLIENT = OWN / "client.toml"
 
@@ -392,21 +390,6 @@ def every_command_reads_utf_16(network):
     fleet.restore(1)
 
 
-def older_host_takes_an_invitation_only_without_bans(network):
-    fleet = Fleet(network, [1], binary=OLDER)
-    done("snapshot", "save", "newest.snapshot")
-    fleet.stop(1)
-    start_line = from_the_manual("restore").splitlines()[-1]
-    for operator, binary, user in (BINARY, OLDER, "bob"), (OLDER, BINARY, "carol"):
-        sh(f"{operator} cluster restore newest.snapshot {host(9)}")
-        fleet.start(9, start_line.replace("pilothouse", binary), user)
-        fleet.await_voters(1)
-        fleet.stop(9)
-    done("cluster", "restore", "newest.snapshot", host(9), "--ban=admin/eve")
-    fleet.start(9, start_line.replace("pilothouse", OLDER))
-    fleet.await_log(9, "is not an invitation")
-
-
 def cases():
     found = [
         restores_a_backup_that_nobody_configured,
@@ -425,8 +408,6 @@ def cases():
         purge_keeps_only_the_backups,
         every_command_reads_utf_16,
     ]
-    if OLDER:
-        found.append(older_host_takes_an_invitation_only_without_bans)
     return {case.__name__: case for case in found}
 
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Routers that other people have written stay registered and are shown as they are, also in a large fleet.
 
-Usage: own_routers.py BINARY [--older=ABSOLUTE_PATH] [--long] [WORD…]
+Usage: own_routers.py BINARY [--long] [WORD…]
 
 .ci/own-routers.sh installs what it needs, and builds the example in Go.
 """
@@ -24,13 +24,11 @@ from autoscaling import (
     create,
     enroll,
     enrollment,
-    is_older_0_12,
     routers,
     start_router,
     stop,
     warnings,
 )
-from cluster import OLDER
 from fronts import report
 from harness import PROTO
 from hosts import BINARY, PORTS, Switch, beside, sh, start, until
@@ -306,9 +304,9 @@ def a_trust_reset_reaches_all_of_a_large_fleet(_network):
     assert south.was_reset
 
 
-def listing(flags, binary=BINARY):
+def listing(flags):
     """Returns the ids that `routers list` prints, and its peak memory in KiB."""
-    command = [sys.executable, "-S", "-c", MEASURE, binary, "routers", "list", *f"{flags} {PLAIN} --timeout 120".split()]
+    command = [sys.executable, "-S", "-c", MEASURE, BINARY, "routers", "list", *f"{flags} {PLAIN} --timeout 120".split()]
     answer = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=300, check=False)
     assert answer.returncode == 0, answer.stderr
     return ids_in(answer.stdout, flags), int(pathlib.Path("peak").read_text())
@@ -342,7 +340,6 @@ def a_listing_needs_no_more_memory_for_a_larger_fleet(_network):
     formats = ["", "-o wide", "-o json"]
     register_all(range(SMALL_FLEET), labels_of)
     small = {flags: listing(flags)[1] for flags in formats}
-    older_small = is_older_0_12() and listing("", OLDER)[1]
     register_all(range(SMALL_FLEET, FLEET), labels_of)
 
     everyone = list(map(name_of, range(FLEET)))
@@ -361,10 +358,6 @@ def a_listing_needs_no_more_memory_for_a_larger_fleet(_network):
         assert is_complete, f"{flags}: {len(ids)} routers instead of {len(expected)}, or in another order"
         assert peaks[flags] < small.get(flags, max(small.values())) + GROWTH_KIB_MAX, (peaks, small)
     figures = f"{FLEET} routers: {peaks[''] // 1024} MiB, {SMALL_FLEET} routers: {small[''] // 1024} MiB"
-    if older_small:
-        older_peak = listing("", OLDER)[1]
-        assert older_peak > older_small + 4 * GROWTH_KIB_MAX and older_peak > 2 * peaks[""], (older_small, older_peak, peaks)
-        figures += f"; release 0.12 needs {older_peak // 1024} MiB"
 
     # The time that a reader takes, as with a pager, does not count against the timeout.
     flags = f"-o json --limit {SMALL_FLEET} --timeout 10"

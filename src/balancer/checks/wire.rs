@@ -83,7 +83,7 @@ pub fn primaries(wire: &store::Primaries) -> BTreeMap<ServiceName, Primary> {
     converted.collect()
 }
 
-/// Version 0.12 states no kinds, but a service whose primary it names has one.
+/// A service whose primary is named has that kind without saying so.
 pub fn kinds(wire: &store::Primaries) -> Kinds {
     let mut kinds = Kinds::new();
     kinds.extend(

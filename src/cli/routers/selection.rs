@@ -27,13 +27,11 @@ use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{FindRoutersRequest, ListRoutersResponse, RouterFilter, RouterStatus, RouterSummary};
 use pilothouse_rpc::fleet::RouterCounts;
 
-/// The conditions of a command. Controllers apply `filter`, and the command checks the selectors and the prefix itself.
+/// The conditions of a command. Controllers apply `filter`, and the command checks the selectors itself.
 #[derive(Default)]
 pub(crate) struct RouterSelection {
     pub(super) filter: RouterFilter,
     pub(super) selectors: Vec<Selector>,
-    /// The prefix of the ids. Controllers of 0.12 only check that an id contains it.
-    prefix: String,
 }
 
 /// A part of the selected routers. The default is all of them.
@@ -56,8 +54,7 @@ impl RouterSelection {
     pub(super) fn around(mut self, ids: &[String]) -> Self {
         if let (Some(first), Some(last)) = (ids.first(), ids.last()) {
             let shared = first.chars().zip(last.chars()).take_while(|(one, other)| one == other);
-            self.prefix = shared.map(|(one, _)| one).collect();
-            self.filter.id_prefix.clone_from(&self.prefix);
+            self.filter.id_prefix = shared.map(|(one, _)| one).collect();
         }
         self
     }
@@ -68,7 +65,7 @@ impl RouterSelection {
     }
 
     pub(super) fn matches_name(&self, id: &str, labels: &BTreeMap<String, String>) -> bool {
-        id.starts_with(&self.prefix) && self.selectors.iter().all(|selector| selector.matches(labels))
+        id.starts_with(&self.filter.id_prefix) && self.selectors.iter().all(|selector| selector.matches(labels))
     }
 
     /// Passes each page of matching routers to `visit`, until that returns false. Each page has the command's time
@@ -94,8 +91,7 @@ impl RouterSelection {
             let mut page = within(deadline, asking).await?;
             let mut routers = std::mem::take(&mut page.routers);
             after = routers.last().map(|last| last.id.clone()).unwrap_or_default();
-            let is_past_prefix = after > self.prefix && !after.starts_with(&self.prefix);
-            let has_next_page = page.more && !routers.is_empty() && !is_past_prefix;
+            let has_next_page = page.more && !routers.is_empty();
             routers.retain(|router| self.matches_name(&router.id, &router.labels));
             add_page(&mut overall, page);
             overall.more = has_next_page || routers.len() > left as usize;
@@ -159,7 +155,7 @@ impl RouterSelection {
 
     pub(crate) async fn count(&self, reach: &Reach) -> Result<RouterSummary, Failure> {
         let counted_by_controllers = count(&self.filter, reach).await?;
-        if self.has_only_plain_selectors() && self.prefix.is_empty() {
+        if self.has_only_plain_selectors() {
             return Ok(counted_by_controllers);
         }
         let mut counts = RouterCounts::default();
@@ -200,8 +196,7 @@ pub(crate) fn selection(filter: Filter) -> Result<RouterSelection, Failure> {
     let labels = Vec::from_iter(selectors.iter().filter_map(Selector::plain));
     let filter = RouterFilter {
         labels: labels.iter().cloned().collect(),
-        id_contains: prefix.clone(),
-        id_prefix: prefix.clone(),
+        id_prefix: prefix,
         state,
         held,
         source,
@@ -215,11 +210,7 @@ pub(crate) fn selection(filter: Filter) -> Result<RouterSelection, Failure> {
     if filter.labels.len() < labels.len() {
         return Err(Failure::usage("a label is given twice").hint("a router must have all given labels"));
     }
-    Ok(RouterSelection {
-        filter,
-        selectors,
-        prefix,
-    })
+    Ok(RouterSelection { filter, selectors })
 }
 
 /// Says that a selection by silence may be incomplete.

@@ -14,7 +14,7 @@ pub struct Release {
 
 impl Release {
     /// The oldest release in the *window*, which is the set of releases whose controllers this build works with.
-    pub const PREVIOUS: Self = Self { major: 0, minor: 12 };
+    pub const PREVIOUS: Self = Self { major: 0, minor: 13 };
 
     /// The release of a version such as `0.12.1`; `None` for any other text.
     #[must_use]
@@ -67,10 +67,10 @@ mod tests {
 
     #[test]
     fn the_window_begins_with_the_previous_release() {
-        for version in ["0.1.0", "0.2.0", "0.9.0", "0.11.0", "0.11.99-rc.1"] {
+        for version in ["0.1.0", "0.2.0", "0.9.0", "0.12.0", "0.12.99-rc.1"] {
             assert!(check_window(version).is_err(), "{version}");
         }
-        for version in ["0.12.0", "0.12.3", SOFTWARE_VERSION, "0.100.0", "1.0.0", "", "next"] {
+        for version in ["0.13.0", "0.13.3", SOFTWARE_VERSION, "0.100.0", "1.0.0", "", "next"] {
             assert_eq!(check_window(version), Ok(()), "{version}");
         }
     }

@@ -25,7 +25,7 @@ impl Timing {
         self.heartbeat_ms / 2
     }
 
-    /// The timeouts as members announce and compare them. Version 0.12 announces longer timeouts for
+    /// The timeouts as members announce and compare them. Version 0.13 announces longer timeouts for
     /// [`Profile::Local`] than it uses, and refuses a newcomer that announces others. Both sets work together.
     #[must_use]
     pub fn announced(self) -> Self {

@@ -47,7 +47,7 @@ impl FeatureLevel {
     /// The newest level that this build can read.
     pub const SUPPORTED: Self = Self::TEN;
     /// The newest level that [`Release::PREVIOUS`](crate::release::Release::PREVIOUS) can read.
-    pub const OF_PREVIOUS_RELEASE: Self = Self::NINE;
+    pub const OF_PREVIOUS_RELEASE: Self = Self::TEN;
 
     /// Returns `None` for 0, which means "absent" on the wire.
     #[must_use]

@@ -17,7 +17,7 @@ use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::release::Release;
 use pilothouse_domain::release::check_window;
 
-/// The longest time by which silent peers can delay a start or an enlistment.
+/// The longest time by which silent peers can delay a start.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl OldPeer {

@@ -34,7 +34,6 @@ const DIALED_TIMEOUT: Duration = Duration::from_millis(2_500);
 pub(super) struct VoteCandidate {
     sender: Sender,
     claim: Claim,
-    /// Empty for an older build.
     advertised: Vec<Endpoint>,
 }
 
@@ -130,7 +129,7 @@ async fn call(node: &Node, candidate: &VoteCandidate) -> Result<(), PeerRejected
     further.retain(|address| !listed.contains(address) && node.live_leader().is_none());
     let mut found_at = None;
     let verdict = match ask_connected(node, candidate, member.as_ref()).await {
-        reply @ (Reply::Candidate | Reply::Rival) => claim::judge(&[reply], None),
+        reply @ (Reply::Candidate | Reply::Rival) => claim::judge(&[reply], &[]),
         Reply::Hangs | Reply::Nothing => {
             let asking = join(dial_all(node, candidate, &listed), dial_all(node, candidate, &further));
             let (at_listed, at_further) = asking.await;
@@ -139,8 +138,7 @@ async fn call(node: &Node, candidate: &VoteCandidate) -> Result<(), PeerRejected
                 .zip(&at_further)
                 .filter(|(_, reply)| **reply == Reply::Candidate);
             found_at = Some(Vec::from_iter(answered.map(|(address, _)| address.clone())));
-            let names_addresses = !candidate.advertised.is_empty();
-            claim::judge(&at_listed, names_addresses.then_some(&at_further))
+            claim::judge(&at_listed, &at_further)
         }
     };
     match verdict {
@@ -152,10 +150,6 @@ async fn call(node: &Node, candidate: &VoteCandidate) -> Result<(), PeerRejected
             if let Some((pool, found_at)) = node.pool().zip(found_at) {
                 pool.follow_move(id, Move { listed, found_at });
             }
-            Ok(())
-        }
-        ClaimDecision::Tolerated => {
-            node.inner.peers.tolerate(id, lineage.start);
             Ok(())
         }
         ClaimDecision::Rival => Err(PeerRejected::SecondProcess { id }),

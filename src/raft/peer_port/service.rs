@@ -167,9 +167,8 @@ impl RaftPeer for PeerService {
     }
 
     async fn enlist(&self, request: Request<EnlistRequest>) -> Result<Response<EnlistResponse>, Status> {
-        let source = request.extensions().get::<Accepted>().and_then(|peer| peer.source);
         let (caller, message) = split(request);
-        self.node.accept_enlistment(&caller, source, &message).await?;
+        self.node.accept_enlistment(&caller, &message).await?;
         Ok(Response::new(EnlistResponse {}))
     }
 

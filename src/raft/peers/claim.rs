@@ -59,17 +59,14 @@ pub(crate) enum Reply {
 pub(crate) enum ClaimDecision {
     /// The candidate is the member.
     Confirmed,
-    /// The candidate has not answered, but its build is too old to say where it would.
-    Tolerated,
     Rival,
     /// The candidate looks exactly like a copy whose original is stalled or down.
     Unconfirmed,
 }
 
-/// Judges the replies from the member's `listed` addresses, and from the further ones that the candidate has
-/// `advertised`. The latter is `None` if the candidate's build names no addresses.
-pub(crate) fn judge(listed: &[Reply], advertised: Option<&[Reply]>) -> ClaimDecision {
-    let further = advertised.unwrap_or_default();
+/// Judges the replies from the member's `listed` addresses, and from the `further` ones that the candidate has
+/// advertised.
+pub(crate) fn judge(listed: &[Reply], further: &[Reply]) -> ClaimDecision {
     if listed.contains(&Reply::Rival) || further.contains(&Reply::Rival) {
         ClaimDecision::Rival
     } else if listed.contains(&Reply::Candidate) {
@@ -79,8 +76,6 @@ pub(crate) fn judge(listed: &[Reply], advertised: Option<&[Reply]>) -> ClaimDeci
         ClaimDecision::Unconfirmed
     } else if further.contains(&Reply::Candidate) {
         ClaimDecision::Confirmed
-    } else if advertised.is_none() {
-        ClaimDecision::Tolerated
     } else {
         ClaimDecision::Unconfirmed
     }
@@ -115,28 +110,23 @@ mod tests {
 
     #[test]
     fn judges_every_pair_of_replies() {
-        use ClaimDecision::{Confirmed, Rival, Tolerated, Unconfirmed};
+        use ClaimDecision::{Confirmed, Rival, Unconfirmed};
         let replies = [Reply::Candidate, Reply::Rival, Reply::Hangs, Reply::Nothing];
-        // A row for each reply at the listed address. A column for each at the advertised one, and one for an older build.
+        // A row for each reply at the listed address, and a column for each at the advertised one.
         let table = [
-            [Confirmed, Rival, Confirmed, Confirmed, Confirmed],
-            [Rival, Rival, Rival, Rival, Rival],
-            [Unconfirmed, Rival, Unconfirmed, Unconfirmed, Unconfirmed],
-            [Confirmed, Rival, Unconfirmed, Unconfirmed, Tolerated],
+            [Confirmed, Rival, Confirmed, Confirmed],
+            [Rival, Rival, Rival, Rival],
+            [Unconfirmed, Rival, Unconfirmed, Unconfirmed],
+            [Confirmed, Rival, Unconfirmed, Unconfirmed],
         ];
         for (listed, row) in replies.into_iter().zip(table) {
             for (advertised, expected) in replies.into_iter().zip(row) {
-                assert_eq!(
-                    judge(&[listed], Some(&[advertised])),
-                    expected,
-                    "{listed:?} {advertised:?}"
-                );
+                assert_eq!(judge(&[listed], &[advertised]), expected, "{listed:?} {advertised:?}");
             }
-            assert_eq!(judge(&[listed], None), row[4], "{listed:?}");
         }
-        assert_eq!(judge(&[Reply::Nothing], Some(&[])), Unconfirmed, "an unchanged copy");
+        assert_eq!(judge(&[Reply::Nothing], &[]), Unconfirmed, "an unchanged copy");
         assert_eq!(
-            judge(&[], Some(&[Reply::Candidate])),
+            judge(&[], &[Reply::Candidate]),
             Confirmed,
             "a member that this voter has missed"
         );

@@ -18,12 +18,11 @@
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use futures::future::join_all;
 use tokio::time::Duration;
 
-use super::enlistment::{check_enlistment, refuse_old_peers};
+use super::enlistment::{check_enlistment, check_version};
 use crate::errors::OldPeer;
 use crate::errors::{EnlistRefusal, StartError};
 use crate::network::founders::{Obstacle, RunningFounder};
@@ -93,13 +92,10 @@ impl Node {
     pub(crate) async fn accept_enlistment(
         &self,
         caller: &Caller,
-        source: Option<IpAddr>,
         request: &EnlistRequest,
     ) -> Result<(), EnlistRefusal> {
         let assignment = check_enlistment(self, caller, request.header.as_ref())?;
-        if request.software_version.is_empty() {
-            refuse_old_peers(self, source, assignment.cluster).await?;
-        }
+        check_version(&request.software_version)?;
         self.assign(assignment)
             .await
             .map_err(|reason| EnlistRefusal::Disk { reason })?;

@@ -4,17 +4,13 @@
 //!
 //! Terms: incarnation in `storage/directory/format.rs`.
 
-use std::net::{IpAddr, SocketAddr};
-
 use crate::errors::EnlistRefusal;
-use crate::errors::OldPeer;
 use crate::node::Node;
 use crate::peers::identity;
 use crate::peers::identity::{MembershipView, ParsedHeader, PeerRejected};
 use crate::settings::Bootstrap;
 use pilothouse_domain::access::Caller;
-use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::ids::ClusterId;
+use pilothouse_domain::release::check_window;
 use pilothouse_proto::peer::Header;
 use pilothouse_storage::Assignment;
 
@@ -78,27 +74,10 @@ pub(super) fn check_enlistment(
     Ok(assignment)
 }
 
-/// Refuses the enlistment if it comes from a cluster with a release from before the window.
-///
-/// Up to version 0.12, a sender states neither its version nor its address. An initial member knows the addresses from
-/// its configuration. A controller that joins tries its own peer port on the host `source`, from which the call came.
-pub(super) async fn refuse_old_peers(
-    node: &Node,
-    source: Option<IpAddr>,
-    cluster: ClusterId,
-) -> Result<(), EnlistRefusal> {
-    let settings = node.settings();
-    let addresses: Vec<_> = match &settings.bootstrap {
-        Bootstrap::InitialMembers(members) => members.iter().map(|member| member.peer.clone()).collect(),
-        Bootstrap::Join => settings.peer.iter().filter_map(|own| on_host(own, source?)).collect(),
-    };
-    match OldPeer::find(node.dialer(), &addresses, Some(cluster)).await {
-        Some(old) => Err(EnlistRefusal::TooOld(old)),
-        None => Ok(()),
+/// Refuses a sender whose release is from before the window. Releases state their version here since 0.13.
+pub(super) fn check_version(version: &str) -> Result<(), EnlistRefusal> {
+    if version.is_empty() || check_window(version).is_err() {
+        return Err(EnlistRefusal::TooOld);
     }
-}
-
-fn on_host(address: &Endpoint, host: IpAddr) -> Option<Endpoint> {
-    let socket = SocketAddr::new(host.to_canonical(), address.port());
-    format!("{}://{socket}", address.scheme().as_str()).parse().ok()
+    Ok(())
 }

@@ -32,8 +32,7 @@ pub fn from_wire(verdicts: &wire::Verdicts, now_ms: i64) -> VerdictSet {
             term: service.primary_term,
             address,
         });
-        // A controller before 0.13 does not say how sure it is. The router follows it while it has a leader.
-        service_view.is_confirmed = service.confirmed || verdicts.plain.is_none();
+        service_view.is_confirmed = service.confirmed;
         service_view.lost = service.lost.iter().flat_map(|address| address.parse()).collect();
         for verdict in &service.verdicts {
             if let Ok(address) = verdict.address.parse() {

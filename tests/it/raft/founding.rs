@@ -145,7 +145,7 @@ async fn only_the_lowest_of_the_initial_members_enlists_the_others() {
         client
             .enlist(EnlistRequest {
                 header: Some(header),
-                ..Default::default()
+                software_version: pilothouse_domain::release::SOFTWARE_VERSION.into(),
             })
             .await
             .map(drop)

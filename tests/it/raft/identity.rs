@@ -39,7 +39,7 @@ async fn ask(client: &mut RaftPeerClient<Channel>, rpc: &str, header: Option<Hea
         "Enlist" => client
             .enlist(EnlistRequest {
                 header,
-                ..Default::default()
+                software_version: pilothouse_domain::release::SOFTWARE_VERSION.into(),
             })
             .await
             .map(drop),

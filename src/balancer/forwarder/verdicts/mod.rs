@@ -176,7 +176,11 @@ impl SessionView {
         self.all.change(|inputs| {
             let received = &mut inputs.sessions[self.key];
             received.view = Some(view);
-            received.plain = verdicts.plain.as_ref().map(|plain| service_names(&plain.names));
+            received.plain = verdicts
+                .plain
+                .iter()
+                .flat_map(|plain| service_names(&plain.names))
+                .collect();
             received.is_fresh = true;
         });
     }

@@ -52,7 +52,7 @@ pub(super) struct Inputs {
 #[derive(Debug, Default)]
 pub(super) struct Received {
     pub(super) view: Option<VerdictSet>,
-    pub(super) plain: Option<BTreeSet<ServiceName>>,
+    pub(super) plain: BTreeSet<ServiceName>,
     pub(super) standing: ControllerStanding,
     pub(super) is_fresh: bool,
 }
@@ -96,7 +96,7 @@ impl Inputs {
             let Some(view) = &received.view else { continue };
             let source = Source {
                 view,
-                plain: received.plain.as_ref(),
+                plain: &received.plain,
                 has_held_list: held.is_some() && received.standing.list == held,
                 has_leader: received.standing.has_leader,
                 is_fresh: received.is_fresh,
@@ -106,7 +106,7 @@ impl Inputs {
         if let Some(view) = &self.inherited {
             let source = Source {
                 view,
-                plain: None,
+                plain: const { &BTreeSet::new() },
                 has_held_list: true,
                 has_leader: false,
                 is_fresh: false,

@@ -35,8 +35,8 @@ pub struct ListedService {
 #[derive(Debug, Clone, Copy)]
 pub struct Source<'a> {
     pub view: &'a VerdictSet,
-    /// The services that an operator has defined without a primary; `None` if the controller is older than 0.13.
-    pub plain: Option<&'a BTreeSet<ServiceName>>,
+    /// The services that an operator has defined without a primary.
+    pub plain: &'a BTreeSet<ServiceName>,
     /// Whether the controller publishes the router's list. If it does not, it may be behind or restored.
     pub has_held_list: bool,
     pub has_leader: bool,
@@ -53,10 +53,6 @@ impl Source<'_> {
 
     fn has_primary(&self, name: &ServiceName) -> bool {
         self.view.get(name).is_some_and(|view| view.primary)
-    }
-
-    fn calls_plain(&self, name: &ServiceName) -> bool {
-        self.plain.is_none_or(|plain| plain.contains(name))
     }
 
     /// Whether the controller should know that a service has a primary, but does not.
@@ -105,9 +101,9 @@ fn with_kind(
     let mut known = before?.clone();
     let known_epoch = known.epoch.get_or_insert(epoch);
     for source in sources.iter().filter(|source| source.is_current() && !service.is_kept) {
-        if !source.calls_plain(name) {
+        if !source.plain.contains(name) {
             *known_epoch = epoch;
-        } else if *known_epoch == epoch || source.plain.is_none() {
+        } else if *known_epoch == epoch {
             return None;
         }
     }

@@ -37,7 +37,7 @@ impl ModelRouter {
 fn current(view: &VerdictSet) -> Source<'_> {
     Source {
         view,
-        plain: None,
+        plain: const { &BTreeSet::new() },
         has_held_list: true,
         has_leader: true,
         is_fresh: true,
@@ -172,7 +172,7 @@ fn only_a_current_controller_that_calls_a_service_plain_ends_its_primary() {
         let [has_held_list, has_leader, is_fresh, is_listed] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
         let mut listed = two_servers();
         listed.get_mut(&name()).unwrap().is_kept = !is_listed;
-        for (plain, may_end) in [(Some(&named), true), (None, true), (Some(&unnamed), false)] {
+        for (plain, may_end) in [(&named, true), (&unnamed, false)] {
             let source = Source {
                 view: &view,
                 plain,
@@ -210,7 +210,7 @@ fn a_snapshot_from_before_a_service_had_a_primary_does_not_end_it() {
     let hear = |before: &Primaries, view: &VerdictSet, plain: &[ServiceName]| {
         let plain = BTreeSet::from_iter(plain.iter().cloned());
         let source = Source {
-            plain: Some(&plain),
+            plain: &plain,
             ..current(view)
         };
         super::follow(before, &two_servers(), restored, &[source])

@@ -22,7 +22,6 @@ use pilothouse_console::peer_address::is_loopback;
 use pilothouse_console::process::signals::explain_interruption;
 use pilothouse_console::reach::REPEAT_EVERY;
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::is_unprintable;
 use pilothouse_proto::admin::define_service_request::Change;
@@ -55,7 +54,6 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
         failback: (asked.failback || asked.no_failback).then_some(asked.failback),
     };
     explain_interruption(INTERRUPTED, console)?;
-    require_level(&given, &asked.flags.reach).await?;
     let mut response = send(Change::Set(given), &asked.flags, console).await?;
     let definition = response
         .definitions
@@ -85,15 +83,6 @@ pub(super) async fn set(asked: &SetService, console: Console) -> Result<(), Fail
         &asked.flags,
         console,
     )
-}
-
-/// Refuses `--failback` below feature level 10, because a leader of 0.12 would ignore it.
-async fn require_level(given: &admin::SetService, reach: &Reach) -> Result<(), Failure> {
-    const HINT: &str = "upgrade all controllers, and run `pilothouse cluster upgrade finalize`";
-    if given.failback == Some(true) && status::of_leader(reach).await?.feature_level < FeatureLevel::TEN.get() {
-        return Err(Failure::new("--failback needs feature level 10").hint(HINT));
-    }
-    Ok(())
 }
 
 /// The warning for a host name with a final dot. Lists drop that dot, because their digests and signatures need one

@@ -28,11 +28,9 @@ use pilothouse_domain::clocks::FOLLOWED_MS_MAX;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::text::time_span;
 use pilothouse_domain::timing::millis;
-use pilothouse_domain::token::{NEVER_MS, TokenRefusal};
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::files::text;
 use pilothouse_proto::admin::{CreateTokenRequest, CreateTokenResponse, ListTokensRequest, RevokeTokenRequest};
-use pilothouse_rpc::client::ClientError;
 use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JOIN_TOKEN_CHARS_MAX, JoinToken, PREFIX};
 
 /// Most addresses from `--seed` in a token, so that it has room for those of the present controllers.
@@ -109,16 +107,7 @@ fn read_token_text(path: &Path) -> std::io::Result<String> {
 }
 
 async fn ask_for_token(asked: &CreateTokenRequest, reach: &Reach) -> Result<CreateTokenResponse, Failure> {
-    let answer = request(reach, async |mut client| Ok(client.create_token(asked.clone()).await)).await?;
-    let too_long: &str = TokenRefusal::Lifetime.into();
-    answer.map_err(|error| match error {
-        // A leader of 0.12 takes "never" for a very long time.
-        ClientError::Refused { reason, .. } if asked.ttl_ms == NEVER_MS && reason == too_long => {
-            Failure::new("the leader runs a version without tokens that never end")
-                .hint("upgrade the controllers, and run `pilothouse cluster upgrade finalize`")
-        }
-        error => error.into(),
-    })
+    request(reach, async |mut client| Ok(client.create_token(asked.clone()).await?)).await
 }
 
 /// `token create --from`: stores a token again that the cluster has lost.
@@ -128,13 +117,6 @@ async fn restore(path: &Path, flags: &TokenCreate, console: Console) -> Result<E
     let known: JoinToken = text.parse().map_err(|why| Failure::usage(format!("the token {why}")))?;
     let asked = request::from_flags(flags, Some(&known))?;
     let made = ask_for_token(&asked, &flags.reach).await?;
-    if made.token_id != known.id.to_string() {
-        revoke_unseen(&made, &flags.reach).await;
-        return Err(
-            Failure::new("the leader runs a version that cannot store a token again")
-                .hint("upgrade the controllers first, or create a new token"),
-        );
-    }
     console.data(&match flags.reach.output.output {
         Output::Json => json(&serde_json::json!({
             "role": asked.role,

@@ -195,9 +195,6 @@ impl Checker {
         }
         applications.ports = self.ports.to_wire();
         applications.unresolved.clone_from(&self.unresolved.lock());
-        // This states a feature of this build: it lets a primary pass for routers while no replica of the service does.
-        // Version 0.12 reads this.
-        applications.sends_fallback = true;
         applications.dissent = self.dissent.lock().clone().unwrap_or_default();
         let verdicts = applications.verdicts.insert(Verdicts::default());
         for (name, decision) in self.aggregator.lock().decisions() {

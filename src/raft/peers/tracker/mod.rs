@@ -65,8 +65,6 @@ struct Peer {
     copies: Vec<BootId>,
     /// A start that two processes share. Each of its requests for a vote needs a call back.
     shared: Option<Start>,
-    /// A start of an older build that gets votes although it has not answered. It is not valid for that.
-    tolerated: Option<Start>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,12 +128,8 @@ impl PeerTracker {
         let peer = peers.entry(id).or_default();
         peer.check(id, Some(sent), announced, now)?;
         let start = Some(sent.start);
-        let is_known = start == peer.valid(announced) || start == peer.tolerated;
+        let is_known = start == peer.valid(announced);
         Ok(!is_known || start == peer.shared)
-    }
-
-    pub(crate) fn tolerate(&self, id: ControllerId, start: Start) {
-        self.peers.lock().entry(id).or_default().tolerated = Some(start);
     }
 
     /// Compares a candidate with the process that has answered after its request, and remembers a proven copy.

@@ -108,16 +108,6 @@ fn a_restart_during_the_call_is_no_copy() {
 }
 
 #[test]
-fn a_tolerated_start_does_not_lock_the_original_out() {
-    let (peers, now) = (tracker(), Instant::now());
-    let original = after(None, 1);
-    let silent = after(Some(&original), 2);
-    peers.tolerate(id(2), silent.start);
-    assert_eq!(peers.needs_call_back(id(2), &silent, None, now), Ok(false));
-    assert_eq!(peers.check_answer(id(2), Some(&original), None, now), Ok(()));
-}
-
-#[test]
 fn a_member_that_lost_entries_is_rejected_until_it_has_them_again() {
     let (peers, now) = (tracker(), Instant::now());
     peers.acknowledged(id(2), 3, 100, Some(90));
