@@ -1,6 +1,7 @@
 """The forwarder of the router agent beside HAProxy in TCP mode: wrk as client, nginx as server, the same threads."""
 
 import collections
+import concurrent.futures
 import functools
 import json
 import os
@@ -20,6 +21,7 @@ PROGRAMS = ("nginx", "haproxy", "wrk", "strace")
 IDLE_CONNECTIONS = 4000
 HANDED_OVER = 8000
 LARGE_MIB = 8
+UPLOADS = 6
 CHANGES = 5
 # Many short rounds, because the speed of a shared machine changes within seconds.
 ROUNDS = 7
@@ -42,7 +44,7 @@ def forwarding(cluster, seconds):
     for name, (port, process) in proxies.items():
         wait_until(lambda port=port: answers(port), name)
         yield result(f"{name}: memory for an idle connection", idle_kib(port, process.pid), "KiB")
-    for load in throughput, requests, new_connections, latency, system_calls:
+    for load in throughput, requests, new_connections, latency, mixed_load, system_calls:
         yield from compare(proxies, functools.partial(load, seconds=seconds / 2, server=server))
     changes = [change_ms(cluster, ours) for _ in range(CHANGES)]
     yield result("forwarder: from the start of a command until a new address answers", statistics.median(changes), "ms")
@@ -87,6 +89,44 @@ def new_connections(port, pid, seconds, **_):
 
 def latency(port, _pid, seconds, server):
     yield "added latency", "µs", wrk(port, seconds, 1).median_us - wrk(server, 1, 1).median_us
+
+
+def mixed_load(port, _pid, seconds, **_):
+    """Small requests, one at a time, while other clients upload as fast as they can. nginx discards the uploads."""
+    is_over, sent = threading.Event(), []
+
+    def upload():
+        block = bytes(1 << 20)
+        with socket.create_connection(("127.0.0.1", port), READY_S_MAX) as connection:
+            connection.sendall(b"PUT / HTTP/1.1\r\nHost: bench\r\nContent-Length: %d\r\n\r\n" % (1 << 50))
+            while not is_over.is_set():
+                connection.sendall(block)
+                sent.append(time.monotonic())
+
+    with concurrent.futures.ThreadPoolExecutor(UPLOADS) as pool, used_connection(port) as connection:
+        uploads = [pool.submit(upload) for _ in range(UPLOADS)]
+        try:
+            time.sleep(0.2)
+            began = time.monotonic()
+            times = round_trips_s(connection, began + seconds)
+            ended = time.monotonic()
+        finally:
+            is_over.set()
+        for one in uploads:
+            one.result()
+    yield f"mean time of a request beside {UPLOADS} uploads", "ms", 1000 * statistics.mean(times)
+    yield f"throughput of those {UPLOADS} uploads", "MiB/s", sum(began < at <= ended for at in sent) / (ended - began)
+
+
+def round_trips_s(connection, until):
+    times = []
+    while (began := time.monotonic()) < until:
+        connection.sendall(REQUEST)
+        if not connection.recv(4096):
+            raise ConnectionResetError("no answer")
+        times.append(time.monotonic() - began)
+        time.sleep(0.005)
+    return times
 
 
 def system_calls(port, pid, **_):

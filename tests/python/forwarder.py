@@ -4,6 +4,7 @@
 The servers have host names in half of the cases. With --long, the silence lasts 55 minutes, not 45 s.
 """
 
+import collections
 import contextlib
 import functools
 import pathlib
@@ -289,6 +290,26 @@ def connects_over_a_slow_link(network):
     assert_works(server.pairs())
 
 
+def greets_waiting_clients_over_a_long_link(network):
+    """All handshakes would be under way at once. The server has MariaDB's backlog, and needs a millisecond for each."""
+    listener = network.listen(ONE, PORT, 80)
+
+    def greet():
+        while True:
+            with listener.accept()[0] as connection:
+                connection.sendall(b"hello")
+            time.sleep(0.001)
+
+    beside(greet)
+    hosts.controller({"db": [f"{ONE}:{PORT}"]}, f'[checks.db]\ncommand = "test -e {pathlib.Path.cwd()}/up"\nprimary = true\ntimeout_s = 10\n')
+    hosts.router(f'[[output.forward]]\nservice = "db"\nlisten = "{PORT}"')
+    network.delay_s = 0.01
+    clients = [socket.create_connection(FORWARDER, 30) for _ in range(200)]
+    pathlib.Path("up").touch()
+    outcomes = collections.Counter(map(outcome, clients))
+    assert outcomes == {b"hello": 200}, outcomes
+
+
 def server_does_not_see_the_probe_that_brings_it_back(network):
     Server(network, TWO)
     forward([ONE, TWO])
@@ -403,6 +424,7 @@ PLAIN = (
     outlasts_a_full_queue,
     leaves_a_failing_server_whose_host_is_off,
     connects_over_a_slow_link,
+    greets_waiting_clients_over_a_long_link,
     server_does_not_see_the_probe_that_brings_it_back,
     does_not_connect_for_clients_that_have_left,
     follows_a_name_that_moves,

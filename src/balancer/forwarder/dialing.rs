@@ -7,16 +7,25 @@
 //! Terms: verdict in `guide/concepts.md`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Forwarder;
 use super::refusals::ClientRefusal;
+use super::sockets::Handshake;
 use super::target::{ATTEMPTS, Link, Target};
 use pilothouse_balancer_rules::steering::{Mode, SUCCESSOR_TIMEOUT};
 use pilothouse_domain::retry;
 use pilothouse_net::stagger;
+
+/// Clients that have waited for a primary connect over this time for each of them. All at once, they would overflow the
+/// server's backlog, and a server that speaks first would never learn of some connections.
+const RELEASE_PER_CLIENT: Duration = Duration::from_millis(1);
+const RELEASE_TIME_MAX: Duration = Duration::from_secs(1);
+/// A client that is ready to connect sooner than this after its arrival has not waited.
+const WAIT_TIME_MIN: Duration = Duration::from_millis(10);
 
 /// How the search for a client's server has ended.
 pub(super) enum Dialed {
@@ -38,7 +47,7 @@ impl Forwarder {
         };
         tokio::select! {
             biased;
-            connected = self.connect() => match connected {
+            connected = self.connect(client) => match connected {
                 Ok((server, link)) => Dialed::Connected(server, link),
                 Err(refusal) => Dialed::Refused(refusal),
             },
@@ -50,13 +59,13 @@ impl Forwarder {
         }
     }
 
-    async fn connect(&self) -> Result<(TcpStream, Link), ClientRefusal> {
+    async fn connect(&self, client: &TcpStream) -> Result<(TcpStream, Link), ClientRefusal> {
         if *self.mode.borrow() == Mode::Balanced {
-            return self.connect_to_first().await;
+            return self.connect_to_first(client).await;
         }
-        let deadline = Instant::now() + SUCCESSOR_TIMEOUT;
+        let arrived = Instant::now();
         self.await_first_verdict().await;
-        let connected = self.connect_to_primary(deadline).await?;
+        let connected = self.connect_to_primary(client, arrived).await?;
         if !*self.has_had_verdict.borrow() {
             // The network works, so later clients make the router try the controllers less often.
             self.verdicts.dials.saved_primary_served();
@@ -81,19 +90,28 @@ impl Forwarder {
 
     /// Connects to the primary, and tries again until the deadline. A primary refuses connections seconds before its
     /// check fails, so a client waits for a successor from the first refusal on.
-    async fn connect_to_primary(&self, deadline: Instant) -> Result<(TcpStream, Link), ClientRefusal> {
+    async fn connect_to_primary(
+        &self,
+        client: &TcpStream,
+        arrived: Instant,
+    ) -> Result<(TcpStream, Link), ClientRefusal> {
+        let deadline = arrived + SUCCESSOR_TIMEOUT;
         let mut mode = self.mode.subscribe();
         loop {
             let is_known = timeout_at(deadline, mode.wait_for(|mode| *mode != Mode::Primary(None)));
             if is_known.await.is_err() {
                 return Err(ClientRefusal::NoPrimary);
             }
+            let attempt = async {
+                self.await_turn(arrived).await;
+                self.connect_to_first(client).await
+            };
             let outcome = tokio::select! {
                 biased;
                 // Before the deadline, another primary or a change to balancing cancels the attempt and starts a new
                 // one.
                 _ = mode.changed(), if Instant::now() < deadline => continue,
-                outcome = Box::pin(self.connect_to_first()) => outcome,
+                outcome = Box::pin(attempt) => outcome,
             };
             let is_vacant = self.vacancy.borrow().is_some_and(|until| Instant::now() < until);
             let awaits_primary = Instant::now() < deadline && (is_vacant || self.targets.lock().has_passing_primary());
@@ -104,8 +122,8 @@ impl Forwarder {
         }
     }
 
-    /// Waits for the end of a vacancy, if there is one, and then connects to the first address that answers.
-    async fn connect_to_first(&self) -> Result<(TcpStream, Link), ClientRefusal> {
+    /// Waits for the end of a vacancy, if there is one, and then for this client's turn among those that have waited.
+    async fn await_turn(&self, arrived: Instant) {
         let vacant_until = *self.vacancy.borrow();
         if let Some(until) = vacant_until {
             if Instant::now() < until {
@@ -113,12 +131,22 @@ impl Forwarder {
             }
             let _ = timeout_at(until, self.vacancy.subscribe().wait_for(Option::is_none)).await;
         }
+        if arrived.elapsed() >= WAIT_TIME_MIN {
+            let clients = u32::try_from(self.connecting.len()).unwrap_or(u32::MAX);
+            let release_time = RELEASE_PER_CLIENT.saturating_mul(clients).min(RELEASE_TIME_MAX);
+            sleep(retry::spread(release_time, (self.tasks.random)())).await;
+        }
+    }
+
+    /// Connects to the first address that answers.
+    async fn connect_to_first(&self, client: &TcpStream) -> Result<(TcpStream, Link), ClientRefusal> {
         let order = self.targets.lock().order(&self.config.service);
+        let handshake = Handshake::for_client(client);
         let mut refusal = ClientRefusal::Unreachable;
         // The attempts of one round overlap. The next round has worse addresses, such as failing or drained ones, and
         // begins only when this round has failed.
         for group in order.chunk_by(|(_, round), (_, next)| round == next) {
-            let attempts = (0..group.len()).map(|index| Target::connect(group[index].0.clone()));
+            let attempts = (0..group.len()).map(|index| Target::connect(group[index].0.clone(), handshake));
             match stagger::first(futures::stream::iter(attempts), ATTEMPTS).await {
                 Ok(((server, link), others)) => {
                     // `others` are the attempts that still run. If there are any, the addresses before the winner are

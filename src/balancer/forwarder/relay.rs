@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
@@ -20,8 +20,8 @@ use pilothouse_balancer_rules::forwarding::Opening;
 use pilothouse_domain::controller_list::Backend;
 
 const BUFFER_BYTES: usize = 64 * 1024;
-/// Most reads in one direction before the other gets its turn.
-const READS_PER_TURN_MAX: usize = 16;
+/// Most reads in one direction before the other direction and the thread's other connections get their turn.
+const READS_PER_TURN_MAX: usize = 4;
 /// A first write of this size fits into one segment on every path.
 const SEGMENT_BYTES_MIN: usize = 536;
 
@@ -107,7 +107,7 @@ impl Relay {
         let was_unused = before == [0, 0] && !self.up.is_done && !self.down.is_done;
         let up = self.up.poll(cx, &mut self.client, &mut self.server, &self.down);
         let down = self.down.poll(cx, &mut self.server, &mut self.client, &self.up);
-        if self.down.read_bytes == 0 {
+        if self.down.read_bytes == 0 && self.up.read_bytes > before[0] {
             sockets::acknowledge_promptly(&self.server);
         }
         // The first event on a connection helps to detect a mute server, which accepts connections but sends nothing.
@@ -254,7 +254,8 @@ impl Pipe {
             }
             self.is_done = true;
         }
-        cx.waker().wake_by_ref();
+        // A task that woke itself would run again before the thread looks for other ready sockets.
+        let _ = pin!(tokio::task::yield_now()).poll(cx);
         Poll::Pending
     }
 
@@ -309,44 +310,86 @@ impl Pipe {
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
     use std::task::Waker;
 
+    use futures::FutureExt as _;
     use rustix::net::sockopt::tcp_quickack;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
     use super::*;
     use crate::metrics::ForwardMetrics;
+    use crate::sockets::Handshake;
     use crate::target::Target;
 
-    /// A relay that has not been polled yet, its client, and the listener of its server.
-    async fn connected() -> (Relay, TcpStream, TcpListener) {
+    /// A relay that has not been polled yet, its client, and the listener of its server. The client has sent these
+    /// bytes before the forwarder connects.
+    async fn connected(early: &[u8]) -> (Relay, TcpStream, TcpListener) {
         let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let client = pilothouse_net::connect_to(port.local_addr().unwrap()).await.unwrap();
+        let mut client = pilothouse_net::connect_to(port.local_addr().unwrap()).await.unwrap();
         let (accepted, _) = port.accept().await.unwrap();
+        if !early.is_empty() {
+            client.write_all(early).await.unwrap();
+            accepted.peek(&mut [0]).await.unwrap();
+        }
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string().parse().unwrap();
         let metrics = ForwardMetrics::default().add(&address);
         let target = Target::new(&address, port.local_addr().unwrap(), metrics);
-        let (server, link) = target.connect().await.unwrap();
+        let (server, link) = target.connect(Handshake::for_client(&accepted)).await.unwrap();
         (Relay::new(accepted, server, link), client, listener)
+    }
+
+    #[tokio::test]
+    async fn the_ack_of_the_handshake_waits_only_for_bytes_that_are_there() {
+        for (early, expected) in [(&b""[..], Handshake::Prompt), (b"GET", Handshake::WithBytes)] {
+            let (relay, _client, _listener) = connected(early).await;
+            assert_eq!(Handshake::for_client(&relay.client), expected);
+        }
     }
 
     #[tokio::test]
     async fn first_answer_is_acknowledged_promptly_whenever_the_client_sends() {
         // For each turn of the relay, whether the client has sent a byte before it.
         for turns in [[true, false], [false, true], [true, true]] {
-            let (mut relay, mut client, listener) = connected().await;
-            for has_sent in turns {
-                if has_sent {
-                    client.write_u8(7).await.unwrap();
-                    relay.client.peek(&mut [0]).await.unwrap();
+            for early in [&[][..], &[7]] {
+                let (mut relay, mut client, listener) = connected(early).await;
+                for has_sent in turns {
+                    if has_sent {
+                        client.write_u8(7).await.unwrap();
+                        relay.client.peek(&mut [0]).await.unwrap();
+                    }
+                    assert!(relay.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+                    assert_eq!(tcp_quickack(&relay.server), Ok(true), "{early:?} {turns:?}");
                 }
-                assert!(relay.poll(&mut Context::from_waker(Waker::noop())).is_pending());
-                assert_eq!(tcp_quickack(&relay.server), Ok(true), "{turns:?}");
+                let (mut server, _) = listener.accept().await.unwrap();
+                assert_eq!(server.read_u8().await.unwrap(), 7);
             }
-            let (mut server, _) = listener.accept().await.unwrap();
-            assert_eq!(server.read_u8().await.unwrap(), 7);
         }
+    }
+
+    #[tokio::test]
+    async fn a_thread_notices_other_sockets_after_each_turn_of_a_busy_connection() {
+        // With reads of one byte, these bytes last for two turns.
+        BUFFER.with_borrow_mut(|buffer| buffer.truncate(1));
+        let (mut relay, _client, _listener) = connected(&[0; 2 * READS_PER_TURN_MAX]).await;
+        let (small, mut small_client, _small_listener) = connected(b"").await;
+        let mut turns = 0;
+        let busy = tokio::spawn(poll_fn(move |cx| {
+            turns += 1;
+            if turns == 2 {
+                return Poll::Ready(small.client.poll_read_ready(cx).is_ready());
+            }
+            assert!(small_client.write_u8(7).now_or_never().unwrap().is_ok());
+            while Handshake::for_client(&small.client) == Handshake::Prompt {
+                std::thread::yield_now();
+            }
+            relay.poll(cx).map(|_| false)
+        }));
+        assert!(
+            busy.await.unwrap(),
+            "the second turn came before the thread had noticed the request"
+        );
     }
 }

@@ -15,7 +15,9 @@ use futures::FutureExt as _;
 use nix::sys::socket::getsockopt;
 use nix::{getsockopt_impl, libc, sockopt_impl};
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, acceptfrom_with, socket_with, sockopt};
+use rustix::net::{
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, acceptfrom_with, socket_with, sockopt,
+};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::TcpStream;
@@ -127,15 +129,34 @@ pub(super) fn listeners_at(port: u16) -> usize {
         .count()
 }
 
+/// When the last ACK of the handshake with a server is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Handshake {
+    Prompt,
+    /// The ACK travels with the client's first bytes, which saves a packet, and the server a wake-up.
+    WithBytes,
+}
+
+impl Handshake {
+    /// Holds the ACK back only if the client's bytes are there. A server answers all SYNs of a burst while their ACKs
+    /// are held, and then drops the ACKs that overflow its backlog. TCP repeats an ACK only if it carries bytes.
+    pub(super) fn for_client(client: &TcpStream) -> Self {
+        match rustix::net::recv(client, &mut [0], RecvFlags::PEEK) {
+            Ok((1.., _)) => Self::WithBytes,
+            _ => Self::Prompt,
+        }
+    }
+}
+
 /// Connects to an address. Unlike tokio's `connect`, this asks for the socket's error only if there is one, which saves
 /// a system call. The relay turns Nagle's algorithm off later.
 ///
-/// The last ACK of the handshake is held back, so that it can travel with the client's first bytes. That saves a
-/// packet, and the server a wake-up. Until the server has sent bytes, the caller must call [`acknowledge_promptly`]
-/// after each write, and before each wait.
-pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {
+/// Until the server has sent bytes, the caller must call [`acknowledge_promptly`] after each write.
+pub(super) async fn connect(at: SocketAddr, handshake: Handshake) -> io::Result<TcpStream> {
     let socket = socket(at)?;
-    sockopt::set_tcp_quickack(&socket, false)?;
+    if handshake == Handshake::WithBytes {
+        sockopt::set_tcp_quickack(&socket, false)?;
+    }
     match rustix::net::connect(&socket, &at) {
         Ok(()) | Err(Errno::INPROGRESS) => {}
         Err(error) => return Err(error.into()),
@@ -148,10 +169,8 @@ pub(super) async fn connect(at: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Sends the ACK that [`connect`] has held back, unless bytes have carried it. A server that speaks first waits for it.
-///
-/// After such a handshake, each early write makes Linux delay its next ACK too, and a server with Nagle's algorithm
-/// would wait 40 ms in the middle of its first answer. This call also prevents that delay.
+/// After a [`Handshake::WithBytes`], each early write makes Linux delay its next ACK too, and a server with Nagle's
+/// algorithm would wait 40 ms in the middle of its first answer. This call prevents that delay.
 pub(super) fn acknowledge_promptly(stream: &TcpStream) {
     // It cannot fail on an open socket.
     let _ = sockopt::set_tcp_quickack(stream, true);

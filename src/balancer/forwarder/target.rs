@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::metrics::AddressMetrics;
 use super::refusals::ClientRefusal;
+use super::sockets::Handshake;
 use super::{port, sockets};
 use pilothouse_balancer_rules::forwarding::{Attempt, Health, Observations, Opening, Traffic};
 use pilothouse_domain::services::Address;
@@ -130,8 +131,8 @@ impl Target {
     }
 
     /// Connects for a client. A failure marks the target as down, unless this host lacks descriptors or ports.
-    pub(super) async fn connect(self: Arc<Self>) -> Result<(TcpStream, Link), ClientRefusal> {
-        let error = match self.first(sockets::connect).await {
+    pub(super) async fn connect(self: Arc<Self>, handshake: Handshake) -> Result<(TcpStream, Link), ClientRefusal> {
+        let error = match self.first(|at| sockets::connect(at, handshake)).await {
             Ok((server, peer)) => {
                 // The server sees the client under the address `from`.
                 tracing::debug!(server = %self.address, from = server.local_addr().ok().map(display), "connected");
