@@ -14,6 +14,9 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ClusterId, ControllerId, ControllerName, Zone};
 use pilothouse_domain::services::{Address, ServiceName};
 
+/// The value in [`ListView::kinds`] for a service with a primary.
+pub(super) const KIND_PRIMARY: &str = "primary";
+
 /// A list as the data plane reads it, in the JSON file, in templates and from `/api/v1/controllers`. New fields may
 /// be added; existing ones never change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -119,7 +122,7 @@ impl ListView {
         let mut kinds = BTreeMap::new();
         for (name, backends) in Catalog::of(list).iter() {
             let primary = primaries.get(name);
-            kinds.insert(name.clone(), if primary.is_some() { "primary" } else { "plain" });
+            kinds.insert(name.clone(), if primary.is_some() { KIND_PRIMARY } else { "plain" });
             let addresses = AddressView::all(backends, primary.and_then(Option::as_ref), zone);
             services.insert(name.clone(), addresses);
         }

@@ -214,36 +214,79 @@ mod tests {
     use pilothouse_domain::controller_list::Backend;
     use pilothouse_domain::ids::ControllerId;
 
+    /// A service with two servers, of which the second is on a drained host. It is plain for `None`, and an empty text
+    /// stands for an unknown primary.
+    fn database(primary: Option<&str>) -> ListView {
+        let backend = |address: &str, drained| {
+            let mut backend = Backend::new(
+                address.parse().unwrap(),
+                ControllerId::new(1).unwrap(),
+                "c".parse().unwrap(),
+            );
+            backend.drained = drained;
+            backend
+        };
+        let servers = [backend("10.0.0.1:1", false), backend("10.0.0.2:1", true)];
+        let catalog = servers
+            .map(|server| ("db".parse().unwrap(), server))
+            .into_iter()
+            .collect();
+        let mut held = crate::fixtures::generation(5, &[1]).held;
+        held.list = Arc::unwrap_or_clone(held.list).keeping(catalog).into();
+        let primaries = primary.map(|address| ("db".parse().unwrap(), address.parse().ok()));
+        let selection = Selection {
+            held,
+            primaries: primaries.into_iter().collect(),
+        };
+        ListView::of(&selection, None)
+    }
+
     #[test]
     fn built_in_templates_offer_only_the_primary() {
         let servers = ["10.0.0.1", "10.0.0.2"];
-        let backend = |ip| {
-            Backend::new(
-                format!("{ip}:1").parse().unwrap(),
-                ControllerId::new(1).unwrap(),
-                "c".parse().unwrap(),
-            )
-        };
-        let mut held = crate::fixtures::generation(5, &[1]).held;
-        let catalog = servers
-            .map(|ip| ("db".parse().unwrap(), backend(ip)))
-            .into_iter()
-            .collect();
-        held.list = Arc::unwrap_or_clone(held.list).keeping(catalog).into();
         for (primary, offered) in [
             (None, [true, true]),
             (Some("10.0.0.2:1"), [false, true]),
             (Some(""), [false, false]),
         ] {
-            let primaries = primary.map(|address| ("db".parse().unwrap(), address.parse().ok()));
-            let selection = Selection {
-                held: held.clone(),
-                primaries: primaries.into_iter().collect(),
-            };
-            for source in [TemplateSource::Nginx, TemplateSource::Haproxy, TemplateSource::Hosts] {
-                let text = render(&source, &ListView::of(&selection, None)).unwrap();
+            for source in [TemplateSource::Nginx, TemplateSource::Haproxy] {
+                let text = render(&source, &database(primary)).unwrap();
                 assert_eq!(servers.map(|ip| text.contains(ip)), offered, "{text}");
             }
+            // A hosts file leaves the fallbacks of a plain service out.
+            let hosts = render(&TemplateSource::Hosts, &database(primary)).unwrap();
+            let preferred = [offered[0], offered[1] && primary.is_some()];
+            assert_eq!(servers.map(|ip| hosts.contains(ip)), preferred, "{hosts}");
+            let targets = render(&TemplateSource::Prometheus, &database(primary)).unwrap();
+            assert!(servers.iter().all(|ip| targets.contains(ip)), "{targets}");
+        }
+    }
+
+    #[test]
+    fn a_template_of_the_user_gets_only_the_primary_unless_it_asks_for_all_servers() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "{% for one in services.db %}{{ one.address }} {{ one.backup | tojson }} {{ one.primary | tojson }};{% endfor %} \
+                    {{ all_servers.db | length }}";
+        std::fs::write(file.path(), text).unwrap();
+        for (primary, expected) in [
+            (None, "10.0.0.1:1 false false;10.0.0.2:1 true false; 2"),
+            (Some("10.0.0.2:1"), "10.0.0.2:1 false true; 2"),
+            (Some(""), "224.0.0.0:1 false false; 2"),
+        ] {
+            let source = TemplateSource::File(file.path().into());
+            assert_eq!(render(&source, &database(primary)).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn haproxy_takes_no_saved_state_for_a_primary() {
+        for primary in [None, Some("10.0.0.2:1"), Some("")] {
+            let text = render(&TemplateSource::Haproxy, &database(primary)).unwrap();
+            assert_eq!(
+                text.contains("load-server-state-from-file none"),
+                primary.is_some(),
+                "{text}"
+            );
         }
     }
 }

@@ -2,6 +2,7 @@
 //! filters hide such mistakes even in minijinja's strict mode.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 
 use minijinja::value::{Enumerator, Object, Serde};
@@ -10,11 +11,14 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::names::Resolved;
+use crate::outputs::view::KIND_PRIMARY;
 use crate::outputs::{AddressView, ListView};
 
 /// The attribute of a server that holds its IP addresses, each with the port. A template can read it, but a loop over
 /// the server's attributes leaves it out.
 pub(super) const RESOLVED: &str = "resolved";
+/// A multicast address. The kernel refuses a TCP connection to it at once, whatever port a template adds.
+const PLACEHOLDER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(224, 0, 0, 0), 1);
 
 /// What one rendering has asked for.
 #[derive(Debug, Default)]
@@ -43,22 +47,57 @@ struct Record {
 }
 
 pub(super) fn of(list: &ListView, names: &Resolved, notes: &Arc<Mutex<Notes>>) -> Value {
-    let mut all = BTreeMap::new();
+    let mut for_clients = BTreeMap::new();
+    let mut all_servers = BTreeMap::new();
     for (name, addresses) in &list.services {
-        let records = addresses.iter().map(|address| address_record(address, names, notes));
-        all.insert(name.to_string(), records.collect());
+        let records: Value = addresses
+            .iter()
+            .map(|address| address_record(address, names, notes))
+            .collect();
+        let offered = if list.kinds[name] == KIND_PRIMARY {
+            Value::from(vec![primary_record(addresses, names, notes)])
+        } else {
+            records.clone()
+        };
+        for_clients.insert(name.to_string(), offered);
+        all_servers.insert(name.to_string(), records);
     }
-    let services = Services {
-        all,
-        notes: notes.clone(),
+    let services = |all| {
+        Value::from_object(Services {
+            all,
+            notes: notes.clone(),
+        })
     };
     context! {
         cluster => list.cluster.to_string(),
         version => &list.version,
         controllers => list.controllers.iter().map(|controller| record(controller, None, notes)).collect::<Value>(),
-        services => Value::from_object(services),
+        services => services(for_clients),
+        all_servers => services(all_servers),
         kinds => Value::from(Serde(&list.kinds)),
     }
+}
+
+/// The only server that the clients of a service with a primary may reach.
+fn primary_record(addresses: &[AddressView], names: &Resolved, notes: &Arc<Mutex<Notes>>) -> Value {
+    let Some(primary) = addresses.iter().find(|address| address.primary) else {
+        return placeholder_record(notes);
+    };
+    // nginx refuses an upstream whose only server is a backup.
+    let primary = AddressView {
+        backup: false,
+        ..primary.clone()
+    };
+    address_record(&primary, names, notes)
+}
+
+/// Stands in for an unknown primary, because nginx refuses an upstream without a server.
+fn placeholder_record(notes: &Arc<Mutex<Notes>>) -> Value {
+    let fields = serde_json::json!({
+        "address": PLACEHOLDER, "host": PLACEHOLDER.ip(), "ip": PLACEHOLDER.ip(), "port": PLACEHOLDER.port(),
+        "controller": 0, "name": "placeholder", "zone": null, "drained": false, "backup": false, "primary": false,
+    });
+    record(&fields, Some(vec![PLACEHOLDER.to_string()].into()), notes)
 }
 
 fn address_record(address: &AddressView, names: &Resolved, notes: &Arc<Mutex<Notes>>) -> Value {
