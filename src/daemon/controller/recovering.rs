@@ -22,7 +22,7 @@ use pilothouse_controller::recovering::{
 };
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::membership::next_id;
-use pilothouse_domain::text::counted;
+use pilothouse_domain::text::{counted, shell_word};
 use pilothouse_tls::TlsConfig;
 
 pub(crate) async fn recover(asked: ControllerRecover, console: Console) -> Result<ExitStatus, Failure> {
@@ -129,9 +129,10 @@ pub(super) fn explain(plan: &Plan, tls: &TlsConfig, console: Console) {
              or retire it"
         ));
     }
-    for id in &plan.from.drained {
+    for address in plan.recovered.definitions.drained.keys() {
         console.note(&format!(
-            "the drain of controller {id} ends, so its stored servers get clients again; `cluster services drain` takes them out"
+            "{address} stays drained until `pilothouse cluster services undrain {}`",
+            shell_word(address)
         ));
     }
     if !plan.from.definitions.services.is_empty() {

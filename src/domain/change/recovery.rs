@@ -91,7 +91,7 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
     });
     // The announced builds and starts belong to the previous epoch.
     state.announcements.clear();
-    state.drained.clear();
+    keep_servers_drained(&mut state);
     let services = state.services().with_drained(BTreeSet::new());
     let alone = Membership::new(vec![BTreeSet::from([member.id])], [member]);
     state.apply_membership(position, alone.with_services(services));
@@ -100,6 +100,19 @@ pub fn recovered_state(state: ClusterState, survivor: Survivor) -> Result<Cluste
         membership.previous_log_index = None;
     }
     Ok(state)
+}
+
+/// Turns the drain of each host into drains of its stored servers, as a removal does. The survivor itself must serve
+/// routers, and the other members are gone.
+fn keep_servers_drained(state: &mut ClusterState) {
+    let drained = std::mem::take(&mut state.drained);
+    let Some(applied) = &state.membership else { return };
+    for member in drained {
+        let definitions = state
+            .definitions
+            .with_host_drained(member, &applied.membership, state.time_ms);
+        state.definitions = definitions.into();
+    }
 }
 
 /// Fewest ids that are skipped after a state that may be old.
@@ -195,6 +208,8 @@ mod tests {
     use crate::identity::ids::ClusterId;
     use crate::list::controller_list::ListState;
     use crate::list::membership::next_id;
+    use crate::list::services::Address;
+    use crate::list::services::definitions::Definition;
 
     fn member(n: u64, incarnation: u128) -> Member {
         Member {
@@ -289,6 +304,29 @@ mod tests {
                 (list.predecessor(), recovered.applied),
                 (None, Some(LogPosition { term: 4, index: 41 }))
             );
+        }
+    }
+
+    #[test]
+    fn servers_of_a_drained_host_stay_drained_unless_a_service_needs_them() {
+        let on_host = |n| -> Address { format!("{}:80", fixtures::member(n).peer[0].host()).parse().unwrap() };
+        for (hosts, drained_hosts, expected) in [
+            (vec![1, 2, 3], vec![2], vec![2]),
+            (vec![1, 2, 3], vec![1], vec![1]),
+            (vec![1, 2], vec![1, 2], vec![1]),
+            (vec![1, 2, 3], vec![], vec![]),
+        ] {
+            let mut state = state();
+            let definition = Definition {
+                addresses: hosts.into_iter().map(on_host).collect(),
+                ..Definition::default()
+            };
+            state.definitions = state.definitions.with(&"db".parse().unwrap(), Some(definition)).into();
+            state.drained = drained_hosts.into_iter().map(fixtures::id).collect();
+            let recovered = recovered_state(state, survivor(1, Some(1), 0)).unwrap();
+            let drained = Vec::from_iter(recovered.definitions.drained.keys().cloned());
+            assert_eq!(drained, Vec::from_iter(expected.into_iter().map(on_host)));
+            assert!(recovered.drained.is_empty(), "the survivor serves routers");
         }
     }
 
