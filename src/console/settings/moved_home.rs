@@ -21,7 +21,7 @@ use crate::output::failure::Failure;
 use pilothouse_domain::principal::Role;
 use pilothouse_ops::events::Event;
 use pilothouse_ops::events::Severity;
-use pilothouse_router::list_store;
+use pilothouse_router::list_store::{self, DataOrigin};
 use pilothouse_tls::identity;
 
 const MOUNT_HINT: &str = "if the disk of data_dir is not mounted, mount it and restart the router";
@@ -117,9 +117,15 @@ impl MovedHome {
         }
     }
 
-    /// Whether a router falls back to the directory that it has once left.
-    pub fn has_lost_data_dir(&self) -> bool {
-        self.conflicts.iter().any(Conflict::has_lost_data_dir)
+    /// Where the state comes from with which a router starts.
+    pub fn data_origin(&self) -> DataOrigin {
+        if self.conflicts.iter().any(Conflict::has_lost_data_dir) {
+            DataOrigin::FormerHome
+        } else if self.conflicts.iter().any(Conflict::lacks_data_dir) {
+            DataOrigin::Home
+        } else {
+            DataOrigin::Configured
+        }
     }
 
     /// A controller must not start blank beside its data. Nor may it choose that data, which could be an old copy.

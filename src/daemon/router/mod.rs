@@ -32,13 +32,13 @@ use pilothouse_console::output::failure::Failure;
 use pilothouse_console::output::text::json;
 use pilothouse_console::process::runtime::wait_for;
 use pilothouse_console::settings::configured::{configured, moved_home};
-use pilothouse_console::settings::moved_home::StateCopy;
+use pilothouse_console::settings::moved_home::{MovedHome, StateCopy};
 use pilothouse_domain::ids::{ClusterId, RouterId};
 use pilothouse_ops::events::Severity;
 use pilothouse_router::agent::AgentError;
 use pilothouse_router::config::{RouterConfig, RouterFile};
 use pilothouse_router::handover::{self, Predecessor, RunError};
-use pilothouse_router::list_store::{FloorPolicy, OpenError, inspect, trust};
+use pilothouse_router::list_store::{DataOrigin, FloorPolicy, OpenError, inspect, trust};
 
 /// Output of `router example-config`.
 pub(crate) const EXAMPLE: &str = include_str!("example-router.toml");
@@ -81,7 +81,9 @@ pub(crate) fn run(
     }
     // If the configuration names a new, empty `data_dir`, the saved state is copied there from the router's old one. A
     // successor skips that, because it must use the directory of the running router.
-    let copied = match moved_home::<RouterFile>(flags.file(), flags.values()) {
+    let moved = moved_home::<RouterFile>(flags.file(), flags.values());
+    let origin = moved.as_ref().map_or(DataOrigin::Configured, MovedHome::data_origin);
+    let copied = match moved {
         Some(moved) if predecessor.is_none() => moved.fill_new_data_dir(),
         _ => StateCopy::NotNeeded,
     };
@@ -102,10 +104,7 @@ pub(crate) fn run(
         }
         // The copy was made before the log was set up.
         copied.log();
-        let home = starts::home(flags);
-        if let (Some(home), None) = (&home, &predecessor) {
-            starts::log(starts::count(home, flags, &config));
-        }
+        let home = starts::home(flags).map(|dir| starts::count(dir, &config.data_dir, origin, predecessor.is_some()));
         // A successor may fail its checks, because the old router then continues. An ordinary start only logs them.
         match predecessor {
             Some(_) => RouterFile::try_out(&config).await?,

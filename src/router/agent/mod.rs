@@ -16,7 +16,6 @@ mod alerts;
 mod runtime;
 
 use std::fmt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use self::runtime::AgentRuntime;
 use super::config::{Output, RouterConfig};
 use super::keeper::{LivenessProbe, PublishedState, Verifier};
-use super::list_store::{Disk, HostDisk, ListStore, OpenError, SavedPrimaries, SavedState};
+use super::list_store::{Disk, Home, HostDisk, ListStore, OpenError, SavedPrimaries, SavedState};
 use super::outputs::{Applying, Forwarders, ListView};
 use super::sessions::{Connector, EventReporter, Timing};
 use crate::certificates::credentials::{Loader, PendingCredentials};
@@ -144,7 +143,7 @@ impl Agent {
     pub(super) async fn start_without_forwarders(
         config: RouterConfig,
         parts: AgentParts,
-        home: Option<PathBuf>,
+        home: Option<Home>,
     ) -> Result<Self, AgentError> {
         let opened = open(&config, &parts).await?;
         let mut registry = Registry::default();

@@ -9,7 +9,7 @@ use crate::certificates::credentials::PendingCredentials;
 use crate::certificates::renewing::CertificateRenewer;
 use crate::config::RouterConfig;
 use crate::keeper::{Keeper, LivenessProbe, PublishedState, Verifier};
-use crate::list_store::{ListStore, OpenError, SavedAddresses, SavedPrimaries, SavedState};
+use crate::list_store::{Home, ListStore, OpenError, SavedAddresses, SavedPrimaries, SavedState};
 use crate::reporting::telemetry::Telemetry;
 use crate::session_registry::SessionRegistry;
 use crate::sessions::{
@@ -20,7 +20,6 @@ use pilothouse_net::Resolver;
 use pilothouse_ops::KeyedLogThrottle;
 use pilothouse_ops::events::Event;
 use pilothouse_ops::side_tasks::{SideTasks, panic_message};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -115,7 +114,7 @@ impl AgentRuntime {
     }
 
     /// Loads the saved primaries, and starts the task that saves new ones.
-    pub(super) async fn keep_primaries(&self, tasks: &SideTasks, home: Option<PathBuf>) -> SavedPrimaries {
+    pub(super) async fn keep_primaries(&self, tasks: &SideTasks, home: Option<Home>) -> SavedPrimaries {
         let verdicts = &self.telemetry.verdicts;
         let saved = SavedPrimaries::new(
             &self.config.data_dir,

@@ -7,7 +7,6 @@
 //! Terms: park in `balancer/forwarder/forwarders.rs`.
 
 use std::io::{self, Read as _};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use crate::agent::{Agent, AgentError, AgentParts};
 use crate::config::{RouterConfig, TemplateSource};
 use crate::http::HttpServer;
 use crate::list_store;
+use crate::list_store::Home;
 use crate::outputs::Forwarders;
 use crate::reporting::status::OutputStatus;
 use pilothouse_balancer_forwarder::parked::Parked;
@@ -75,7 +75,7 @@ enum Transition {
 /// [`RunError`]
 pub async fn run(
     config: RouterConfig,
-    home: Option<PathBuf>,
+    home: Option<Home>,
     ready: ReadySignal,
     stop: CancellationToken,
     mut changes: Changes<RouterConfig>,
@@ -144,11 +144,7 @@ fn latest(status: &Arc<Mutex<ServiceStatus>>) -> ServiceStatus {
 }
 
 impl Running {
-    async fn take_over(
-        config: RouterConfig,
-        home: Option<PathBuf>,
-        predecessor: Predecessor,
-    ) -> Result<Self, RunError> {
+    async fn take_over(config: RouterConfig, home: Option<Home>, predecessor: Predecessor) -> Result<Self, RunError> {
         predecessor
             .send_ready_and_await_release(id_and_directory(&config))
             .await?;
@@ -281,13 +277,13 @@ impl Running {
     }
 }
 
-async fn start(config: &RouterConfig, home: Option<PathBuf>) -> Result<Agent, AgentError> {
+async fn start(config: &RouterConfig, home: Option<Home>) -> Result<Agent, AgentError> {
     Agent::start_without_forwarders(config.clone(), AgentParts::default(), home).await
 }
 
 /// Like `start`, but makes up to `START_ATTEMPTS_MAX` attempts, because another process may still have the data
 /// directory, such as a successor that was just killed.
-async fn start_again(config: &RouterConfig, home: Option<PathBuf>) -> Result<Agent, AgentError> {
+async fn start_again(config: &RouterConfig, home: Option<Home>) -> Result<Agent, AgentError> {
     for _ in 1..START_ATTEMPTS_MAX {
         match start(config, home.clone()).await {
             Ok(agent) => return Ok(agent),

@@ -46,11 +46,11 @@ pub use copy::{copy_state, is_copy_of, was_copied_to};
 pub use disk::{Disk, HostDisk};
 pub use frame::FileDefect;
 pub use inspect::{FileState, FileView, Inspection, SavedListView, inspect};
-pub use primaries::HOME_PRIMARIES;
 pub(crate) use primaries::SavedPrimaries;
+pub use primaries::{HOME_PRIMARIES, Home};
 pub use record::{Generation, RESERVE_MAX, RegistrationId, ReserveController, Trust};
 pub use replace::SaveError;
-pub use starts::{DataAge, HOME_STARTS, count_start};
+pub use starts::{DataAge, DataOrigin, HOME_STARTS, count_start, count_takeover, data_age};
 pub use trust::trust_if_new;
 pub use trust::{FloorPolicy, TrustChange, TrustError, trust};
 
@@ -249,11 +249,12 @@ impl ListStore {
         let mut set_aside = Vec::new();
         let trust = self.read::<Trust>(FLOOR, &mut set_aside, |_| Ok(()));
         let mut cluster = trust.as_ref().and_then(|trust| trust.cluster);
-        let current = self.read(CURRENT, &mut set_aside, |list| same_cluster(cluster, list));
+        let mut current = self.read(CURRENT, &mut set_aside, |list| same_cluster(cluster, list));
         cluster = cluster.or(current
             .as_ref()
             .map(|list: &Generation| list.held.list.identity().cluster));
-        let previous = self.read(PREVIOUS, &mut set_aside, |list| same_cluster(cluster, list));
+        let mut previous = self.read(PREVIOUS, &mut set_aside, |list| same_cluster(cluster, list));
+        self.correct_kinds([(CURRENT, &mut current), (PREVIOUS, &mut previous)]);
         let reserve = self.read(RESERVE, &mut set_aside, |_| Ok(())).unwrap_or_default();
         let registration = self.read(REGISTRATION, &mut set_aside, |_| Ok(()));
         // The previous list is dropped if a later list has overruled it, because it may be a false one.

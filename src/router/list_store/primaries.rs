@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::frame::{FileDefect, FileKind};
 use super::record::{SavedRecord, undecodable};
-use super::{Disk, HostDisk, TEMPORARY, read_record};
+use super::{Disk, Generation, HostDisk, ListStore, TEMPORARY, read_record};
 use pilothouse_balancer_rules::following::{Known, Primaries};
 use pilothouse_balancer_rules::verdicts::Primary;
 use pilothouse_domain::controller_list::Epoch;
@@ -31,6 +31,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two writes.
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 
+/// The home of a router that runs as a daemon.
+#[derive(Debug, Clone)]
+pub struct Home {
+    /// The directory that has `router.toml`.
+    pub dir: PathBuf,
+    /// Whether the data directory is outdated, and its file still has the primaries, as on a read-only disk.
+    pub has_outdated_data: bool,
+}
+
 #[derive(Clone, PartialEq, Message)]
 struct PrimariesRecord {
     /// The address of each service's primary; the text is empty if the router knows none.
@@ -42,13 +51,31 @@ struct PrimariesRecord {
     /// See `Known::epoch`.
     #[prost(btree_map = "string, uint32", tag = "3")]
     epochs: BTreeMap<String, u32>,
+    /// Whether the writer also keeps the kinds in the saved lists up to date. An older release drops this field.
+    #[prost(bool, tag = "4")]
+    updates_lists: bool,
+}
+
+impl SavedRecord for PrimariesRecord {
+    const KIND: FileKind = FileKind::Primaries;
+
+    fn payload(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    fn from_payload(payload: &[u8]) -> Result<Self, FileDefect> {
+        Self::decode(payload).map_err(undecodable)
+    }
 }
 
 impl SavedRecord for Primaries {
     const KIND: FileKind = FileKind::Primaries;
 
     fn payload(&self) -> Vec<u8> {
-        let mut record = PrimariesRecord::default();
+        let mut record = PrimariesRecord {
+            updates_lists: true,
+            ..PrimariesRecord::default()
+        };
         for (name, Known { primary, epoch }) in self {
             record.epochs.extend(epoch.map(|epoch| (name.to_string(), epoch.get())));
             let address = primary.as_ref().map(|primary| primary.address.to_string());
@@ -61,7 +88,7 @@ impl SavedRecord for Primaries {
     }
 
     fn from_payload(payload: &[u8]) -> Result<Self, FileDefect> {
-        let record = PrimariesRecord::decode(payload).map_err(undecodable)?;
+        let record = PrimariesRecord::from_payload(payload)?;
         let mut primaries = Self::new();
         for (name, address) in record.addresses {
             let term = record.terms.get(&name).copied().unwrap_or(0);
@@ -87,23 +114,60 @@ fn write(disk: &dyn Disk, dir: &Path, name: &str, primaries: &Primaries) -> io::
     disk.replace(&dir.join(name), &temporary, &primaries.seal())
 }
 
-/// Makes a file say which services have a primary, but not which server that is.
-fn write_without_addresses(dir: &Path, name: &str, mut primaries: Primaries) -> io::Result<()> {
+fn without_addresses(mut primaries: Primaries) -> Primaries {
     for known in primaries.values_mut() {
         known.primary = None;
     }
-    if read_file(&dir.join(name)) == primaries {
-        return Ok(());
-    }
-    write(&HostDisk, dir, name, &primaries)
+    primaries
 }
 
-/// Forgets the address of each primary in an outdated directory, and adds the services that the home knows to have one.
-/// The caller has locked the directory.
+fn write_if_different(dir: &Path, name: &str, primaries: &Primaries) -> io::Result<()> {
+    if read_file(&dir.join(name)) == *primaries {
+        return Ok(());
+    }
+    write(&HostDisk, dir, name, primaries)
+}
+
+/// What counts of the `saved` primaries of an outdated directory: which services have a primary, but not which server
+/// that is. The home knows of further such services.
+fn distrusted(mut saved: Primaries, home: &Path) -> Primaries {
+    saved.extend(read_file(&home.join(HOME_PRIMARIES)));
+    without_addresses(saved)
+}
+
+/// Forgets the address of each primary in an outdated directory. The caller has locked the directory.
 pub(super) fn distrust(dir: &Path, home: &Path) -> io::Result<()> {
-    let mut primaries = read(dir);
-    primaries.extend(read_file(&home.join(HOME_PRIMARIES)));
-    write_without_addresses(dir, FILE, primaries)
+    write_if_different(dir, FILE, &distrusted(read(dir), home))
+}
+
+impl ListStore {
+    /// Makes the saved lists agree with the file, if an older release has written it. Release 0.12 notes only there
+    /// that a primary has ended, so after a rollback, the kinds in the lists would bring that primary back.
+    pub(super) fn correct_kinds(&self, lists: [(&str, &mut Option<Generation>); 2]) {
+        let record = read_record::<PrimariesRecord>(&*self.disk, &self.dir.join(FILE));
+        let Some(mut record) = record.ok().flatten().filter(|record| !record.updates_lists) else {
+            return;
+        };
+        let mut files = Vec::new();
+        for (file, list) in lists {
+            let Some(list) = list else { continue };
+            let before = list.with_primary.len();
+            list.with_primary
+                .retain(|name| record.addresses.contains_key(name.as_str()));
+            if list.with_primary.len() < before {
+                files.push((file, list.seal()));
+            }
+        }
+        // This file comes last, so that the next start repeats the correction after a failure.
+        record.updates_lists = true;
+        files.push((FILE, record.seal()));
+        for (file, bytes) in files.iter().filter(|_| self.is_locked()) {
+            let temporary = self.dir.join(format!("{file}{TEMPORARY}"));
+            if let Err(error) = self.disk.replace(&self.dir.join(file), &temporary, bytes) {
+                return tracing::warn!(%error, file, "cannot update a file of an older release");
+            }
+        }
+    }
 }
 
 /// Keeps the file equal to the router's primaries. Clones share the file.
@@ -111,7 +175,7 @@ pub(super) fn distrust(dir: &Path, home: &Path) -> io::Result<()> {
 pub(crate) struct SavedPrimaries {
     dir: PathBuf,
     /// `None` for a router that is embedded, or configured by hand.
-    pub(crate) home: Option<PathBuf>,
+    pub(crate) home: Option<Home>,
     disk: Arc<dyn Disk>,
     current: watch::Receiver<Primaries>,
     /// What the file has. The lock lets one write run at a time.
@@ -121,7 +185,7 @@ pub(crate) struct SavedPrimaries {
 impl SavedPrimaries {
     pub(crate) fn new(
         data_dir: &Path,
-        home: Option<PathBuf>,
+        home: Option<Home>,
         disk: Arc<dyn Disk>,
         current: watch::Receiver<Primaries>,
     ) -> Self {
@@ -137,10 +201,18 @@ impl SavedPrimaries {
     pub(crate) async fn read(&self) -> Primaries {
         let disk = self.disk.clone();
         let path = self.dir.join(FILE);
-        let read = blocking(move || read_record::<Primaries>(&*disk, &path)).await;
-        let read =
-            read.inspect_err(|error| tracing::warn!(%error, "the saved primaries are unusable and will be replaced"));
-        let saved = read.ok().flatten().unwrap_or_default();
+        let outdating_home = self.home.clone().filter(|home| home.has_outdated_data);
+        let saved = blocking(move || {
+            let read = read_record::<Primaries>(&*disk, &path);
+            let read = read
+                .inspect_err(|error| tracing::warn!(%error, "the saved primaries are unusable and will be replaced"));
+            let saved = read.ok().flatten().unwrap_or_default();
+            match outdating_home {
+                Some(home) => distrusted(saved, &home.dir),
+                None => saved,
+            }
+        })
+        .await;
         self.written.lock().clone_from(&saved);
         saved
     }
@@ -153,7 +225,7 @@ impl SavedPrimaries {
             let current = file.current.borrow().clone();
             // The home comes first, so that it never knows less than the directory. It may be read-only.
             if let Some(home) = &file.home
-                && let Err(error) = write_without_addresses(home, HOME_PRIMARIES, current.clone())
+                && let Err(error) = write_if_different(&home.dir, HOME_PRIMARIES, &without_addresses(current.clone()))
             {
                 tracing::warn!(%error, "cannot note in the home which services have a primary");
             }
@@ -168,6 +240,8 @@ impl SavedPrimaries {
 
     /// Saves each change, and repeats a save that has failed.
     pub(crate) async fn save_changes(mut self) {
+        // The home's file may be from before a rollback to a release that does not keep it.
+        self.current.mark_changed();
         let mut has_failed = false;
         while has_failed || self.current.changed().await.is_ok() {
             let error = self.save().await.err();
@@ -195,9 +269,38 @@ mod tests {
                 ("a".parse().unwrap(), Known::default()),
                 ("db".parse().unwrap(), Known { primary, epoch }),
             ]);
-            assert_eq!(primaries.payload(), [of_0_12, further].concat());
+            let of_0_13 = [of_0_12, further].concat();
+            assert_eq!(Primaries::from_payload(&of_0_13).unwrap(), primaries);
+            assert_eq!(primaries.payload(), [&of_0_13[..], b"\x20\x01"].concat());
             assert_eq!(primaries.seal()[8..12], [0, 6, 0, 1]);
             assert_eq!(Primaries::open(&primaries.seal()).unwrap(), primaries);
+        }
+    }
+
+    #[test]
+    fn a_primary_that_an_older_release_has_ended_leaves_the_saved_list() {
+        // With this release's file, the router has crashed after it saved a list with a new service.
+        for (updates_lists, expected) in [(false, &["ldap"][..]), (true, &["db", "ldap"])] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut list = crate::fixtures::generation(5, &[1]);
+            list.with_primary = ["db", "ldap"].map(|name| name.parse().unwrap()).into();
+            std::fs::write(dir.path().join("list.current"), list.seal()).unwrap();
+            let record = PrimariesRecord {
+                addresses: [("ldap".to_owned(), "h:1".to_owned())].into(),
+                updates_lists,
+                ..PrimariesRecord::default()
+            };
+            std::fs::write(dir.path().join(FILE), record.seal()).unwrap();
+            for start in 1..=2 {
+                let (_, saved) = ListStore::open(dir.path(), Arc::new(HostDisk)).unwrap();
+                let kinds = saved.current.unwrap().with_primary;
+                assert_eq!(
+                    Vec::from_iter(kinds.iter().map(ToString::to_string)),
+                    expected,
+                    "start {start}"
+                );
+                assert!(read(dir.path())[&"ldap".parse().unwrap()].primary.is_some());
+            }
         }
     }
 }
