@@ -14,6 +14,7 @@ need prlimit util-linux
 need setfacl acl
 need openssl openssl
 need curl curl
+need jq jq
 need faketime faketime
 need pkill procps
 need_go

@@ -2,7 +2,7 @@
 
 standbys.py BINARY [WORD…] [--long --older=BINARY]
 
-`STATES` is the oracle. The cases of `--long` need PostgreSQL under Patroni, and Prometheus.
+`STATES` is the oracle. The cases of `--long` need PostgreSQL under Patroni, MariaDB and Prometheus.
 """
 
 import collections
@@ -13,6 +13,8 @@ import os
 import pathlib
 import re
 import shutil
+import signal
+import socket
 import ssl
 import sys
 import threading
@@ -23,12 +25,14 @@ import urllib.request
 import hosts
 from cluster import OLDER, Cluster
 from fronts import done, report
-from hosts import BINARY, PORTS, start, until
+from hosts import BINARY, PORTS, beside, sh, start, until
 from loads import Load, Postgres, plain
 from scripted import (
     PORT,
     STEADY,
+    Edge,
     Server,
+    Site,
     addresses,
     check,
     refused,
@@ -38,35 +42,56 @@ from scripted import (
 )
 from servers import NUMBERS, Patroni, get, host, query
 
-# The only server that clients may reach in each state. `db` checks roles, and server 2 is its primary at first. In `ldap`
-# both servers pass, and server 2 is the backup. The plain service `web` must have all three servers in every state.
+# The only servers that clients may reach in each state. `db` checks roles, and server 2 is its primary at first. In `ldap`
+# both servers pass, and server 2 is the backup. `web` is plain.
 STATES = """
-    state                             | db   | ldap
-    first_start                       | 2    | 1
-    enrolled_and_controllers_down     | 2    | 1
-    damaged_file_and_controllers_down | none | none
-    kind_changed_after_the_last_list  | none | none
-    controllers_down                  | 2    | 1
-    restart_and_controllers_down      | 3    | 2
-    disk_not_mounted                  | none | none
-    older_folder_below_the_disk       | none | none
-    kind_changed_on_the_missing_disk  | none | none
-    no_server_has_ever_passed         | none | none
-    no_server_passes_any_more         | 2    | 1
-    all_servers_pass_from_the_start   | 1    | 1
-    active_server_returns             | 3    | 2
-    check_lost_in_a_restart           | 2    | 1
-    check_lost_in_a_restore           | none | 1
-    outdated_controller_starts_alone  | 3    | 2
-    older_snapshot_is_refused         | 3    | 2
-    older_snapshot_is_accepted        | 2    | 2
-    snapshot_predates_the_primary     | 2    | 1
-    older_data_of_the_only_controller | 2    | 2
+    state                               | db    | ldap | web
+    controllers_and_most_routers_return | 3     | 1    | 1 2 3
+    first_start                         | 2     | 1    | 1 2 3
+    enrolled_and_controllers_down       | 2     | 1    | 1 2 3
+    damaged_file_and_controllers_down   | none  | none | 1 2 3
+    kind_changed_after_the_last_list    | none  | none | 1 2 3
+    controllers_down                    | 2     | 1    | 1 2 3
+    restart_and_controllers_down        | 3     | 2    | 1 2 3
+    disk_not_mounted                    | none  | none | 1 2 3
+    older_folder_below_the_disk         | none  | none | 1 2 3
+    older_folder_after_an_upgrade       | none  | none | 1 2 3
+    read_only_home_without_its_disk     | none  | none | 1 2 3
+    home_was_read_only_during_the_move  | none  | none | 1 2 3
+    current_data_is_read_only           | 3     | 2    | 1 2 3
+    kind_changed_on_the_missing_disk    | none  | none | 1 2 3
+    no_server_has_ever_passed           | none  | none | 1 2 3
+    no_server_passes_any_more           | 2     | 1    | 1 2 3
+    all_servers_pass_from_the_start     | 1     | 1    | 1 2 3
+    active_server_returns               | 3     | 2    | 1 2 3
+    drained_server_outlasts_its_backup  | 2     | 2    | 1 2 3
+    drained_standby_is_promoted         | 3     | 1    | 1 2
+    drained_host_in_a_recovery          | 2     | 1    | 1 2
+    haproxy_keeps_a_state_file          | 2     | 1    | 1 2 3
+    file_gives_a_stored_service_a_role  | 2     | 1    | 1 2 3
+    check_lost_in_a_restart             | 2     | 1    | 1 2 3
+    check_lost_in_a_restore             | 2     | 1    | 1 2 3
+    outdated_controller_starts_alone    | 3     | 2    | 1 2 3
+    older_snapshot_is_refused           | 3     | 2    | 1 2 3
+    older_snapshot_is_accepted          | 2     | 2    | 1 2 3
+    snapshot_predates_the_primary       | 2     | 1    | 1 2 3
+    older_data_of_the_only_controller   | 2     | 2    | 1 2 3
+    controllers_are_rolled_back         | 3     | 2    | 1 2 3
+    rollback_predates_the_primary       | 2     | 1    | 1 2 3
+    router_missed_the_end_of_a_primary  | 2     | 1 2  | 1 2 3
+    snapshot_has_the_end_of_a_primary   | 2     | 1 2  | 1 2 3
+    older_release_has_ended_a_primary   | 1 2 3 | 1    | 1 2 3
 """
 SERVICES = {"db": 7100, "ldap": 7101, "web": 7102}
 ROLE_CHECK = '--check=db={url="http://{address}/primary", primary=true, timeout_s=3}'
-OWN_TEMPLATE = """{% for name, servers in services | items %}{% for one in servers -%}
+OWN_TEMPLATE = """{% for name, servers in all_servers | items %}{% for one in servers -%}
 {{ name }} {{ kinds[name] }} {{ one.ip }} {{ "yes" if one.primary else "no" }}
+{% endfor %}{% endfor %}"""
+GUIDE = pathlib.Path(__file__).parents[2] / "src/guide"
+# What a router of release 0.12 saves when only `ldap` has a primary.
+PRIMARIES_OF_0_12 = bytes.fromhex("504c5448524f555400060001000000163bea16650a140a046c646170120c31302e392e322e313a333839")
+OWN_HAPROXY_TEMPLATE = """{% for name, servers in services | items %}backend {{ name }}
+{% for one in servers %} server s{{ loop.index }} {{ one.address }}
 {% endfor %}{% endfor %}"""
 OUTPUTS = """
 [output]
@@ -90,10 +115,19 @@ destination = "{here}/targets.json"
 [[output.template]]
 source = "{here}/own.j2"
 destination = "{here}/own.txt"
+[[output.template]]
+source = "{here}/manual.j2"
+destination = "{here}/manual.conf"
+check = "nginx -t -e stderr -c {here}/manual-nginx.conf"
+[[output.template]]
+source = "{here}/own-haproxy.j2"
+destination = "{here}/own-backends.cfg"
+check = "haproxy -c -f {here}/haproxy.cfg -f {here}/own-backends.cfg"
 """
 HAPROXY = "defaults\n mode tcp\n timeout connect 2s\n timeout client 1h\n timeout server 1h\n"
 HAPROXY += "frontend db\n bind 127.0.0.1:7200\n default_backend db\n"
 LDAP_PORT = 389
+WAITING_CLIENTS = 200
 HTTP = "127.0.0.1:7081"
 
 
@@ -117,7 +151,7 @@ def usable(kind, servers):
 
 def in_json(view, service):
     servers = {min(numbers_in(one["ip"])): one["primary"] for one in view["services"][service]}
-    assert len(servers) == (2 if service == "ldap" else 3), view
+    assert service == "web" or len(servers) == (2 if service == "ldap" else 3), view
     return usable(view["kinds"][service], servers)
 
 
@@ -145,13 +179,35 @@ def reached(service, times=6):
         return set(pool.map(ask, range(times))) - {None}
 
 
+def in_nginx(file, service):
+    return numbers_in(read(file).split(f"upstream {service} ")[1].split("}")[0])
+
+
+def in_haproxy(file, service):
+    return numbers_in(read(file).split(f"backend {service}\n")[1].split("backend ")[0])
+
+
+def template_of_the_manual():
+    """An upstream for each service, with the example of the manual as its body."""
+    example = read(GUIDE / "templates.md").partition("## Write your own template")[2].split("```")[1].removeprefix("text")
+    assert "services.api" in example, example
+    return "".join(f"upstream {name} {{{example.replace('services.api', f'services.{name}')}}}\n" for name in SERVICES)
+
+
+def jq_of_the_manual(service):
+    (line,) = re.findall(r"(?m)^jq .*", read(GUIDE / "agent.md"))
+    return line.replace(".db", f".{service}").replace("controllers.json", "list.json")
+
+
 def in_files(service):
     return {
         "HTTP API": in_json(get(f"http://{HTTP}/api/v1/controllers"), service),
         "JSON file": in_json(json.loads(read("list.json")), service),
         "on_change": in_json(json.loads(read("copy.json")), service),
-        "HAProxy": numbers_in(read("backends.cfg").split(f"backend {service}\n")[1].split("backend ")[0]),
-        "nginx": numbers_in(read("upstreams.conf").split(f"upstream {service} ")[1].split("}")[0]),
+        "HAProxy": in_haproxy("backends.cfg", service),
+        "nginx": in_nginx("upstreams.conf", service),
+        "the manual's template": in_nginx("manual.conf", service),
+        "own template for HAProxy": in_haproxy("own-backends.cfg", service),
         "hosts": numbers_in(" ".join(line for line in read("names").splitlines() if line.endswith(f" {service}"))),
         "Prometheus": in_targets(service),
         "own template": in_own_template(service),
@@ -170,6 +226,7 @@ def expect(**wanted):
         until(f"all outputs have {wanted}", files_agree)
     finally:
         print(seen)
+    assert {service: numbers_in(sh(jq_of_the_manual(service))) for service in wanted} == wanted
     with concurrent.futures.ThreadPoolExecutor() as pool:
         assert dict(zip(wanted, pool.map(reached, wanted))) == wanted
     until("the proxies' checks", lambda: all(one["applied"] and not one["error"] for one in get(f"http://{HTTP}/api/v1/status")["outputs"]))
@@ -220,19 +277,19 @@ def conditions():
 class World(Cluster):
     """`db` comes from the controllers' flags, and the other services are stored."""
 
-    def __init__(self, network, numbers=(1,), primaries=(2,), unready=(), ldap_flags="--primary"):
+    def __init__(self, network, numbers=(1,), primaries=(2,), unready=(), ldap_flags="--primary", has_role_check=True):
         self.primaries, self.unready = set(primaries), set(unready)
         for number in NUMBERS:
             for port in PORT, LDAP_PORT:
                 network.on(number).far(Server, self, number, (host(number), port))
         self.db_flags = [f"--service=db={host(number)}:{PORT}" for number in NUMBERS]
         super().__init__(network, numbers=numbers, flags=lambda _: [*STEADY, *self.db_flags])
-        for number in numbers:
+        for number in numbers if has_role_check else ():
             self.restart(number, ROLE_CHECK)
         until("a leader", lambda: run(f"cluster services set web {addresses()} --check tcp").returncode == 0)
         servers = f"{ldap([1])} --backup {ldap([2])}" if ldap_flags else ldap([1, 2])
         succeed(f"cluster services set ldap {servers} {check('ready')} {ldap_flags}")
-        if self.primaries:
+        if self.primaries and has_role_check:
             until("the primary of db", lambda: any(one["primary"] for one in report("cluster", "services")["services"]["db"]))
             if ldap_flags:
                 until_cluster_names("ldap", 1)
@@ -242,6 +299,9 @@ class World(Cluster):
         temporaries = "".join(f"{kind}_temp_path {here};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
         nginx = f"user root; pid {here}/nginx.pid; events {{}} http {{ access_log off; {temporaries} include {here}/upstreams.conf; }}"
         pathlib.Path("nginx.conf").write_text(nginx)
+        pathlib.Path("manual-nginx.conf").write_text(nginx.replace("upstreams.conf", "manual.conf"))
+        pathlib.Path("manual.j2").write_text(template_of_the_manual())
+        pathlib.Path("own-haproxy.j2").write_text(OWN_HAPROXY_TEMPLATE)
         self.tables = OUTPUTS.format(here=here) + "".join(forwarder(*pair) for pair in SERVICES.items())
         self.home = "edge"
         enroll(self.home, self.tables, f"--http {HTTP}")
@@ -279,6 +339,23 @@ class World(Cluster):
         succeed(f"cluster services set ldap --backup {ldap([1])}")
         succeed(f"cluster services drain {ldap([1])}")
         expect(ldap={2})
+
+    def copy_controllers(self):
+        """Like snapshots of their hosts' disks."""
+        time.sleep(2)
+        for process in self.controllers.values():
+            process.send_signal(signal.SIGSTOP)
+        for number, process in self.controllers.items():
+            sh(f"cp -a c{number} c{number}.copy")
+        for process in self.controllers.values():
+            process.send_signal(signal.SIGCONT)
+
+    def roll_controllers_back(self):
+        for number in self.controllers:
+            self.kill_controller(number)
+            sh(f"rm -r c{number} && mv c{number}.copy c{number}")
+        for number in self.controllers:
+            self.start_controller(number, ROLE_CHECK)
 
     def set_data_dir(self, path):
         config = pathlib.Path("edge/router.toml")
@@ -361,6 +438,57 @@ def older_folder_below_the_disk(network):
     lose_disk(world.serve())
 
 
+def older_folder_after_an_upgrade(network):
+    world = World(network)
+    for folder in "disk", "below":
+        shutil.copytree("edge/data", folder)
+    world.set_data_dir("disk")
+    world.serve()
+    # The running router now looks like one of a release that counts no starts.
+    sh("rm edge/router-starts disk/starts")
+    successor = report("router", "upgrade", "--home", "edge")["pid"]
+
+    def stop_successor():
+        os.kill(successor, signal.SIGTERM)
+        os.waitpid(successor, 0)
+
+    world.router.wait()
+    world.stop_router = stop_successor
+    lose_disk(world)
+
+
+def make_read_only(folder):
+    sh(f"mount --bind {folder} {folder} && mount -o remount,bind,ro {folder}")
+
+
+def read_only_home_without_its_disk(network):
+    world = World(network)
+    os.mkdir("disk")
+    os.mkdir("below")
+    world.set_data_dir("disk")
+    world.serve()
+    make_read_only("edge")
+    lose_disk(world)
+
+
+def home_was_read_only_during_the_move(network):
+    world = World(network)
+    os.mkdir("disk")
+    os.mkdir("below")
+    world.set_data_dir("disk")
+    make_read_only("edge")
+    lose_disk(world.serve())
+
+
+def current_data_is_read_only(network):
+    world = World(network).serve()
+    world.fail_over()
+    world.kill_controller(1)
+    world.stop_router()
+    make_read_only("edge")
+    world.start_router()
+
+
 def kind_changed_on_the_missing_disk(network):
     world = World(network, ldap_flags="")
     os.mkdir("disk")
@@ -401,6 +529,77 @@ def active_server_returns(network):
     World(network).serve().fail_over()
     with never("ldap", 1):
         time.sleep(35)
+
+
+def drained_server_outlasts_its_backup(network):
+    world = World(network).serve()
+    succeed(f"cluster services drain {ldap([1])}")
+    expect(ldap={2})
+    with never("ldap", 1):
+        world.unready = {2}
+        until("the outage", lambda: "service_down" in run("check -o json").stdout)
+        time.sleep(6)
+
+
+def drained_standby_is_promoted(network):
+    world = World(network).serve()
+    succeed("cluster services set db")
+    succeed(f"cluster services drain {addresses([3])}")
+    world.primaries = {3}
+
+
+def drained_host_in_a_recovery(network):
+    world = World(network, NUMBERS).serve()
+    succeed("cluster drain 3 --yes")
+    for number in NUMBERS:
+        world.kill_controller(number)
+    with never("web", 3):
+        notes = succeed("controller recover --home c1 --yes").stderr
+        world.start_controller(1, ROLE_CHECK)
+        until("the recovered controller", lambda: report("cluster", "status")["leader"])
+        world.add_controller(4)
+        until("a second voter", lambda: run(f"cluster promote {host(4)} --wait --if-needed").returncode == 0)
+        expect(web={1, 2})
+    assert f"cluster services undrain {addresses([3])}" in notes, notes
+
+
+def haproxy_keeps_a_state_file(network):
+    world = World(network, primaries=())
+    main = "global\n stats socket unix@admin.sock level admin\n server-state-file state\n"
+    pathlib.Path("stateful.cfg").write_text(main + HAPROXY.replace("defaults\n", "defaults\n load-server-state-from-file global\n"))
+    pathlib.Path("state").write_text("1\n")
+    world.start_router()
+    expect(db=set())
+    proxy = start("haproxy", "haproxy", "-f", "stateful.cfg", "-f", "backends.cfg")
+
+    def save_state():
+        with socket.socket(socket.AF_UNIX) as admin:
+            admin.connect("admin.sock")
+            admin.sendall(b"show servers state db\n")
+            return pathlib.Path("state").write_text(admin.makefile().read())
+
+    until("HAProxy", save_state)
+    world.primaries = {2}
+    expect(db={2})
+    proxy.kill()
+    proxy.wait()
+    start("haproxy", "haproxy", "-f", "stateful.cfg", "-f", "backends.cfg")
+    until("the primary behind HAProxy", lambda: server_of(plain(7200, 5)) == 2, 20)
+
+
+def file_gives_a_stored_service_a_role(network):
+    world = World(network, has_role_check=False)
+    succeed("cluster services set db")
+    world.start_router()
+    expect(db=set(NUMBERS))
+    world.restart(1, ROLE_CHECK)
+    expect(db={2})
+    refused("cluster services set db --no-primary --accept-risk strand-routers", "controller 1")
+    until("the definition", lambda: re.search(r"set db .* --primary", run("cluster services show").stdout))
+    with never("db", 1, 3):
+        world.restart(1)
+        until("the alarm", lambda: "check_lost" in run("check").stdout)
+    world.replace_router()
 
 
 def check_lost_in_a_restart(network):
@@ -479,9 +678,16 @@ def snapshot_predates_the_primary(network):
     world.serve()
     with never("ldap", 2):
         restore(world, ROLE_CHECK)
-        until("the condition", lambda: "primary_forgotten" in conditions())
-        succeed(f"cluster services set ldap --backup {ldap([2])} --primary")
-        until("its end", lambda: "primary_forgotten" not in conditions())
+        until_cluster_names("ldap", 1)
+    world.replace_router()
+    with never("ldap", 2):
+        # The check of the plain service must not choose a successor.
+        world.unready = {1}
+        until("the alarm", lambda: "check_lost" in run("check").stdout)
+        time.sleep(6)
+        world.unready = set()
+        succeed(f"cluster services set ldap --backup {ldap([2])} {check('ready')}")
+        until("its end", lambda: "check_lost" not in run("check").stdout)
 
 
 def older_data_of_the_only_controller(network):
@@ -506,13 +712,195 @@ def older_data_of_the_only_controller(network):
         until_cluster_names("ldap", 2)
 
 
-def state(name, db, ldap):
+def controllers_are_rolled_back(network):
+    world = World(network, NUMBERS).serve()
+    world.copy_controllers()
+    world.fail_over()
+    with never("ldap", 1):
+        world.roll_controllers_back()
+        until_cluster_names("ldap", 2)
+        time.sleep(6)
+    world.replace_router()
+
+
+def rollback_predates_the_primary(network):
+    world = World(network, ldap_flags="")
+    world.start_router()
+    expect(ldap={1, 2})
+    world.copy_controllers()
+    succeed(f"cluster services set ldap --backup {ldap([2])} --primary")
+    expect(ldap={1})
+    with never("ldap", 2):
+        world.roll_controllers_back()
+        until_cluster_names("ldap", 1)
+    world.replace_router()
+
+
+def controllers_and_most_routers_return(network):
+    """Two routers return with the controllers to the time before a failover. The third must not decide for them."""
+    world = World(network).serve()
+    others = {"second": 7110, "third": 7111}
+    for home, port in others.items():
+        enroll(home, forwarder("ldap", port))
+        router = start(home, BINARY, "router", "run", "--home", home)
+        until(home, lambda port=port, home=home: server_of(plain(port, 15)) == 1 and report("routers", "show", home)["registered"])
+        router.terminate()
+        router.wait()
+    world.copy_controllers()
+    world.fail_over()
+    world.roll_controllers_back()
+    until("the alarm", lambda: "primary_forgotten" in conditions())
+    expect(ldap={2})
+    until_cluster_names("ldap", 1)
+    for home in others:
+        start(home, BINARY, "router", "run", "--home", home)
+    for port in others.values():
+        assert until("a client", lambda port=port: server_of(plain(port, 15))) == 1
+    until("the end of the poll", lambda: in_files("ldap")["JSON file"] == {1}, 120)
+    until("the end of the alarm", lambda: "primary_forgotten" not in conditions())
+
+
+def end_primary_behind_the_router(world):
+    world.serve().stop_router()
+    succeed("cluster services set ldap --no-primary --accept-risk strand-routers")
+    time.sleep(2)
+
+
+def router_missed_the_end_of_a_primary(network):
+    world = World(network)
+    end_primary_behind_the_router(world)
+    world.restart(1, ROLE_CHECK)
+    world.start_router()
+
+
+def snapshot_has_the_end_of_a_primary(network):
+    world = World(network)
+    end_primary_behind_the_router(world)
+    succeed("snapshot save old.snapshot")
+    restore(world, ROLE_CHECK)
+    world.start_router()
+    until("the alarm", lambda: "primary_forgotten" in conditions())
+    world.replace_router()
+
+
+def older_release_has_ended_a_primary(network):
+    """Leaves the files as release 0.12 does after an operator has deleted the check of `db`."""
+    world = World(network).serve()
+    world.stop_router()
+    world.kill_controller(1)
+    os.remove("c1/data/PRIMARIES")
+    pathlib.Path("edge/data/primaries").write_bytes(PRIMARIES_OF_0_12)
+    world.start_controller(1)
+    world.start_router()
+    expect(db=set(NUMBERS))
+    assert b"db" not in pathlib.Path("edge/router-primaries").read_bytes()
+    world.stop_router()
+    world.start_router()
+
+
+def state(name, *cells):
     def case(network):
         globals()[name](network)
-        cells = {"db": db, "ldap": ldap}
-        expect(web=set(NUMBERS), **{service: set() if cell == "none" else {int(cell)} for service, cell in cells.items()})
+        expect(**{service: set(map(int, cell.replace("none", "").split())) for service, cell in zip(SERVICES, cells)})
 
     return case
+
+
+def greeting_of(connection):
+    try:
+        return connection.recv(1)
+    except OSError as error:
+        return str(error)
+
+
+def waiting_clients(edge):
+    until("the vacancy", lambda: "passing" not in str(get(f"http://{edge.http}/api/v1/controllers")["services"]))
+    return [socket.create_connection(("127.0.0.1", edge.port), 30) for _ in range(WAITING_CLIENTS)]
+
+
+def waiting_clients_reach_a_successor_that_speaks_first(network):
+    """The successor has MariaDB's backlog, and needs a millisecond for each client."""
+    site = Site(network)
+    listeners = {number: network.on(number).far(socket.create_server, (host(number), 25)) for number in (1, 2)}
+    listeners[2].listen(80)
+
+    def greet():
+        while True:
+            with listeners[2].accept()[0] as connection:
+                connection.sendall(b"2")
+            time.sleep(0.001)
+
+    beside(greet)
+    succeed(f"cluster services set mail {host(1)}:25 {host(2)}:25 --primary --check http://{{host}}:{PORT}/primary")
+    edge = Edge(0, "mail")
+    site.primaries = set()
+    waiting = waiting_clients(edge)
+    site.primaries = {2}
+    greetings = collections.Counter(map(greeting_of, waiting))
+    assert greetings == {b"2": WAITING_CLIENTS}, greetings
+
+
+def start_mariadb(network, number):
+    """Its backlog is MariaDB's default, which would grow with `max_connections`."""
+    folder = os.path.abspath(f"mariadb-{number}")
+    options = ["--no-defaults", f"--datadir={folder}", "--skip-name-resolve", "--innodb-log-file-size=8M"]
+    sh(f"mariadb-install-db {' '.join(options)} --user=mysql --skip-test-db")
+    options += [f"--socket={folder}/socket", f"--server-id={number}", "--read-only", "--back-log=80", "--max-connections=400"]
+    network.on(number).far(start, f"mariadb-{number}", "setpriv", "--reuid=mysql", "--regid=mysql", "--clear-groups", "mariadbd", *options)
+    until("MariaDB", lambda: sh(f"mariadb -S {folder}/socket -e 'create user app; select 1'"))
+
+
+def ask_mariadb(connection):
+    """Logs in without a password, and returns the server's id and whether it is read-only."""
+    stream = connection.makefile("rb")
+
+    def receive():
+        header = stream.read(4)
+        return stream.read(int.from_bytes(header[:3], "little"))
+
+    def send(number, packet):
+        connection.sendall(len(packet).to_bytes(3, "little") + bytes([number]) + packet)
+
+    try:
+        receive()
+        send(1, (0x8200).to_bytes(4, "little") + bytes([0, 0, 0, 1, 45]) + bytes(23) + b"app\0\0")
+        receive()
+        send(0, b"\x03select concat(@@server_id, ' ', @@read_only + 0)")
+        row = [receive() for _ in range(5)][3]
+        send(0, b"\x01")
+    except OSError as error:
+        return str(error)
+    finally:
+        stream.close()
+        connection.close()
+    return row[1:].decode()
+
+
+def no_waiting_client_of_mariadb_is_lost(network):
+    for number in 1, 2:
+        start_mariadb(network, number)
+
+    def set_read_only(number, value):
+        sh(f"mariadb -S mariadb-{number}/socket -e 'set global read_only = {value}'")
+
+    set_read_only(1, 0)
+    command = "mariadb -h $SERVICE_HOST -u app -Ne 'select @@read_only + 0' | grep -qx 0"
+    flags = [*STEADY, f"--service=sql={host(1)}:3306", f"--service=sql={host(2)}:3306"]
+    Cluster(network, flags=lambda _: [*flags, f'--check=sql={{command="{command}", primary=true, timeout_s=3}}'])
+    edge = Edge(0, "sql")
+    until_cluster_names("sql", 1)
+    longest_s = 0
+    for former, successor in [(1, 2), (2, 1)] * 5:
+        time.sleep(4)
+        set_read_only(former, 1)
+        waiting = waiting_clients(edge)
+        began = time.monotonic()
+        set_read_only(successor, 0)
+        with concurrent.futures.ThreadPoolExecutor(len(waiting)) as pool:
+            answers = collections.Counter(pool.map(ask_mariadb, waiting))
+        assert answers == {f"{successor} 0": WAITING_CLIENTS}, answers
+        longest_s = max(longest_s, time.monotonic() - began)
+    return f"all {WAITING_CLIENTS} clients reached the successor in ten switchovers, at most {longest_s:.1f} s after its promotion"
 
 
 def new_primary_ends_a_wait_and_a_standby_causes_no_reload(network):
@@ -775,6 +1163,7 @@ if __name__ == "__main__":
     OTHERS = [
         new_primary_ends_a_wait_and_a_standby_causes_no_reload,
         only_the_operator_makes_a_service_plain,
+        waiting_clients_reach_a_successor_that_speaks_first,
         lost_check_is_repaired_after_a_switchover,
         new_service_takes_the_primary_from_the_check_of_a_file,
         clients_leave_a_backup_on_request,
@@ -786,6 +1175,7 @@ if __name__ == "__main__":
         LONG = [
             shipped_alert_and_panels_work_with_aliases,
             no_client_reaches_a_standby_of_postgresql,
+            no_waiting_client_of_mariadb_is_lost,
             switchover_fails_no_more_requests_than_the_last_release,
         ]
         CASES = {case.__name__: case for case in LONG}

@@ -44,7 +44,7 @@ pub fn missing_checks(state: &ClusterState, names: &BTreeSet<ServiceName>) -> St
     for name in names {
         let consequence = match state.definitions.services.get(name) {
             Some(definition) if definition.primary => {
-                "it has a primary, so without its check routers follow no switchover, and new ones refuse its clients"
+                "it has a primary, so without its check routers follow no switchover"
             }
             Some(_) => "without a check, routers send clients to every server that accepts connections",
             None => "its servers were in the controllers' files, and are not restored either",

@@ -13,6 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::definitions::primaries;
 use super::membership::MembershipChanges;
 use super::membership::services::ServiceCopier;
 use crate::cluster::all_sessions::Sessions;
@@ -148,8 +149,10 @@ async fn run_placement_rounds(
             watch_as_follower(&mut applications, sessions, events).await;
             continue;
         };
+        let definitions = node.read(|state| state.definitions.clone());
         let answers = ask_members(sessions).await;
         let overview = overview_of(sessions, &answers);
+        primaries::store_missing(changes, &definitions, &overview).await;
         // This raises and ends the conditions of the services. `true` says that this controller is in charge of them.
         applications.update_conditions(&overview, true, events);
         *sessions.applications.overview.lock() = overview;

@@ -8,7 +8,6 @@
 //!
 //! Terms: epoch in `guide/concepts.md`.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,9 +20,9 @@ use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::ids::{ControllerId, Incarnation, RecoveryId};
 use pilothouse_domain::membership::{Member, next_id};
 use pilothouse_domain::recovery::{NotRecoverable, Survivor, recovered_state, without_stale_grants};
-use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_ops::events::since_1970;
+use pilothouse_proto::store;
 use pilothouse_raft::Dial;
 use pilothouse_raft::recovery::{self, answering, make_directory, salvaged_state, state_in, state_of};
 use pilothouse_raft::snapshot;
@@ -95,8 +94,8 @@ pub struct Plan {
     /// Holds the lock until the data is replaced.
     directory: Stopped,
     data_dir: PathBuf,
-    /// The services to which the snapshot gives a primary.
-    with_primary: BTreeSet<ServiceName>,
+    /// What the snapshot says about the kinds of the services.
+    kinds: store::Primaries,
     damage: Option<String>,
 }
 
@@ -188,7 +187,7 @@ pub async fn plan_recovery(config: &ControllerConfig, accepted: Accepted) -> Res
         recovered,
         directory,
         data_dir: config.data_dir.clone(),
-        with_primary: BTreeSet::new(),
+        kinds: store::Primaries::default(),
         damage,
     })
 }
@@ -243,7 +242,7 @@ pub fn plan_restore_of(
         recovered,
         directory,
         data_dir: config.data_dir.clone(),
-        with_primary: snapshot::with_primary(file).map_err(recovery::Error::from)?,
+        kinds: snapshot::kinds(file).map_err(recovery::Error::from)?,
         damage: None,
     })
 }
@@ -270,7 +269,7 @@ impl Plan {
             }
         };
         making.await.inspect_err(|_| self.directory.discard())?;
-        if let Err(source) = prepare_for_new_epoch(&self.data_dir, &self.with_primary) {
+        if let Err(source) = prepare_for_new_epoch(&self.data_dir, &self.kinds) {
             self.directory.discard();
             let path = self.data_dir;
             return Err(RecoveryError::Replace { path, source });

@@ -24,13 +24,14 @@ const RECORD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Encodes a state as length-delimited records.
 pub fn encode_snapshot(state: &ClusterState) -> impl Iterator<Item = Vec<u8>> {
-    encode_backup(state, Vec::new())
+    encode_backup(state, store::Primaries::default())
 }
 
-/// Like [`encode_snapshot`], with the services that have a primary. They are no part of the replicated state.
-pub(crate) fn encode_backup(state: &ClusterState, with_primary: Vec<String>) -> impl Iterator<Item = Vec<u8>> {
+/// Like [`encode_snapshot`], with the kinds of the services. They are no part of the replicated state.
+pub(crate) fn encode_backup(state: &ClusterState, kinds: store::Primaries) -> impl Iterator<Item = Vec<u8>> {
     let header = store::SnapshotHeader {
-        with_primary,
+        with_primary: kinds.with_primary,
+        first_terms: kinds.first_terms,
         ..encode_header(state)
     };
     let routers = state.routers.iter().map(|record| router_record::encode(&record));
@@ -60,8 +61,8 @@ pub struct SnapshotDecoder {
     announced: RecordCounts,
     /// How many routers' records are still to be skipped; `None` if the routers are decoded.
     routers_to_skip: Option<u64>,
-    /// The services to which a backup gives a primary.
-    pub(crate) with_primary: Vec<String>,
+    /// What a backup says about the kinds of the services.
+    pub(crate) kinds: store::Primaries,
 }
 
 /// Number of records of each kind, as announced by the header.
@@ -107,7 +108,8 @@ impl SnapshotDecoder {
                     if let Some(to_skip) = &mut self.routers_to_skip {
                         *to_skip = std::mem::take(&mut self.announced.routers);
                     }
-                    self.with_primary.clone_from(&header.with_primary);
+                    self.kinds.with_primary.clone_from(&header.with_primary);
+                    self.kinds.first_terms.clone_from(&header.first_terms);
                     self.state = Some(decode_header(header)?);
                 }
                 Some(state) => match &mut self.routers_to_skip {
@@ -214,6 +216,7 @@ fn encode_banned(router: &RouterId, certified_since_s: u64) -> Vec<u8> {
 fn encode_header(state: &ClusterState) -> store::SnapshotHeader {
     store::SnapshotHeader {
         with_primary: Vec::new(),
+        first_terms: None,
         level: state.level.unwrap_or(FeatureLevel::ONE).get(),
         applied: state.applied.map(encode_position),
         time_ms: state.time_ms,

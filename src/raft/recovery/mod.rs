@@ -231,7 +231,7 @@ impl Copy {
 
 impl Node {
     /// Copies the applied state to a temporary file, for a backup. If the log's files are lost, the file is in memory.
-    pub async fn copy_of_state(&self, with_primary: Vec<String>) -> Result<Copy, snapshot::Error> {
+    pub async fn copy_of_state(&self, kinds: pilothouse_proto::store::Primaries) -> Result<Copy, snapshot::Error> {
         let files = self.inner.directory.snapshots();
         let mut state = self.read(ClusterState::clone);
         // These hold the secrets that decrypt the keys in invitation files, and a restore drops them anyway.
@@ -239,7 +239,7 @@ impl Node {
         let is_lost = self.lost_file().is_some();
         let copied = tokio::task::spawn_blocking(move || {
             let files = Some(&files).filter(|_| !is_lost);
-            snapshot::back_up(files, &state, with_primary)
+            snapshot::back_up(files, &state, kinds)
         })
         .await;
         copied

@@ -119,7 +119,7 @@ mod tests {
                 .push_with(&registration, &Default::default(), &Default::default())
         );
         let path = folder.path().join("backup");
-        let copy = Copy(snapshot::back_up(None, &state, Vec::new()).unwrap());
+        let copy = Copy(snapshot::back_up(None, &state, Default::default()).unwrap());
         copy.save_as(&path).unwrap();
         assert_eq!(state_in(&path).unwrap().1, state);
         assert_eq!(state_without_routers(&path).unwrap(), without_routers);

@@ -7,7 +7,6 @@
 //!
 //! Terms: feature level in `guide/concepts.md`; round trip in `controller/admin/upgrade/report.rs`.
 
-use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 
@@ -17,8 +16,8 @@ use crate::codec;
 use crate::codec::{CodecError, SnapshotDecoder, encode_snapshot};
 use crate::types::TypeConfig;
 use pilothouse_domain::feature::FeatureLevel;
-use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::state::{ClusterState, LogPosition};
+use pilothouse_proto::store;
 use pilothouse_storage::snapshot_file::{CHUNK_BYTES_MAX, SnapshotWriter};
 use pilothouse_storage::{SnapshotError, SnapshotFile, SnapshotFiles};
 
@@ -132,26 +131,26 @@ fn copy_in_steps(
     encode(files.create(position)?, position, encode_snapshot(state), after_step)
 }
 
-/// Writes a backup, which also names the services that have a primary. Without `files` it is written into memory, for
+/// Writes a backup, which also has the kinds of the services. Without `files` it is written into memory, for
 /// a controller that has lost its data directory.
 pub(crate) fn back_up(
     files: Option<&SnapshotFiles>,
     state: &ClusterState,
-    with_primary: Vec<String>,
+    kinds: store::Primaries,
 ) -> Result<SnapshotFile, Error> {
     let position = state.applied.ok_or(Error::NothingApplied)?;
     let writer = match files {
         Some(files) => files.create(position)?,
         None => SnapshotWriter::in_memory(position)?,
     };
-    encode(writer, position, codec::encode_backup(state, with_primary), &mut || ())
+    encode(writer, position, codec::encode_backup(state, kinds), &mut || ())
 }
 
-/// The services to which a backup gives a primary. Backups before version 0.13 name none.
-pub fn with_primary(file: &SnapshotFile) -> Result<BTreeSet<ServiceName>, Error> {
+/// What a backup says about the kinds of the services. Backups before version 0.13 say nothing.
+pub fn kinds(file: &SnapshotFile) -> Result<store::Primaries, Error> {
     let mut decoder = SnapshotDecoder::default();
     feed(file, &mut decoder, |decoder| decoder.partial().is_some())?;
-    Ok(decoder.with_primary.iter().flat_map(|name| name.parse()).collect())
+    Ok(decoder.kinds)
 }
 
 fn encode(

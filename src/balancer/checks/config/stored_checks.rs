@@ -20,7 +20,7 @@ pub fn effective(name: &ServiceName, definition: &Definition, of_file: Option<&C
         Some(stored) => validate(name, stored).ok()?,
         None => of_file?.clone(),
     };
-    check.primary = definition.primary;
+    check.primary |= definition.primary;
     Some(check)
 }
 
@@ -65,6 +65,34 @@ fn asks_own_host(url: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_check_asks_for_a_primary_if_the_definition_or_the_file_in_effect_does() {
+        let name = "db".parse().unwrap();
+        let stored = StoredCheck {
+            url: "tcp://{address}".to_owned(),
+            interval_s: 1,
+            timeout_s: 1,
+            ..StoredCheck::default()
+        };
+        for (in_definition, is_hidden, in_file, expected) in [
+            (false, false, false, false),
+            (false, false, true, true),
+            (false, true, true, false),
+            (true, false, false, true),
+            (true, true, false, true),
+        ] {
+            let mut of_file = validate(&name, &stored).unwrap();
+            of_file.primary = in_file;
+            let definition = Definition {
+                primary: in_definition,
+                check: is_hidden.then(|| stored.clone()),
+                ..Definition::default()
+            };
+            let check = effective(&name, &definition, Some(&of_file)).unwrap();
+            assert_eq!(check.primary, expected, "{definition:?} {in_file}");
+        }
+    }
 
     #[test]
     fn a_stored_check_asks_only_the_host_of_its_address() {

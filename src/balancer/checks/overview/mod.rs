@@ -45,6 +45,8 @@ pub struct Overview {
     pub unreporting: Option<RouterGroup>,
     /// The names for which a controller expects a primary. A check in a file can come before its service.
     pub with_primary: BTreeSet<String>,
+    /// The services whose check in a file has `primary = true`, each with the first controller that has such a file.
+    pub primary_in_file: BTreeMap<ServiceName, ControllerId>,
     /// The services whose checks differ between controllers.
     pub(crate) differing: BTreeSet<ServiceName>,
     /// The controllers whose results differ from the decisions, and how.
@@ -174,6 +176,14 @@ impl Overview {
                         .entry(listed.address.clone())
                         .or_insert((*id, excerpt(reason, REASON_CHARS_MAX)));
                 }
+            }
+            for name in applications
+                .primary_in_file
+                .iter()
+                .take(CHECKS_MAX)
+                .flat_map(|name| name.parse())
+            {
+                self.primary_in_file.entry(name).or_insert(*id);
             }
             if !applications.dissent.is_empty() {
                 self.dissenting

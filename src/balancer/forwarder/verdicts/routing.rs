@@ -78,6 +78,16 @@ pub fn addresses_of(primaries: &Primaries) -> PrimaryAddresses {
     addresses
 }
 
+/// Whether the controllers know of no primary, or only name others than the one with which the router stays.
+fn is_forgotten(name: &ServiceName, known: &Known, sources: &[Source<'_>]) -> bool {
+    let named = Vec::from_iter(sources.iter().filter_map(|source| source.current_primary(name)));
+    let is_unnamed = known
+        .primary
+        .as_ref()
+        .is_some_and(|used| !named.is_empty() && !named.contains(&&used.address));
+    is_unnamed || sources.iter().any(|source| source.has_forgotten(name))
+}
+
 impl Selection {
     pub(crate) fn mode(&self, service: &ServiceName) -> Mode {
         self.primaries
@@ -144,8 +154,8 @@ impl Inputs {
             {
                 routing.concluded.insert(name.clone());
             }
-            let has_primary = primaries.contains_key(name) && !service.is_kept;
-            if has_primary && sources.iter().any(|source| source.has_forgotten(name)) {
+            let known = primaries.get(name).filter(|_| !service.is_kept);
+            if known.is_some_and(|known| is_forgotten(name, known, &sources)) {
                 routing.forgotten.insert(name.clone());
             }
         }

@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::primary::inheritance::Inheritance;
 use super::primary::{Circumstances, Succession};
 use super::votes::{PrimaryPreference, Votes};
 use super::{CheckOutcome, Policy};
@@ -32,7 +31,7 @@ pub struct Decision {
     needs_fallback: bool,
     pub(super) succession: Succession,
     /// See `ServiceView::lost`.
-    lost: BTreeSet<Address>,
+    pub(super) lost: BTreeSet<Address>,
     /// The verdicts as routers get them. In a service with a primary, only that primary passes.
     pub(super) view: ServiceView,
 }
@@ -67,7 +66,12 @@ impl Decision {
     }
 
     /// Updates the result of each server, and the primary, from the current votes.
-    pub(super) fn apply_votes(&mut self, servers: &[(&Address, Votes<'_>)], circumstances: Circumstances, now_ms: u64) {
+    pub(super) fn apply_votes(
+        &mut self,
+        servers: &[(&Address, Votes<'_>)],
+        circumstances: Circumstances<'_>,
+        now_ms: u64,
+    ) {
         self.has_majority = servers.iter().all(|(_, votes)| votes.has_majority);
         let mut before = std::mem::take(&mut self.addresses);
         // An address that no controller checks is unknown.
@@ -109,13 +113,6 @@ impl Decision {
             }
         }
         lost
-    }
-
-    /// Whether a router's report that it uses this server can still make it the primary.
-    pub(super) fn may_inherit(&self, address: &Address) -> bool {
-        let result = self.addresses.get(address);
-        let is_undecided = self.policy.primary && self.succession.inheritance != Inheritance::Over;
-        is_undecided && result.is_none_or(|result| result.checked == MajorityResult::Passes)
     }
 
     /// The named primary, if it passes its check.

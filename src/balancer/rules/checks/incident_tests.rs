@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::tests::{address, decide, name, policy, scope, view_since};
+use super::tests::{address, decide, name, policy, scope, view_since, with_saved};
 use super::*;
 use crate::following::tests::ModelRouter;
 use crate::steering::Mode;
@@ -246,7 +246,7 @@ impl World {
         for index in 0..size {
             let mut controller = Controller::new(index, size, &schedule, &mut random);
             if !schedule.is_balanced() && incident != NewCheck {
-                controller.aggregator = CheckAggregator::new([(name(), saved.clone())].into(), Kinds::new());
+                controller.aggregator = with_saved(Some(saved.clone()));
             }
             controllers.push(controller);
         }
@@ -279,7 +279,7 @@ impl World {
         }
         let restarts = now_ms == this.dead_ms.end && schedule.incident != ZoneFrozen;
         if restarts {
-            this.aggregator = CheckAggregator::new(this.aggregator.primaries(), this.aggregator.kinds().clone());
+            this.aggregator = CheckAggregator::new(this.aggregator.report(Default::default()));
             this.started_ms = now_ms;
         }
         if restarts || now_ms == this.new_check_ms {

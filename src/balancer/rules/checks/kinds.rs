@@ -17,20 +17,28 @@ pub enum ServiceKind {
 /// A service from a file that has never had a primary or a definition has no entry.
 pub type Kinds = BTreeMap<ServiceName, ServiceKind>;
 
-/// Returns what a controller remembers next. `with_primary_check` are the services whose check asks for a primary.
-/// `reports` are the recent ones, the controller's own included.
-pub(super) fn remember(
-    before: &Kinds,
-    scope: &Scope,
-    with_primary_check: &[ServiceName],
-    reports: &[&Report],
-) -> Kinds {
+/// For each service whose primary has been ended, the term with which a later primary begins. So a router's term tells
+/// a primary that an operator has ended from one that the cluster has forgotten.
+pub type FirstTerms = BTreeMap<ServiceName, u64>;
+
+/// More switchovers than a restored cluster can have missed.
+const TERMS_SKIPPED_AT_AN_END: u64 = 1_000;
+
+/// The first term after a primary has been ended in this one.
+#[must_use]
+pub const fn first_term_after(term: u64) -> u64 {
+    term.saturating_add(TERMS_SKIPPED_AT_AN_END)
+}
+
+/// Returns what a controller remembers next. `with_primary` are the services to which their check or most routers
+/// give a primary. `reports` are the recent ones, the controller's own included.
+pub(super) fn remember(before: &Kinds, scope: &Scope, with_primary: &[ServiceName], reports: &[&Report]) -> Kinds {
     let mut kinds = before.clone();
     // A controller may be new, or may have been off while a definition existed.
     for name in reports.iter().flat_map(|report| report.kinds.keys()) {
         kinds.insert(name.clone(), most_common(name, reports));
     }
-    for name in with_primary_check {
+    for name in with_primary {
         kinds.insert(name.clone(), ServiceKind::Primary);
     }
     kinds.extend(scope.defined.clone());

@@ -1,5 +1,5 @@
-//! What controllers remember: the kind of a service, a backup that has the clients, and the routers' primary after a
-//! restore. Also the first choice, for which they remember nothing.
+//! What controllers remember: the kind of a service, and a backup that has the clients. Also the first choice, for
+//! which they remember nothing.
 
 use super::tests::{address, name, policy, scope};
 use super::*;
@@ -25,19 +25,13 @@ impl Controller {
         }
     }
 
-    fn restored() -> Self {
-        let mut controller = Self::new();
-        controller.scope.is_restored = true;
-        controller
-    }
-
     fn with_backup(mut self, server: usize) -> Self {
         self.scope.backups.insert(name(), [address(server)].into());
         self
     }
 
     fn restart(&mut self) {
-        self.aggregator = CheckAggregator::new(self.aggregator.primaries(), self.aggregator.kinds().clone());
+        self.aggregator = CheckAggregator::new(self.aggregator.report(Default::default()));
         self.now_ms = 0;
     }
 
@@ -45,11 +39,7 @@ impl Controller {
     /// result (?).
     fn run(&mut self, seconds: u64, results: &str) -> Option<usize> {
         for _ in 0..seconds {
-            let mut report = Report {
-                primaries: self.aggregator.primaries(),
-                kinds: self.aggregator.kinds().clone(),
-                ..Report::default()
-            };
+            let mut report = self.aggregator.report(Default::default());
             if let Some(policy) = self.policy {
                 let own = report.services.entry(name()).or_default();
                 own.policy = policy;
@@ -72,11 +62,6 @@ impl Controller {
 
     fn view(&self) -> ServiceView {
         self.aggregator.view().unwrap().remove(&name()).unwrap_or_default()
-    }
-
-    fn hear_router(&mut self, server: usize, term: u64) {
-        let address = address(server);
-        self.aggregator.receive_from_router(name(), Primary { term, address });
     }
 }
 
@@ -167,49 +152,24 @@ fn roles_from_before_a_controller_caught_up_move_no_client() {
 }
 
 #[test]
-fn a_restored_cluster_keeps_the_latest_passing_primary_of_its_routers() {
-    let mut controller = Controller::restored().with_backup(1);
-    assert_eq!(controller.run(600, "ppp"), Some(0));
-    assert_eq!(controller.view().named.unwrap().term, 0, "no router may follow it");
-    controller.hear_router(2, 4);
-    assert_eq!(controller.run(1, "ppp"), Some(2));
-    assert!(!controller.view().is_confirmed, "further routers may follow");
-    controller.hear_router(1, 5);
-    controller.hear_router(0, 3);
-    assert_eq!(controller.run(100, "ppp"), Some(1));
-    assert!(controller.view().is_confirmed);
-    controller.hear_router(0, 9);
-    assert_eq!(controller.run(5, "ppp"), Some(1), "that router is too late");
-}
-
-#[test]
-fn a_router_moves_no_primary_of_a_cluster_that_was_never_restored() {
-    let mut controller = Controller::new();
-    controller.hear_router(1, 5);
-    assert_eq!(controller.run(5, "ppp"), Some(0));
-}
-
-#[test]
-fn a_restored_cluster_does_not_return_to_a_primary_that_had_failed() {
-    let mut controller = Controller::restored();
-    controller.hear_router(1, 5);
-    assert_eq!(controller.run(1, "prr"), Some(0));
-    assert!(controller.view().lost.is_empty(), "a short failure moves no router");
-    controller.run(3, "prr");
-    assert_eq!(controller.view().lost, [address(1), address(2)].into());
-    assert_eq!(controller.run(100, "ppr"), Some(0));
-    assert!(controller.view().is_confirmed && controller.view().named.unwrap().term > 0);
-}
-
-#[test]
-fn a_drain_in_the_snapshot_does_not_take_the_routers_primary() {
-    let mut controller = Controller::restored();
-    controller.scope.drained.insert(address(1));
-    controller.run(1, "ppr");
-    controller.hear_router(1, 5);
-    assert_eq!(controller.run(100, "ppr"), Some(1));
+fn a_service_with_backups_never_chooses_a_drained_server() {
+    let mut controller = Controller::new().with_backup(1);
+    assert_eq!(controller.run(5, "ppr"), Some(0));
+    controller.scope.drained.insert(address(0));
+    assert_eq!(controller.run(5, "ppr"), Some(1));
+    assert_eq!(controller.run(100, "prr"), Some(1));
     controller.scope.drained.clear();
-    controller.run(1, "ppr");
-    controller.scope.drained.insert(address(1));
-    assert_eq!(controller.run(1, "ppr"), Some(0), "the operator has drained it anew");
+    assert_eq!(controller.run(5, "prr"), Some(0), "an undrain lets it take over");
+
+    let mut controller = Controller::new().with_backup(1);
+    controller.scope.drained.insert(address(0));
+    assert_eq!(controller.run(100, "prr"), None, "not as its first primary either");
+}
+
+#[test]
+fn a_service_without_backups_follows_the_promotion_of_a_drained_standby() {
+    let mut controller = Controller::new();
+    controller.scope.drained.insert(address(0));
+    assert_eq!(controller.run(5, "rpr"), Some(1));
+    assert_eq!(controller.run(1, "prr"), Some(0));
 }

@@ -27,7 +27,10 @@ mod kinds;
 mod memory_tests;
 #[cfg(test)]
 mod model_tests;
+#[cfg(test)]
+mod poll_tests;
 mod primary;
+mod router_poll;
 #[cfg(test)]
 mod table_tests;
 #[cfg(test)]
@@ -39,9 +42,10 @@ use std::collections::BTreeMap;
 pub use self::aggregator::{CheckAggregator, REPORT_LASTS_MS, Scope};
 pub use self::decision::{Decision, ServerResult};
 pub use self::history::{AttemptHistory, TIMEOUTS_UNTIL_DEAD};
-pub use self::kinds::{Kinds, ServiceKind};
+pub use self::kinds::{FirstTerms, Kinds, ServiceKind, first_term_after};
 pub use self::primary::RETURN_AFTER_MS;
 pub use self::primary::forecast::{Contender, PrimaryMove, forecast};
+pub use self::router_poll::{BALLOTS_MAX, Ballot, Ballots};
 pub use self::votes::PrimaryPreference;
 use super::verdicts::Primary;
 use pilothouse_domain::services::{Address, ServiceName};
@@ -143,4 +147,7 @@ pub struct Report {
     /// The primary that the sender has named, for each service that has one.
     pub primaries: BTreeMap<ServiceName, Primary>,
     pub kinds: Kinds,
+    pub first_terms: FirstTerms,
+    /// `None` once the sender's poll of the routers is over.
+    pub ballots: Option<Ballots>,
 }

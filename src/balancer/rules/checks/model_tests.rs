@@ -84,7 +84,7 @@ impl Controller {
     }
 
     fn restart(&mut self, now_ms: u64) {
-        self.aggregator = CheckAggregator::new(self.aggregator.primaries(), self.aggregator.kinds().clone());
+        self.aggregator = CheckAggregator::new(self.aggregator.report(Default::default()));
         self.histories = Default::default();
         self.started_ms = now_ms;
         self.view = None;

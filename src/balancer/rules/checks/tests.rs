@@ -30,6 +30,12 @@ pub(crate) fn scope(voters: usize) -> Scope {
     }
 }
 
+pub(crate) fn with_saved(primary: Option<Primary>) -> CheckAggregator {
+    let mut saved = Report::default();
+    saved.primaries.extend(primary.map(|primary| (name(), primary)));
+    CheckAggregator::new(saved)
+}
+
 /// Decides as the controller at this index does, and returns its report.
 pub(crate) fn decide(
     aggregator: &mut CheckAggregator,
@@ -38,11 +44,7 @@ pub(crate) fn decide(
     scope: &Scope,
     now_ms: u64,
 ) -> Report {
-    let mut report = Report {
-        services: [(name(), own)].into(),
-        primaries: aggregator.primaries(),
-        kinds: aggregator.kinds().clone(),
-    };
+    let mut report = aggregator.report([(name(), own)].into());
     aggregator.receive(id(index as u64 + 1), report.clone(), now_ms);
     aggregator.decide(scope, now_ms);
     report.primaries = aggregator.primaries();
@@ -287,7 +289,7 @@ fn a_majority_outbids_a_controller_that_keeps_another_primary() {
         let mut report = Report {
             services: [(name(), own.clone())].into(),
             primaries: aggregator.primaries(),
-            kinds: Kinds::new(),
+            ..Report::default()
         };
         aggregator.receive(id(1), report.clone(), now_ms);
         aggregator.receive(id(2), report.clone(), now_ms);

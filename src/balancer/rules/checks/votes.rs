@@ -29,6 +29,13 @@ impl PrimaryPreference {
             Self::Regular
         }
     }
+
+    /// In a service with backups every healthy server passes, so only the drain says that a server must get no writes.
+    /// In any other service, the database itself may promote a drained standby.
+    #[must_use]
+    pub const fn may_be_chosen(self, has_backup: bool) -> bool {
+        !has_backup || !matches!(self, Self::Drained)
+    }
 }
 
 /// The results of all controllers for one address. A controller is "heard" if it has a recent report.
@@ -48,8 +55,6 @@ pub(super) struct Votes<'a> {
     pub(super) rank_may_be_outdated: bool,
     /// Unlike the rank, this also holds while the server is drained.
     pub(super) is_backup: bool,
-    /// The highest term with which a router has reported the server as its primary.
-    pub(super) router_term: Option<u64>,
     /// The results of the heard controllers that have one.
     pub(super) results: Vec<&'a CheckResult>,
 }

@@ -60,6 +60,13 @@ impl Source<'_> {
     pub fn has_forgotten(&self, name: &ServiceName) -> bool {
         self.has_held_list && self.has_leader && !self.has_primary(name)
     }
+
+    /// The primary that the controller names, if it should know all that the router knows.
+    #[must_use]
+    pub fn current_primary(&self, name: &ServiceName) -> Option<&Address> {
+        let named = self.view.get(name)?.named.as_ref()?;
+        self.is_current().then_some(&named.address)
+    }
 }
 
 /// Returns the router's next primaries. `listed` and `epoch` describe its list. A service that it lacks is forgotten.

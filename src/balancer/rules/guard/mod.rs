@@ -282,8 +282,12 @@ impl Situation {
             return servers.iter().any(ServerFacts::takes_clients)
                 || matches!(judge(servers, false).problems[..], [ServiceFault::OnlyPrimary(_), ..]);
         }
-        // The controllers keep a primary that passes, and otherwise may name any server that does.
-        let mut choices: Vec<_> = servers.iter().filter(|server| server.passes()).collect();
+        // The controllers keep a primary that passes, and otherwise may name any eligible server that does.
+        let has_backup = self.servers.iter().any(|server| server.facts.is_backup);
+        let mut choices: Vec<_> = servers
+            .iter()
+            .filter(|server| server.passes() && server.may_be_primary(has_backup))
+            .collect();
         if choices.iter().any(|server| server.is_primary) {
             choices.retain(|server| server.is_primary);
         } else if choices.iter().any(|server| !server.is_backup) {

@@ -14,6 +14,8 @@ pub(super) mod example_tests;
 #[cfg(test)]
 pub(super) mod tests;
 
+use crate::checks::PrimaryPreference;
+
 /// A server is unreachable if it is down for at least one in this many of the routers that have tried it. In a large
 /// fleet, some router always has a bad link.
 const UNREACHABLE_ONE_IN: u64 = 10;
@@ -207,6 +209,11 @@ impl ServerFacts {
         self.passes() && !self.is_backup && self.drain.is_none()
     }
 
+    /// Whether the server is the primary, or the controllers may choose it.
+    pub(super) fn may_be_primary(&self, has_backup: bool) -> bool {
+        self.is_primary || PrimaryPreference::of(self.is_backup, self.drain.is_some()).may_be_chosen(has_backup)
+    }
+
     /// Whether a client would fail there.
     pub(super) fn is_lost(&self) -> bool {
         (self.checked.is_some() && !self.passes()) || self.is_down_for_all()
@@ -240,17 +247,21 @@ impl ServerFacts {
 /// server.
 #[must_use]
 pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
-    let primary = if has_primary { primary_of(all) } else { None };
-    // A service with a backup has no roles to check, because each of its healthy servers passes.
     let has_backup = all.iter().any(|server| server.is_backup);
+    let primary = if has_primary { primary_of(all, has_backup) } else { None };
+    // A service with a backup has no roles to check, because each of its healthy servers passes.
     let checks_roles = primary.is_some() && !has_backup;
     let servers: Vec<_> = all.iter().map(|server| server.state(checks_roles)).collect();
     // These are the indexes of the servers to which routers may send a new client. If a service should have a primary
-    // but has none, each server counts, because clients wait for any to pass. In other services, a server that is drained by its address is left out.
+    // but has none, each server that may be chosen counts, because clients wait for one to pass. In other services, a
+    // server that is drained by its address is left out.
     let usable: Vec<_> = match primary {
         Some(primary) => vec![primary],
+        None if has_primary => (0..all.len())
+            .filter(|index| all[*index].may_be_primary(has_backup))
+            .collect(),
         None => (0..all.len())
-            .filter(|index| has_primary || all[*index].drain != Some(Drain::Address))
+            .filter(|index| all[*index].drain != Some(Drain::Address))
             .collect(),
     };
     // This is `Down`, or `OnlyPrimary` if the clients are served by another service's primary. The second is no outage.
@@ -260,7 +271,7 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     let is_down = matches!(notice, Some(ServiceFault::Down { .. }));
 
     let mut problems = Vec::from_iter(notice);
-    // In a service with a backup, a drained server is the last resort, and does not count as a second primary.
+    // In a service with a backup, a drained server is never chosen, and does not count as a second primary.
     let possible_primaries = all
         .iter()
         .filter(|server| server.passes() && !server.is_backup && !(has_backup && server.drain.is_some()));
@@ -312,10 +323,13 @@ pub fn judge(all: &[ServerFacts], has_primary: bool) -> ServiceHealth {
     }
 }
 
-/// The index of the primary. Controllers of 0.7 name no primary, and their routers take the first server that passes.
-fn primary_of(all: &[ServerFacts]) -> Option<usize> {
+/// The index of the primary, or else of the first server that the controllers are about to name.
+fn primary_of(all: &[ServerFacts], has_backup: bool) -> Option<usize> {
     let named = all.iter().position(|server| server.is_primary);
-    named.or_else(|| all.iter().position(ServerFacts::passes))
+    named.or_else(|| {
+        all.iter()
+            .position(|server| server.passes() && server.may_be_primary(has_backup))
+    })
 }
 
 /// The index of another service's primary, if the verdicts send the clients there because all replicas fail or are

@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::checks::tests::{address, name, policy, scope};
+use crate::checks::tests::{address, name, policy, scope, with_saved};
 use crate::checks::{CheckAggregator, CheckOutcome, CheckResult, REPORT_LASTS_MS, Report, ServiceResults};
 use crate::following::tests::ModelRouter;
 use crate::forwarding::Health;
@@ -72,10 +72,7 @@ fn decided(kind: Kind, outcomes: &[Option<CheckOutcome>], has_majority: bool) ->
         term: 1,
         address: address(0),
     };
-    let mut aggregator = CheckAggregator::new(
-        (kind == Kind::Primary).then(|| (name(), saved)).into_iter().collect(),
-        Default::default(),
-    );
+    let mut aggregator = with_saved((kind == Kind::Primary).then_some(saved));
     let scope = scope(3);
     for (now_ms, heard) in [(0, 3), (REPORT_LASTS_MS, if has_majority { 3 } else { 1 })] {
         let mut results = BTreeMap::new();

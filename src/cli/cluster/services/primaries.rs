@@ -77,6 +77,7 @@ fn move_of<'a>(before: &'a ServiceStatus, after: &StatusResponse) -> Option<Move
         .addresses;
     let contenders = servers.iter().map(|server| Contender {
         rank: PrimaryPreference::of(server.backup, is_drained(server, after)),
+        is_backup: server.backup,
         passes: verdicts::named(&server.verdict) == Some(Verdict::Passing),
         is_primary: server.address == from.address,
     });

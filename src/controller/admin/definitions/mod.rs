@@ -8,6 +8,7 @@
 //! Terms: record in `domain/list/services/definitions/mod.rs`.
 
 mod difference;
+pub(crate) mod primaries;
 mod request;
 mod review;
 

@@ -275,7 +275,7 @@ impl Edit {
         match self {
             Self::Set(name, given) => {
                 // A first definition starts from what the controllers' files say about the service.
-                let current = before.services.get(name).cloned().unwrap_or_else(|| Definition {
+                let mut current = before.services.get(name).cloned().unwrap_or_else(|| Definition {
                     primary: overview.with_primary.contains(name.as_str()),
                     ..overview.of_files(name)
                 });
@@ -284,6 +284,19 @@ impl Edit {
                         format!("there is no service {name}, and a new one needs addresses"),
                         SHOWN,
                     ));
+                }
+                // A stored check hides the check in the files, and so its key `primary`.
+                let stores_check = !given.no_check && (given.check.is_some() || current.check.is_some());
+                if let Some(controller) = overview.primary_in_file.get(name).filter(|_| !stores_check) {
+                    if given.primary == Some(false) {
+                        return Err(invalid(
+                            format!(
+                                "the check of {name} in the configuration of controller {controller} has `primary = true`"
+                            ),
+                            "first delete that key on each controller and reload it, or add --check to store another check",
+                        ));
+                    }
+                    current.primary = true;
                 }
                 next = before.with(name, Some(given.clone().apply_to(current)?));
             }

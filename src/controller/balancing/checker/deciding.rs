@@ -18,7 +18,9 @@ use pilothouse_balancer_checks::running::monitor::Monitor;
 use pilothouse_balancer_checks::running::names::UnresolvedNames;
 use pilothouse_balancer_checks::running::ports::ProbeTasks;
 use pilothouse_balancer_checks::wire;
-use pilothouse_balancer_rules::checks::{CheckAggregator, CheckOutcome, REPORT_LASTS_MS, Report, Scope, ServiceKind};
+use pilothouse_balancer_rules::checks::{
+    Ballots, CheckAggregator, CheckOutcome, REPORT_LASTS_MS, Report, Scope, ServiceKind,
+};
 use pilothouse_balancer_rules::judgement::MajorityResult;
 use pilothouse_balancer_rules::verdicts::VerdictSet;
 use pilothouse_domain::controller_list::{Catalog, ControllerList, Epoch};
@@ -225,18 +227,19 @@ impl Deciding {
         let mut aggregator = checker.aggregator.lock();
         let now_ms = checker.now_ms();
         // This controller's own report counts as a vote for the primaries that it has named so far.
-        own_report.primaries = aggregator.primaries();
-        own_report.kinds = aggregator.kinds().clone();
+        own_report = aggregator.report(own_report.services);
         aggregator.receive(own_id, own_report.clone(), now_ms);
+        self.scope.absent_routers = aggregator.ballots().map_or(0, |ballots| self.absent_routers(ballots));
         aggregator.decide(&self.scope, now_ms);
-        own_report.primaries = aggregator.primaries();
-        own_report.kinds = aggregator.kinds().clone();
+        own_report = aggregator.report(own_report.services);
         *checker.dissent.lock() = self.track_dissent(&own_report, &aggregator, now_ms);
         // A voter sends its report if any service is checked. A learner sends its report only while no voter with a
-        // recent report has the check of such a service.
+        // recent report has the check of such a service. The poll of the routers needs reports even without checks.
         let mut checked = own_report.services.keys().chain(aggregator.decisions().keys());
-        let is_needed = checked
-            .any(|name| self.scope.voters.contains(&own_id) || aggregator.needs_learners(name, &self.scope, now_ms));
+        let is_needed = !aggregator.disputed().is_empty()
+            || checked.any(|name| {
+                self.scope.voters.contains(&own_id) || aggregator.needs_learners(name, &self.scope, now_ms)
+            });
         if self.reported.as_ref() != Some(&own_report) {
             self.sequence += 1;
             checker
@@ -250,6 +253,13 @@ impl Deciding {
         self.announce(&aggregator);
     }
 
+    fn absent_routers(&self, ballots: &Ballots) -> usize {
+        self.node.read(|state| {
+            let present = ballots.routers().filter(|router| state.routers.contains(router));
+            state.routers.len() - present.count()
+        })
+    }
+
     /// Wakes the sessions if the routers' view has changed. The first view is published even if it is empty.
     fn announce(&self, aggregator: &CheckAggregator) {
         let Some(view) = aggregator.view() else { return };
@@ -261,8 +271,9 @@ impl Deciding {
         let mut next = Announced {
             number: before.number,
             view,
-            plain: plain.map(ToString::to_string).collect(),
+            plain: plain.cloned().collect(),
         };
+        next.withhold(&aggregator.disputed());
         if before.number == 0 || next != before {
             self.log_changes(&before.view, &next.view, aggregator);
             next.number += 1;

@@ -19,7 +19,7 @@ mod exchange;
 pub(crate) mod saved;
 mod trial;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,15 +34,15 @@ use pilothouse_balancer_checks::config::stored_checks::effective;
 use pilothouse_balancer_checks::running::ports::Ports;
 use pilothouse_balancer_checks::wire;
 use pilothouse_balancer_rules::checks::CheckAggregator;
-use pilothouse_balancer_rules::verdicts::{Primary, VerdictSet};
-use pilothouse_domain::controller_list::{Catalog, ControllerList};
-use pilothouse_domain::ids::ControllerId;
+use pilothouse_balancer_rules::verdicts::VerdictSet;
+use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::services::ServiceName;
 use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::blocking;
 use pilothouse_proto::relay::{Applications, CheckReport};
 use pilothouse_proto::router::{PlainServices, UsedPrimary, Verdicts};
+use pilothouse_proto::store;
 use pilothouse_raft::Node;
 use pilothouse_rpc::convert::verdicts;
 use pilothouse_storage::SideFile;
@@ -59,7 +59,17 @@ struct Announced {
     number: u64,
     view: VerdictSet,
     /// The services that an operator has defined without a primary.
-    plain: Vec<String>,
+    plain: Vec<ServiceName>,
+}
+
+impl Announced {
+    /// Takes back each word that would move a router away from its primary of these services.
+    fn withhold(&mut self, disputed: &BTreeSet<ServiceName>) {
+        self.plain.retain(|name| !disputed.contains(name));
+        for (name, service) in &mut self.view {
+            service.is_confirmed &= !disputed.contains(name);
+        }
+    }
 }
 
 /// The state of the health checks that their tasks, the sessions and the requests of peers share.
@@ -100,7 +110,7 @@ impl Checker {
             configured: watch::Sender::default(),
             definitions: Mutex::default(),
             began: Instant::now(),
-            aggregator: CheckAggregator::new(wire::primaries(&saved), wire::kinds(&saved)).into(),
+            aggregator: CheckAggregator::new(wire::saved(&saved)).into(),
             file,
             sequences: Mutex::default(),
             news: Arc::default(),
@@ -144,7 +154,7 @@ impl Checker {
         }
         let verdicts = Verdicts {
             plain: Some(PlainServices {
-                names: announced.plain.clone(),
+                names: announced.plain.iter().map(ToString::to_string).collect(),
             }),
             ..verdicts::to_wire(&announced.view, self.now_ms().cast_signed())
         };
@@ -165,22 +175,47 @@ impl Checker {
         names
     }
 
-    /// Takes in the primaries that a router of this cluster uses. Servers that are not in `list` are ignored.
-    pub(crate) fn receive_from_router(&self, used: &[UsedPrimary], list: &ControllerList) {
-        let catalog = Catalog::of(list);
-        for (name, backends) in catalog.iter() {
-            let Some(used) = used.iter().find(|used| used.service == name.as_str()) else {
-                continue;
-            };
-            let mut addresses = backends.iter().map(|backend| &backend.address);
-            if let Some(address) = addresses.find(|address| address.to_string() == used.address) {
-                let primary = Primary {
-                    term: used.term,
-                    address: address.clone(),
-                };
-                self.aggregator.lock().receive_from_router(name.clone(), primary);
-            }
+    /// What a restore needs to know about the kinds of the services.
+    pub(crate) fn kinds_for_backup(&self, node: &Node) -> store::Primaries {
+        let first_terms = self.remembered().first_terms;
+        store::Primaries {
+            with_primary: self.primary_services(node),
+            first_terms,
+            ..store::Primaries::default()
         }
+    }
+
+    fn remembered(&self) -> store::Primaries {
+        wire::from_remembered(&self.aggregator.lock().report(BTreeMap::new()))
+    }
+
+    /// The plain services to which most routers give a primary.
+    pub(crate) fn lost_primaries(&self) -> BTreeSet<ServiceName> {
+        self.aggregator.lock().lost_primaries().clone()
+    }
+
+    /// Takes in the primaries in the hello of a router of this cluster; `None` for a router that follows no primary.
+    /// Call it before the router gets any verdict.
+    pub(crate) fn receive_from_router(&self, router: &RouterId, used: Option<&[UsedPrimary]>) {
+        let mut aggregator = self.aggregator.lock();
+        let Some(before) = aggregator.ballots().map(|ballots| ballots.routers().count()) else {
+            return;
+        };
+        aggregator.receive_from_router(router, used.map(wire::ballot), self.now_ms());
+        if aggregator
+            .ballots()
+            .is_some_and(|ballots| ballots.routers().count() == before)
+        {
+            return;
+        }
+        let disputed = aggregator.disputed();
+        self.view.send_if_modified(|announced| {
+            let before = announced.clone();
+            announced.withhold(&disputed);
+            let has_changed = *announced != before;
+            announced.number += u64::from(has_changed);
+            has_changed
+        });
         self.news.notify_one();
     }
 
@@ -192,6 +227,9 @@ impl Checker {
             if !check.primary {
                 applications.plain_checks.push(name.to_string());
             }
+        }
+        for (name, _) in self.configured.borrow().iter().filter(|(_, check)| check.primary) {
+            applications.primary_in_file.push(name.to_string());
         }
         applications.ports = self.ports.to_wire();
         applications.unresolved.clone_from(&self.unresolved.lock());
@@ -235,9 +273,7 @@ impl Checker {
     /// for the disk. The primaries at the time of this call count as saved, so it must be called before `run_checks`
     /// starts.
     pub(crate) fn save_primaries(self: Arc<Self>) -> impl Future<Output = ()> {
-        let aggregator = self.aggregator.lock();
-        let mut saved = wire::from_primaries(&aggregator.primaries(), aggregator.kinds());
-        drop(aggregator);
+        let mut saved = self.remembered();
         let mut report = self.report.subscribe();
         async move {
             while report.changed().await.is_ok() {

@@ -14,6 +14,7 @@ use crate::transport::guard::wrong_identity;
 use pilothouse_domain::access::Caller;
 use pilothouse_domain::ids::{ClusterId, RouterId};
 use pilothouse_domain::negotiation::negotiate;
+use pilothouse_domain::release::Release;
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_proto::router::router_message::Kind as FromRouter;
@@ -23,6 +24,9 @@ use pilothouse_rpc::convert::session::{self as convert, Opening, PACED, SessionI
 use pilothouse_rpc::convert::verdicts;
 use pilothouse_rpc::session::{LiveSession, TEXT_CHARS_MAX};
 use pilothouse_rpc::status::refusal;
+
+/// The first release whose routers state their primaries in the hello.
+const STATES_PRIMARIES_SINCE: &str = "0.13";
 
 /// A session that has been accepted.
 pub(super) struct Opened {
@@ -128,13 +132,11 @@ async fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<
     live.hear(|facts| facts.forwarding = (has_verdicts && facts.outputs.is_some()).then(Arc::default));
     let subscription = service.subscribe(live.clone()).await.map_err(convert::not_serving)?;
     let is_own = held.is_some_and(|held| held.cluster == info.cluster);
-    if let Some(newest) = service
-        .publisher
-        .newest()
-        .filter(|_| is_own && !used_primaries.is_empty())
-    {
-        let checker = &service.applications.checker;
-        checker.receive_from_router(&used_primaries, &newest.held().list);
+    // A new router has nothing to tell. An old one cannot tell, and must not seem to hold no primary.
+    let can_tell = !used_primaries.is_empty() || Release::of(&software_version) >= Release::of(STATES_PRIMARIES_SINCE);
+    if (is_own && can_tell) || !has_verdicts {
+        let used = has_verdicts.then_some(&used_primaries[..]);
+        service.applications.checker.receive_from_router(&live.router, used);
     }
     let intervals = SessionIntervals::of(service.publisher.occupied(), service.timeouts.heartbeat);
     let welcome = convert::welcome(&info, &agreed, service.serving.leader(), intervals);

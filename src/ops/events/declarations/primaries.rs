@@ -94,17 +94,17 @@ events! {
                reach a controller whose list it accepts",
     }
 
-    /// The router keeps the primary of a service, but its controllers know of none, as after the restore of a snapshot
-    /// from before the service had one. Ends when the service is set with `--primary`.
+    /// The router keeps a primary that its controllers have lost in a restore or a rollback, and too few routers have
+    /// reported it to them. Ends when the controllers name that primary, or the router follows theirs.
     PrimaryForgotten = 94 { services: String } => {
         reporter: Router,
         nature: Lasting,
         severity: Error,
         subject: Subject::Itself,
         facts: [services],
-        message: ("the controllers no longer know that {services} has a primary, so the router follows no switchover"),
-        hint: "run `pilothouse cluster services set NAME --primary --check URL`; if all servers may take writes, \
-               then set the service with `--no-primary`",
+        message: ("the router keeps a primary of {services} that the controllers do not know"),
+        hint: "start the other routers, or forget those that are gone; if this lasts over a minute, run `pilothouse \
+               cluster services set NAME --primary --check URL`, then add `--no-primary` if all may take writes",
     }
 
     /// A service has a primary, but no controller has a check that can choose it. Routers stay with the last

@@ -51,13 +51,13 @@ impl World {
             term: 1,
             address: ADDRESSES[0].clone(),
         };
-        let mut aggregator = CheckAggregator::new(
-            (self.check == Check::Primary)
+        let mut aggregator = CheckAggregator::new(Report {
+            primaries: (self.check == Check::Primary)
                 .then(|| (name(), saved))
                 .into_iter()
                 .collect(),
-            Default::default(),
-        );
+            ..Report::default()
+        });
         aggregator.receive(id(1), report, 0);
         aggregator.decide(
             &Scope {

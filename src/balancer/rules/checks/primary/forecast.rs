@@ -1,7 +1,7 @@
 //! Predicts where `primary` will move a primary, so that a command can say so before it changes anything.
 //!
 //! `primary` has the rules by which the controllers name the primary. They prefer the server with the least
-//! `PrimaryPreference`: a regular server, then a backup, then a drained server.
+//! `PrimaryPreference`: a regular server, then a backup, then a drained server if the service has no backup.
 
 use crate::checks::PrimaryPreference;
 
@@ -9,6 +9,8 @@ use crate::checks::PrimaryPreference;
 #[derive(Debug, Clone, Copy)]
 pub struct Contender {
     pub rank: PrimaryPreference,
+    /// Unlike the rank, this also holds while the server is drained.
+    pub is_backup: bool,
     /// Whether the server passes its health check.
     pub passes: bool,
     /// Whether the server is the primary before the change.
@@ -30,7 +32,9 @@ pub enum PrimaryMove {
 /// it is not among them. `leaves_backup` says that the service has failback, or that the change makes the primary a backup.
 #[must_use]
 pub fn forecast(servers: &[Contender], leaves_backup: bool) -> Option<PrimaryMove> {
-    let passing = (0..servers.len()).filter(|index| servers[*index].passes);
+    let has_backup = servers.iter().any(|server| server.is_backup);
+    let passing =
+        (0..servers.len()).filter(|index| servers[*index].passes && servers[*index].rank.may_be_chosen(has_backup));
     let best = passing.min_by_key(|index| servers[*index].rank);
     let Some(primary) = servers.iter().find(|server| server.is_primary && server.passes) else {
         return Some(best.map_or(PrimaryMove::ToNextPassing, PrimaryMove::To));
@@ -52,8 +56,8 @@ pub fn forecast(servers: &[Contender], leaves_backup: bool) -> Option<PrimaryMov
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::tests::{address, decide, name, policy, scope};
-    use crate::checks::{CheckAggregator, CheckOutcome, CheckResult, Kinds, ServiceResults};
+    use crate::checks::tests::{address, decide, name, policy, scope, with_saved};
+    use crate::checks::{CheckOutcome, CheckResult, ServiceResults};
     use crate::verdicts::Primary;
     use pilothouse_domain::services::Address;
 
@@ -81,17 +85,10 @@ mod tests {
                 .or_default()
                 .extend((server.rank == PrimaryPreference::Backup).then(|| address(at)));
         }
-        let mut aggregator = CheckAggregator::new(
-            [(
-                name(),
-                Primary {
-                    term: 1,
-                    address: address(1),
-                },
-            )]
-            .into(),
-            Kinds::new(),
-        );
+        let mut aggregator = with_saved(Some(Primary {
+            term: 1,
+            address: address(1),
+        }));
         decide(&mut aggregator, 0, own.clone(), &scope, 0);
         [5_000, 35_000].map(|now_ms| {
             decide(&mut aggregator, 0, own.clone(), &scope, now_ms).primaries[&name()]
@@ -110,6 +107,7 @@ mod tests {
                     PrimaryPreference::Backup,
                     PrimaryPreference::Drained,
                 ][state % 3],
+                is_backup: state % 3 == 1,
                 passes: state < 3,
                 is_primary: false,
             });

@@ -2,8 +2,8 @@
 //! demotes.
 //!
 //! The first primary is the first listed of the passing servers with the best [`PrimaryPreference`]. Among possible
-//! successors, the one that passes for more controllers comes first. A primary stays until it leaves the service, or
-//! one of these happens:
+//! successors, the one that passes for more controllers comes first. A service with backups never chooses a drained
+//! server. A primary stays until it leaves the service, or one of these happens:
 //!
 //! | reason | rule |
 //! |---|---|
@@ -11,7 +11,7 @@
 //! | It fails, and a standby has just gone from a bad status to passing. | `was_promoted` |
 //! | It is drained, and a server in service passes. | `relieves` |
 //! | An operator has made it a backup or asked for failback, and a regular server has passed for 30 s. | `relieves` |
-//! | The cluster was restored, and its routers use another server that passes. | `inheritance` |
+//! | All controllers have restarted, and most routers use a later primary that passes. | `inherit`, `router_poll` |
 //! | Other controllers have named another primary. | `adopt`, `backed_by_majority` |
 //!
 //! Each controller applies these rules for itself, and reports its choice with a *term*, a number that rises with each
@@ -24,13 +24,11 @@
 //! Terms: bad status in `balancer/rules/checks/mod.rs`; heard in `balancer/rules/checks/votes.rs`.
 
 pub(super) mod forecast;
-pub(super) mod inheritance;
 mod relation;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use self::inheritance::Inheritance;
 use self::relation::{Relation, RelationEvidence};
 use super::votes::{PrimaryPreference, Votes};
 use super::{CheckOutcome, Policy, REPORT_LASTS_MS};
@@ -47,9 +45,15 @@ pub(super) const TERM_STEP_MAX: u64 = 1 << 24;
 
 /// What the choice of a primary depends on, beside the results of the checks.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Circumstances {
+pub(super) struct Circumstances<'a> {
     pub(super) has_failback: bool,
     pub(super) is_restored: bool,
+    /// A restored cluster's choice stays provisional while it polls its routers.
+    pub(super) awaits_routers: bool,
+    /// The outcome of that poll, if it differs from this controller's primary.
+    pub(super) routers_choice: Option<&'a Primary>,
+    /// See `FirstTerms`.
+    pub(super) first_term: u64,
 }
 
 /// The primary of one service, and what this controller has observed of its possible successors.
@@ -58,7 +62,8 @@ pub(super) struct Succession {
     pub(super) primary: Option<Primary>,
     /// See `ServiceView::is_confirmed`.
     pub(super) is_confirmed: bool,
-    pub(super) inheritance: Inheritance,
+    /// Whether the routers have given this controller a primary since its start.
+    has_inherited: bool,
     /// The best rank that the current primary has had. If it has a worse one now, an operator wants its clients to move.
     best_rank: Option<PrimaryPreference>,
     /// Since when some server passes, while there is no primary.
@@ -175,32 +180,59 @@ impl Succession {
         &mut self,
         servers: &[(&Address, Votes<'_>)],
         policy: Policy,
-        circumstances: Circumstances,
+        circumstances: Circumstances<'_>,
         now_ms: u64,
     ) {
         self.update_candidates(servers, now_ms);
-        self.inheritance = self
-            .inheritance
-            .next(circumstances.is_restored, self.term(), servers, now_ms);
-        if let Some(inherited) = self.inheritance.primary(self.term(), servers)
-            && self.primary.as_ref() != Some(&inherited)
-        {
-            self.name_primary(&inherited.address, inherited.term, now_ms);
+        if let Some(routers_choice) = circumstances.routers_choice {
+            self.inherit(routers_choice, servers, now_ms);
         }
         match self.current(servers) {
             Some(primary) => self.review_primary(primary, servers, policy, circumstances, now_ms),
-            None => self.choose_first(servers, policy, now_ms),
+            None => self.choose_first(servers, policy, circumstances, now_ms),
         }
         let votes = self.current(servers).map(|(_, votes)| votes);
-        self.is_confirmed = !self.inheritance.is_open() && votes.is_some_and(Votes::is_backed);
+        self.is_confirmed = votes.is_some_and(Votes::is_backed);
         if let Some(votes) = votes.filter(|votes| !votes.rank_may_be_outdated) {
             self.best_rank = Some(self.best_rank.map_or(votes.rank, |best| best.min(votes.rank)));
         }
     }
 
+    /// Names the routers' primary once it passes. If its check is lost, the routers' word is all that there is.
+    fn inherit(&mut self, held: &Primary, servers: &[(&Address, Votes<'_>)], now_ms: u64) {
+        let Some((address, votes)) = servers.iter().find(|(address, _)| **address == held.address) else {
+            return;
+        };
+        if !votes.is_passing() && votes.heard > 0 {
+            return;
+        }
+        let term = match votes.rank {
+            // The drain may be older than the routers' choice. A provisional primary does not give way to it.
+            PrimaryPreference::Drained => 0,
+            _ => held.term.max(self.term().saturating_add(1)),
+        };
+        self.has_inherited = true;
+        if self
+            .primary
+            .as_ref()
+            .is_none_or(|own| own.term != term || own.address != **address)
+        {
+            self.name_primary(address, term, now_ms);
+        }
+    }
+
     /// Names a primary for a service that has none. A server must not win merely because its result came first.
-    fn choose_first(&mut self, servers: &[(&Address, Votes<'_>)], policy: Policy, now_ms: u64) {
-        let passing = servers.iter().enumerate().filter(|(_, (_, votes))| votes.is_passing());
+    fn choose_first(
+        &mut self,
+        servers: &[(&Address, Votes<'_>)],
+        policy: Policy,
+        circumstances: Circumstances<'_>,
+        now_ms: u64,
+    ) {
+        let passing = servers
+            .iter()
+            .enumerate()
+            .filter(|(_, (_, votes))| is_eligible(votes, servers));
         let Some((place, (first, votes))) = passing.min_by_key(|(_, (_, votes))| (votes.rank, votes.is_in_doubt()))
         else {
             self.choosing_since_ms = None;
@@ -213,17 +245,17 @@ impl Succession {
             return;
         }
         // A controller that starts while it is cut off must give way to the choice of the others.
-        let may_be_final = votes.has_majority && self.inheritance == Inheritance::Over;
+        let may_be_final = votes.has_majority && !circumstances.awaits_routers;
         if self.primary.is_none() && !may_be_final {
             self.name_primary(first, 0, now_ms);
         } else {
-            self.name_successor(first, now_ms);
+            self.name_successor(first, circumstances, now_ms);
         }
     }
 
-    fn name_successor(&mut self, address: &Address, now_ms: u64) {
-        self.inheritance = Inheritance::Over;
-        self.name_primary(address, self.term().saturating_add(1), now_ms);
+    fn name_successor(&mut self, address: &Address, circumstances: Circumstances<'_>, now_ms: u64) {
+        let term = self.term().saturating_add(1).max(circumstances.first_term);
+        self.name_primary(address, term, now_ms);
     }
 
     /// Names a successor if one is due.
@@ -232,14 +264,15 @@ impl Succession {
         (address, primary_votes): &(&Address, Votes<'_>),
         servers: &[(&Address, Votes<'_>)],
         policy: Policy,
-        circumstances: Circumstances,
+        circumstances: Circumstances<'_>,
         now_ms: u64,
     ) {
         // A provisional choice has the term 0. It becomes final once a majority sees the server pass.
-        let has_inherited_drain = circumstances.is_restored && primary_votes.rank == PrimaryPreference::Drained;
-        let is_settled = self.inheritance == Inheritance::Over && !has_inherited_drain;
+        let may_be_inherited = circumstances.is_restored || self.has_inherited;
+        let has_inherited_drain = may_be_inherited && primary_votes.rank == PrimaryPreference::Drained;
+        let is_settled = !circumstances.awaits_routers && !has_inherited_drain;
         if self.term() == 0 && is_settled && primary_votes.has_majority && primary_votes.is_passing() {
-            return self.name_successor(address, now_ms);
+            return self.name_successor(address, circumstances, now_ms);
         }
         let best = best_rank(servers);
         let passing = servers
@@ -268,7 +301,7 @@ impl Succession {
             succeeds || overrules || self.relieves(other, votes, primary_votes.rank, circumstances, now_ms)
         });
         if let Some((successor, _)) = successors.min_by_key(|(_, votes)| Reverse(votes.passes())) {
-            self.name_successor(successor, now_ms);
+            self.name_successor(successor, circumstances, now_ms);
         }
     }
 
@@ -286,7 +319,7 @@ impl Succession {
         address: &Address,
         votes: &Votes<'_>,
         of_primary: PrimaryPreference,
-        circumstances: Circumstances,
+        circumstances: Circumstances<'_>,
         now_ms: u64,
     ) -> bool {
         // With old ranks, this controller would undo the choice of the others again and again.
@@ -377,10 +410,16 @@ impl Succession {
     }
 }
 
+/// Whether the server with these `votes` may become the primary.
+fn is_eligible(votes: &Votes<'_>, servers: &[(&Address, Votes<'_>)]) -> bool {
+    let has_backup = servers.iter().any(|(_, other)| other.is_backup);
+    votes.is_passing() && votes.rank.may_be_chosen(has_backup)
+}
+
 /// The rank from which a successor is chosen; `None` if no server may be chosen yet. A backup must not win merely
 /// because its result came first, so it waits until every server has a result.
 fn best_rank(servers: &[(&Address, Votes<'_>)]) -> Option<PrimaryPreference> {
-    let passing = servers.iter().filter(|(_, votes)| votes.is_passing());
+    let passing = servers.iter().filter(|(_, votes)| is_eligible(votes, servers));
     let best = passing.map(|(_, votes)| votes.rank).min()?;
     (best != PrimaryPreference::Backup || servers.iter().all(|(_, votes)| votes.has_result())).then_some(best)
 }

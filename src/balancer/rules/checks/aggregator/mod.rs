@@ -6,13 +6,16 @@
 //!
 //! All times are milliseconds since the aggregator was created.
 
+mod polling;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::decision::Decision;
-use super::kinds::{Kinds, ServiceKind, remember};
+use super::kinds::{FirstTerms, Kinds, ServiceKind, first_term_after, remember};
 use super::primary::{Circumstances, TERM_STEP_MAX};
+use super::router_poll::RouterPoll;
 use super::votes::{PrimaryPreference, Votes};
-use super::{CheckOutcome, CheckResult, Policy, Report};
+use super::{CheckOutcome, CheckResult, Policy, Report, ServiceResults};
 use crate::verdicts::{Primary, ServiceView, VerdictSet};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::services::{Address, ServiceName};
@@ -27,7 +30,7 @@ pub struct Scope {
     pub learners: BTreeSet<ControllerId>,
     /// The addresses of each service, in the order of preference for a primary.
     pub services: BTreeMap<ServiceName, Vec<Address>>,
-    /// A drained address is the primary only while no other address passes.
+    /// A drained address becomes the primary only while no other address passes, and never beside backups.
     pub drained: BTreeSet<Address>,
     /// The kind of each service that has a stored definition.
     pub defined: Kinds,
@@ -42,30 +45,46 @@ pub struct Scope {
     pub backups: BTreeMap<ServiceName, BTreeSet<Address>>,
     /// This controller may have missed a drain or a change of the backups, because it does not follow a leader's log.
     pub may_be_outdated: bool,
+    /// How many registered routers are not among the [`CheckAggregator::ballots`].
+    pub absent_routers: usize,
 }
 
 /// One controller's copy of all reports, and the decisions that it has made from them.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct CheckAggregator {
     /// The last report of each controller, this one included, and when it arrived.
     reports: BTreeMap<ControllerId, (Report, u64)>,
     decisions: BTreeMap<ServiceName, Decision>,
     kinds: Kinds,
-    /// The highest term with which a router has reported a server as its primary.
-    router_terms: BTreeMap<(ServiceName, Address), u64>,
+    first_terms: FirstTerms,
+    /// `None` once the poll is over.
+    poll: Option<RouterPoll>,
+    /// The plain services to which most routers give a primary.
+    lost_primaries: BTreeSet<ServiceName>,
     /// Whether the wait for the first reports is over.
     has_decided: bool,
 }
 
+impl Default for CheckAggregator {
+    fn default() -> Self {
+        Self::new(Report::default())
+    }
+}
+
 impl CheckAggregator {
-    /// Starts at time 0 with the primaries and the kinds that the controller has saved.
+    /// Starts at time 0 with what the controller has saved of its last report.
     #[must_use]
-    pub fn new(primaries: BTreeMap<ServiceName, Primary>, kinds: Kinds) -> Self {
+    pub fn new(saved: Report) -> Self {
         let mut aggregator = Self {
-            kinds,
-            ..Self::default()
+            reports: BTreeMap::new(),
+            decisions: BTreeMap::new(),
+            kinds: saved.kinds,
+            first_terms: saved.first_terms,
+            poll: Some(RouterPoll::default()),
+            lost_primaries: BTreeSet::new(),
+            has_decided: false,
         };
-        for (name, primary) in primaries {
+        for (name, primary) in saved.primaries {
             aggregator.kinds.insert(name.clone(), ServiceKind::Primary);
             let decision = aggregator.decisions.entry(name).or_default();
             decision.policy.primary = true;
@@ -76,15 +95,21 @@ impl CheckAggregator {
 
     /// Replaces a controller's last report. The decisions change only with the next `decide`.
     pub fn receive(&mut self, from: ControllerId, report: Report, now_ms: u64) {
+        if let Some((poll, ballots)) = self.poll.as_mut().zip(report.ballots.as_ref()) {
+            poll.merge(ballots, now_ms);
+        }
         self.reports.insert(from, (report, now_ms));
     }
 
-    /// Notes the primary that a router uses. The caller has checked that the list has this server.
-    pub fn receive_from_router(&mut self, name: ServiceName, used: Primary) {
-        // A router with the term 0 only repeats a provisional choice.
-        if used.term > 0 {
-            let term = self.router_terms.entry((name, used.address)).or_default();
-            *term = used.term.min(TERM_STEP_MAX).max(*term);
+    /// This controller's report, with the results of its own checks.
+    #[must_use]
+    pub fn report(&self, services: BTreeMap<ServiceName, ServiceResults>) -> Report {
+        Report {
+            services,
+            primaries: self.primaries(),
+            kinds: self.kinds.clone(),
+            first_terms: self.first_terms.clone(),
+            ballots: self.ballots().cloned(),
         }
     }
 
@@ -153,11 +178,19 @@ impl CheckAggregator {
     pub fn decide(&mut self, scope: &Scope, now_ms: u64) {
         let members = &scope.voters | &scope.learners;
         self.reports.retain(|id, _| members.contains(id));
+        // The first decision may find other kinds than the saved ones, which does not show that a primary was ended.
+        let kinds_before = if self.has_decided {
+            self.kinds.clone()
+        } else {
+            Kinds::new()
+        };
         self.has_decided |= now_ms >= REPORT_LASTS_MS || scope.voters.iter().all(|id| self.reports.contains_key(id));
         self.remember_kinds(scope, now_ms);
+        self.remember_ends(&kinds_before, scope, now_ms);
         if !self.has_decided {
             return;
         }
+        let routers_choices = self.count_ballots(scope, now_ms);
         let mut before = std::mem::take(&mut self.decisions);
         // A check may come before its addresses. Routers then know in time that the service has a primary.
         let checked = self
@@ -169,14 +202,10 @@ impl CheckAggregator {
         before.retain(|name, _| checked.contains(name) || !self.most_voters_lack_check(name, scope));
         for name in &checked | &before.keys().cloned().collect() {
             let mut decision = before.remove(&name).unwrap_or_default();
-            self.update_decision(&mut decision, &name, scope, now_ms);
+            self.update_decision(&mut decision, &name, routers_choices.get(&name), scope, now_ms);
             self.decisions.insert(name, decision);
         }
-        // A report on a server that has failed is dropped, or the clients would return when that server recovers.
-        self.router_terms.retain(|(name, address), _| {
-            let decision = self.decisions.get(name);
-            decision.is_some_and(|decision| decision.may_inherit(address))
-        });
+        self.review_poll(&routers_choices, scope);
         // Publishing needs all decisions, because the clients of one service may fall back to the primary of another.
         let primaries: BTreeSet<_> = self.decisions.values().filter_map(Decision::working_primary).collect();
         for decision in self.decisions.values_mut() {
@@ -185,22 +214,58 @@ impl CheckAggregator {
     }
 
     fn remember_kinds(&mut self, scope: &Scope, now_ms: u64) {
-        let mut with_primary_check = Vec::new();
+        let mut with_primary = Vec::from_iter(self.lost_primaries.iter().cloned());
         for name in scope.services.keys().filter(|_| self.has_decided) {
             if self
                 .common_policy(name, scope, now_ms)
                 .is_some_and(|policy| policy.primary)
             {
-                with_primary_check.push(name.clone());
+                with_primary.push(name.clone());
             }
         }
         let members = &scope.voters | &scope.learners;
         let reports = Vec::from_iter(self.recent_reports(&members, now_ms));
-        self.kinds = remember(&self.kinds, scope, &with_primary_check, &reports);
+        self.kinds = remember(&self.kinds, scope, &with_primary, &reports);
+    }
+
+    /// Raises the first term of each service whose primary has just ended, here or for another controller.
+    fn remember_ends(&mut self, kinds_before: &Kinds, scope: &Scope, now_ms: u64) {
+        let mut raised = Vec::new();
+        for (name, kind) in kinds_before {
+            if *kind == ServiceKind::Primary && self.kinds.get(name) != Some(kind) {
+                let last = self.decisions.get(name).and_then(Decision::primary);
+                let term = last.map_or(0, |last| last.term).max(self.first_term(name));
+                raised.push((name.clone(), first_term_after(term)));
+            }
+        }
+        let members = &scope.voters | &scope.learners;
+        for (name, term) in self
+            .recent_reports(&members, now_ms)
+            .flat_map(|report| &report.first_terms)
+        {
+            if scope.services.contains_key(name) {
+                raised.push((name.clone(), TERM_STEP_MAX.min(*term)));
+            }
+        }
+        for (name, term) in raised {
+            let first_term = self.first_terms.entry(name).or_default();
+            *first_term = term.max(*first_term);
+        }
+    }
+
+    fn first_term(&self, name: &ServiceName) -> u64 {
+        self.first_terms.get(name).copied().unwrap_or(0)
     }
 
     /// Brings the decision on one service up to date with the reports.
-    fn update_decision(&self, decision: &mut Decision, name: &ServiceName, scope: &Scope, now_ms: u64) {
+    fn update_decision(
+        &self,
+        decision: &mut Decision,
+        name: &ServiceName,
+        routers_choice: Option<&Primary>,
+        scope: &Scope,
+        now_ms: u64,
+    ) {
         let without_check = Policy {
             primary: false,
             ..decision.policy
@@ -223,6 +288,9 @@ impl CheckAggregator {
         let circumstances = Circumstances {
             has_failback: scope.with_failback.contains(name),
             is_restored: scope.is_restored,
+            awaits_routers: scope.is_restored && self.poll.is_some(),
+            routers_choice,
+            first_term: self.first_term(name),
         };
         decision.apply_votes(&votes, circumstances, now_ms);
     }
@@ -301,7 +369,6 @@ impl CheckAggregator {
             rank: PrimaryPreference::of(is_backup, scope.drained.contains(address)),
             rank_may_be_outdated: scope.may_be_outdated,
             is_backup,
-            router_term: self.router_terms.get(&(name.clone(), address.clone())).copied(),
             electorate: if voters == 0 { heard.len() } else { voters },
             heard: heard.len(),
             backers: heard.iter().filter(|report| report.backs(name, address)).count(),
