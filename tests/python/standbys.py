@@ -196,7 +196,7 @@ def template_of_the_manual():
 
 def jq_of_the_manual(service):
     (line,) = re.findall(r"(?m)^jq .*", read(GUIDE / "agent.md"))
-    return line.replace(".db", f".{service}").replace("controllers.json", "list.json")
+    return line.replace('"db"', f'"{service}"').replace("controllers.json", "list.json")
 
 
 def in_files(service):
@@ -686,6 +686,7 @@ def snapshot_predates_the_primary(network):
         until("the alarm", lambda: "check_lost" in run("check").stdout)
         time.sleep(6)
         world.unready = set()
+        assert "several servers" in succeed(f"cluster services set ldap {check('ready')} --dry-run").stderr
         succeed(f"cluster services set ldap --backup {ldap([2])} {check('ready')}")
         until("its end", lambda: "check_lost" not in run("check").stdout)
 

@@ -118,10 +118,13 @@ async fn until_empty(id: u64, reach: &Reach, console: Console) -> Result<(), Fai
         if is_known && sessions == 0 && ![0, id].contains(&status.leader) {
             return Ok(());
         }
+        let leader = match status.leader {
+            0 => "no controller".to_owned(),
+            leader => format!("controller {leader}"),
+        };
         progress.waiting(format!(
-            "controller {id} has {}; controller {} leads",
-            counted(sessions, "session"),
-            status.leader
+            "controller {id} has {}; {leader} leads",
+            counted(sessions, "session")
         ));
         tokio::time::sleep(REPEAT_EVERY).await;
     }

@@ -193,6 +193,21 @@ fn a_controller_that_ends_its_poll_first_is_not_outvoted() {
 }
 
 #[test]
+fn a_router_that_enrolls_during_a_dispute_has_no_say() {
+    for (enrolls_first, expected) in [(false, 1), (true, 0)] {
+        let mut cluster = Cluster::restarted(2);
+        let new = "r1".parse().unwrap();
+        if !enrolls_first {
+            cluster.hello(0, 0, Some(primary(1, 3)));
+        }
+        cluster.controllers[0].receive_from_new_router(&new, 0);
+        cluster.hello(0, 1, Some(primary(0, 2)));
+        cluster.hello(0, 0, Some(primary(1, 3)));
+        assert_eq!(cluster.run(LATER_S, "ppp"), Some(expected));
+    }
+}
+
+#[test]
 fn the_first_routers_of_a_large_fleet_decide_at_once() {
     let mut cluster = Cluster::restarted(10_000);
     for router in 0..1_000 {

@@ -293,7 +293,8 @@ impl Edit {
                             format!(
                                 "the check of {name} in the configuration of controller {controller} has `primary = true`"
                             ),
-                            "first delete that key on each controller and reload it, or add --check to store another check",
+                            "first delete that key on each controller and reload it, or add --check to store another check; a \
+ service in use also needs --accept-risk strand-routers",
                         ));
                     }
                     current.primary = true;

@@ -191,12 +191,12 @@ impl Review<'_> {
         let mut after = tried.situation;
         after.has_primary = definition.primary;
         // The database may have switched over since the check was lost, so the last primary need not pass a new one.
-        if self
+        let has_lost_check = self
             .survey
             .overview
             .service(name)
-            .is_some_and(|service| service.has_lost_check)
-        {
+            .is_some_and(|service| service.has_lost_check);
+        if has_lost_check {
             for server in before.situation.servers.iter_mut().chain(&mut after.servers) {
                 server.facts.is_primary = false;
             }
@@ -213,9 +213,10 @@ impl Review<'_> {
             let of_host = self.drained_host(&server.address).map(|_| Drain::Host);
             server.facts.drain = is_drained.then_some(Drain::Address).or(of_host);
         }
-        if current.addresses.is_empty() && definition.primary && after.passing().count() > 1 {
+        let is_first_check = current.addresses.is_empty() || has_lost_check;
+        if is_first_check && definition.primary && after.passing().count() > 1 {
             response.warnings.push(format!(
-                "several servers of {name} pass, so the first of them becomes its primary; use a check that only the primary passes, or name the others with --backup ADDRESS"
+                "several servers of {name} pass, so any of them can become its primary; use a check that only the primary passes, or name the others with --backup ADDRESS"
             ));
         }
         match risk(&before.situation, &after, has_new_check) {

@@ -219,6 +219,11 @@ impl Checker {
         self.news.notify_one();
     }
 
+    /// Notes the hello of a router that has no list of this cluster yet.
+    pub(crate) fn receive_from_new_router(&self, router: &RouterId) {
+        self.aggregator.lock().receive_from_new_router(router, self.now_ms());
+    }
+
     /// Adds to `applications`, a part of this controller's status, what operators and the safety checks of their
     /// changes need to know about the health checks.
     pub(super) fn describe(&self, applications: &mut Applications) {

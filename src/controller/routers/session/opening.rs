@@ -132,11 +132,15 @@ async fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<
     live.hear(|facts| facts.forwarding = (has_verdicts && facts.outputs.is_some()).then(Arc::default));
     let subscription = service.subscribe(live.clone()).await.map_err(convert::not_serving)?;
     let is_own = held.is_some_and(|held| held.cluster == info.cluster);
-    // A new router has nothing to tell. An old one cannot tell, and must not seem to hold no primary.
-    let can_tell = !used_primaries.is_empty() || Release::of(&software_version) >= Release::of(STATES_PRIMARIES_SINCE);
-    if (is_own && can_tell) || !has_verdicts {
-        let used = has_verdicts.then_some(&used_primaries[..]);
-        service.applications.checker.receive_from_router(&live.router, used);
+    // An old router cannot state its primaries, and must not seem to hold none.
+    let can_state = !used_primaries.is_empty() || Release::of(&software_version) >= Release::of(STATES_PRIMARIES_SINCE);
+    let checker = &service.applications.checker;
+    if !has_verdicts {
+        checker.receive_from_router(&live.router, None);
+    } else if !is_own {
+        checker.receive_from_new_router(&live.router);
+    } else if can_state {
+        checker.receive_from_router(&live.router, Some(&used_primaries));
     }
     let intervals = SessionIntervals::of(service.publisher.occupied(), service.timeouts.heartbeat);
     let welcome = convert::welcome(&info, &agreed, service.serving.leader(), intervals);

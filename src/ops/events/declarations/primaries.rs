@@ -61,8 +61,8 @@ events! {
         subject: Subject::Service(service.clone()),
         facts: [service, address],
         message: ("the clients of the service {service} use its backup {address}"),
-        hint: "they stay there, unless the service has --failback: once a regular server is healthy and has the \
-               backup's writes, drain the backup with `pilothouse cluster services drain`, and undrain it again",
+        hint: "they stay there, unless the service has --failback: once a regular server is healthy, undrained, and has \
+               the backup's writes, drain the backup with `pilothouse cluster services drain`, and undrain it again",
     }
 
     /// In a service with `--failback`, a regular server passes its check, and will take the clients from the backup
@@ -103,8 +103,8 @@ events! {
         subject: Subject::Itself,
         facts: [services],
         message: ("the router keeps a primary of {services} that the controllers do not know"),
-        hint: "start the other routers, or forget those that are gone; if this lasts over a minute, run `pilothouse \
-               cluster services set NAME --primary --check URL`, then add `--no-primary` if all may take writes",
+        hint: "start the other routers, or run `pilothouse routers forget` for those that are gone; if this lasts over \
+               a minute, see `pilothouse help health-checks`, \"The controllers have lost a primary\"",
     }
 
     /// A service has a primary, but no controller has a check that can choose it. Routers stay with the last

@@ -22,6 +22,14 @@ impl CheckAggregator {
         poll.add(router, ballot.as_ref(), now_ms);
     }
 
+    /// Takes the hello of a router that has no list yet. If it arrives during a dispute, it will only repeat this
+    /// controller's word, and must not outvote the older routers.
+    pub fn receive_from_new_router(&mut self, router: &RouterId, now_ms: u64) {
+        if !self.disputed().is_empty() {
+            self.receive_from_router(router, None, now_ms);
+        }
+    }
+
     /// `None` once the poll is over.
     #[must_use]
     pub fn ballots(&self) -> Option<&Ballots> {
