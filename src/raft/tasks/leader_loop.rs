@@ -263,10 +263,12 @@ mod tests {
 
     #[test]
     fn a_silent_founder_counts_as_the_previous_release() {
-        let first = |others: [u32; 2]| first_level(FeatureLevel::TEN, &others.map(FeatureLevel::new)).get();
-        assert_eq!(first([10, 10]), 10);
-        assert_eq!(first([10, 9]), 9);
-        assert_eq!(first([10, 0]), 9);
+        // A later build shows the difference, because this one has the level of the previous release.
+        let own = FeatureLevel::new(11).unwrap();
+        let first = |others: [u32; 2]| first_level(own, &others.map(FeatureLevel::new)).get();
+        assert_eq!(first([11, 11]), 11);
+        assert_eq!(first([11, 10]), 10);
+        assert_eq!(first([11, 0]), 10);
         assert_eq!(first([8, 0]), 8);
     }
 }

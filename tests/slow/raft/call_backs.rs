@@ -20,17 +20,13 @@ struct Election {
 impl Election {
     async fn new() -> Self {
         let nodes = Nodes::found(3).await;
+        nodes.starts_known().await;
         let followers = nodes.followers().await;
-        let election = Self {
+        Self {
             candidate: followers[0],
             voter: followers[1],
             nodes,
-        };
-        let id = election.nodes.controllers[election.candidate].id();
-        let voter = election.nodes.controllers[election.voter].node();
-        let knows_the_start = async || expect(voter.read(|state| state.started(id)).is_some(), String::new);
-        eventually("the start is in the log", SOON, knows_the_start).await;
-        election
+        }
     }
 
     fn of_the_original(&self) -> VoteRequest {
@@ -89,21 +85,18 @@ async fn copy_gets_no_vote_even_after_its_original_has_gone() {
     assert_eq!(election.ask(election.of_a_copy()).await, Code::PermissionDenied);
     election.reports_a_copy(election.of_a_copy()).await;
     election.nodes.cut(election.candidate);
-    // An older build would get a vote on silence, if the voter had not seen both processes.
-    let mut older = election.of_a_copy();
-    older.advertised.clear();
-    assert_eq!(election.ask(older).await, Code::PermissionDenied);
+    assert_eq!(election.ask(election.of_a_copy()).await, Code::PermissionDenied);
     assert_eq!(election.ask(election.of_the_original()).await, Code::Ok);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn silence_refuses_a_new_start_unless_its_build_is_older() {
+async fn silence_refuses_a_new_start_even_if_it_names_no_address() {
     let election = Election::new().await;
     election.nodes.cut(election.candidate);
     assert_eq!(election.ask(election.of_a_copy()).await, Code::Unavailable);
-    let mut older = election.of_a_copy();
-    older.advertised.clear();
-    assert_eq!(election.ask(older).await, Code::Ok);
+    let mut without_address = election.of_a_copy();
+    without_address.advertised.clear();
+    assert_eq!(election.ask(without_address).await, Code::Unavailable);
     assert_eq!(election.ask(election.of_the_original()).await, Code::Ok);
 }
 

@@ -130,6 +130,7 @@ async fn hand_over_asks_one_successor_while_disks_stall() {
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_protects_its_leader_after_a_missed_contact() {
     let nodes = Nodes::found(3).await;
+    nodes.starts_known().await;
     let leader = nodes.leader().await;
     let followers = nodes.followers().await;
     let (voter, candidate) = (followers[0], followers[1]);

@@ -110,6 +110,7 @@ async fn rejects_a_term_above_its_bound_in_a_response() {
 #[tokio::test(flavor = "multi_thread")]
 async fn member_returns_after_a_year_of_elections() {
     let nodes = Nodes::found(3).await;
+    nodes.starts_known().await;
     let (leader, followers) = (nodes.leader().await, nodes.followers().await);
     let (voter, away) = (followers[0], followers[1]);
     nodes.cut(away);
@@ -160,6 +161,7 @@ async fn member_returns_after_a_year_of_elections() {
 #[tokio::test(flavor = "multi_thread")]
 async fn member_rejoins_after_a_forged_vote_for_its_leader() {
     let nodes = Nodes::found(3).await;
+    nodes.starts_known().await;
     let (leader, misled) = (nodes.leader().await, nodes.followers().await[0]);
     // With a complete log, it could end this by winning an election.
     nodes.cut(misled);

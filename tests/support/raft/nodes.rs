@@ -273,6 +273,16 @@ impl Nodes {
         self.controllers[from].node.header_to(&member.unwrap())
     }
 
+    /// Waits until each node has every node's start in its log, so that a request for a vote needs no call back.
+    pub async fn starts_known(&self) {
+        let knows_all = |one: &Controller| {
+            let mut all = self.controllers.iter().map(Controller::id);
+            all.all(|id| one.node.read(|state| state.started(id)).is_some())
+        };
+        let is_known = async || expect(self.controllers.iter().all(knows_all), String::new);
+        eventually("the starts are in the log", SOON, is_known).await;
+    }
+
     pub fn cut(&self, place: usize) {
         self.network.cut(self.controllers[place].port());
     }
