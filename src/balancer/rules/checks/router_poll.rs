@@ -1,7 +1,7 @@
 //! Lets a cluster keep the kind and the primary that most of its routers hold. After a restore, or a start on disks that
 //! were rolled back, the routers alone know which server has the latest writes.
 //!
-//! A controller cannot tell such a start from any other, so each start opens a *poll*. The poll ends as soon as the
+//! A controller cannot tell such a start from any other, so each start opens a poll. The poll ends as soon as the
 //! controller hears a member whose poll is over, and so it matters only after all controllers have restarted. A router's
 //! *ballot* is the primaries in its first hello. The controllers pass the ballots on, so each router counts once.
 

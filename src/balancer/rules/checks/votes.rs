@@ -7,6 +7,7 @@
 //! Terms: bad status in `balancer/rules/checks/mod.rs`.
 
 use super::{CheckOutcome, CheckResult, Policy, TIMEOUTS_UNTIL_DEAD};
+use crate::judgement::may_become_primary;
 use crate::verdicts::RoutingVerdict;
 
 /// The order of preference for a primary. The least value is the best.
@@ -30,11 +31,8 @@ impl PrimaryPreference {
         }
     }
 
-    /// In a service with backups every healthy server passes, so only the drain says that a server must get no writes.
-    /// In any other service, the database itself may promote a drained standby.
-    #[must_use]
-    pub const fn may_be_chosen(self, has_backup: bool) -> bool {
-        !has_backup || !matches!(self, Self::Drained)
+    pub(super) const fn may_be_chosen(self, has_backup: bool) -> bool {
+        may_become_primary(matches!(self, Self::Drained), has_backup)
     }
 }
 

@@ -14,8 +14,6 @@ pub(super) mod example_tests;
 #[cfg(test)]
 pub(super) mod tests;
 
-use crate::checks::PrimaryPreference;
-
 /// A server is unreachable if it is down for at least one in this many of the routers that have tried it. In a large
 /// fleet, some router always has a bad link.
 const UNREACHABLE_ONE_IN: u64 = 10;
@@ -211,7 +209,7 @@ impl ServerFacts {
 
     /// Whether the server is the primary, or the controllers may choose it.
     pub(super) fn may_be_primary(&self, has_backup: bool) -> bool {
-        self.is_primary || PrimaryPreference::of(self.is_backup, self.drain.is_some()).may_be_chosen(has_backup)
+        self.is_primary || may_become_primary(self.drain.is_some(), has_backup)
     }
 
     /// Whether a client would fail there.
@@ -241,6 +239,12 @@ impl ServerFacts {
             _ => ServerState::Unknown,
         }
     }
+}
+
+/// In a service with backups every healthy server passes, so only the drain says that a server must get no writes. In
+/// any other service, the database itself may promote a drained standby.
+pub(crate) const fn may_become_primary(is_drained: bool, has_backup: bool) -> bool {
+    !(is_drained && has_backup)
 }
 
 /// Judges a service by the facts of `all` its servers. `has_primary` says that the service sends all clients to one

@@ -1,6 +1,6 @@
 //! Applies the poll of the routers to this controller's decisions. `router_poll` counts the ballots.
 //!
-//! Terms: poll, ballot in `balancer/rules/checks/router_poll.rs`.
+//! Terms: ballot in `balancer/rules/checks/router_poll.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
