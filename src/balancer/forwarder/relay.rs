@@ -375,12 +375,20 @@ mod tests {
         BUFFER.with_borrow_mut(|buffer| buffer.truncate(1));
         let (mut relay, _client, _listener) = connected(&[0; 2 * READS_PER_TURN_MAX]).await;
         let (small, mut small_client, _small_listener) = connected(b"").await;
+        // The runtime takes an accepted socket for readable until a read has found nothing.
+        assert!(small.client.try_read(&mut [0]).is_err());
         let mut turns = 0;
         let busy = tokio::spawn(poll_fn(move |cx| {
             turns += 1;
             if turns == 2 {
                 return Poll::Ready(small.client.poll_read_ready(cx).is_ready());
             }
+            assert!(
+                small
+                    .client
+                    .poll_read_ready(&mut Context::from_waker(Waker::noop()))
+                    .is_pending()
+            );
             assert!(small_client.write_u8(7).now_or_never().unwrap().is_ok());
             while Handshake::for_client(&small.client) == Handshake::Prompt {
                 std::thread::yield_now();
