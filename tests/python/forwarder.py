@@ -424,13 +424,15 @@ PLAIN = (
     outlasts_a_full_queue,
     leaves_a_failing_server_whose_host_is_off,
     connects_over_a_slow_link,
-    greets_waiting_clients_over_a_long_link,
     server_does_not_see_the_probe_that_brings_it_back,
     does_not_connect_for_clients_that_have_left,
     follows_a_name_that_moves,
     dials_neither_itself_nor_too_few,
     names_what_it_lacks,
 )
+# It needs a quiet machine, because a stall of the router or of the wire brings the paced handshakes together again.
+if "--long" in sys.argv:
+    PLAIN += (greets_waiting_clients_over_a_long_link,)
 VARIED = {
     "reboot, idle": (idle_client_is_reset, reboot, False),
     "lost host, idle": (idle_client_is_reset, vanish, True),

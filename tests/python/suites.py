@@ -69,6 +69,7 @@ SUITES = [
     Suite("release", "evidence", "--long --older={older}"),
     Suite("release", "examples", is_one_test=True, launcher="examples.sh"),
     Suite("release", "failover", is_one_test=True),
+    Suite("release", "forwarder", "--long", only=("long_link",)),
     Suite("release", "go_code", is_one_test=True, takes_binary=False),
     Suite("release", "metrics", is_one_test=True),
     Suite("release", "mistakes", "--long --older={older}"),
