@@ -24,7 +24,7 @@ top=$folder/$(basename "$archive" .tar.gz)
     || failed "the archive contains another binary"
 need ip iproute2
 need openssl openssl
-PILOTHOUSE=$top/pilothouse .ci/pytest tests/python/first_start.py || failed "the binary of the archive fails a first start"
+PILOTHOUSE=$top/pilothouse .ci/pytest tests/python/setup/test_first_start.py || failed "the binary of the archive fails a first start"
 
 pages=("$top"/man/*.1)
 mandoc -T lint -W warning "${pages[@]}" || failed "mandoc reports errors in the manual"

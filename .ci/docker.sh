@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# docker.sh BINARY DEMOS...: builds an image with a static binary, checks its size, and runs the README's gRPC commands,
-# its `docker run` lines, these demos of docker/demos and tests/python/compose.py with it. BINARY is a dynamically linked
-# one, for a faked clock. Pulls no image, and removes its own images and Compose projects.
+# docker.sh BINARY: builds an image with a static binary, checks its size, and runs the README's gRPC commands, the demos
+# of docker/demos and the end-to-end tests of the part `docker` with it. BINARY is a dynamically linked one, for a faked
+# clock. Pulls no image, and removes its own images and Compose projects.
 # COMPOSE_COMMAND names the command of Compose. PILOTHOUSE_BUILD=quick tests the image that Compose builds.
 
 source "$(dirname "$0")/stages.sh"
 
 # Largest image size, small enough for edge hosts.
 IMAGE_BYTES_MAX=40000000
+DEMOS=(three-node own-router empty-list liar partition grow lost-volume disaster rolling-upgrade)
 
 image=pilothouse:dev-ci-$$
 older=pilothouse:older-ci-$$
@@ -16,7 +17,6 @@ dynamic=$1
 export PILOTHOUSE_IMAGE=$image PILOTHOUSE_TARGET=given PILOTHOUSE_PORT=''
 export COMPOSE_PROJECT_NAME=pilothouse-ci-$$ FORMER_PROJECT_VOLUME=pilothouse-ci-$$_former
 export PYTHON_IMAGE=pilothouse:python-ci-$$ ROUTERS_IMAGE=pilothouse:routers-ci-$$
-shift
 
 fail() { echo "==> FAILED: $*" >&2; exit 1; }
 read -r -a program <<<"${COMPOSE_COMMAND:?must name the command of Compose}"
@@ -89,8 +89,7 @@ if [[ -z ${PILOTHOUSE_OLDER_IMAGE:-} ]]; then
     export PILOTHOUSE_OLDER_IMAGE=$older
 fi
 import_python
-for demo in "$@"; do
+for demo in "${DEMOS[@]}"; do
     "docker/demos/$demo"
 done
-python3 tests/python/docker_run.py "$image" "$PILOTHOUSE_OLDER_IMAGE"
-python3 tests/python/compose.py "$dynamic"
+end_to_end docker 60 "$dynamic" --numprocesses 0

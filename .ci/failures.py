@@ -45,13 +45,21 @@ def rust_failures(log: str) -> dict[str, str]:
     return errors
 
 
+def python_failures(log: str) -> dict[str, str]:
+    # tests/python/conftest.py prints these lines.
+    errors = dict(re.findall(r"^first error of (.*)\t(.*)", log, re.MULTILINE))
+    # pytest names a test when it begins, and again when it ends.
+    ended = find(r"^\[gw\d+\] .* (\S+\.py::\S+) $", log)
+    for test in find(r"^(\S+\.py::\S+) $", log):
+        if test not in ended:
+            errors[test] = UNFINISHED
+    return errors
+
+
 def failures(log: str) -> dict[str, str]:
-    errors = rust_failures(log)
+    errors = rust_failures(log) | python_failures(log)
     patterns = [
-        # tests/python/conftest.py prints these.
-        r"^first error of (?P<test>.*)\t(?P<error>.*)",
-        # pytest names a test when it begins, and so does a Rust program that runs one test at a time.
-        r"^(?P<test>\S+\.py::.+) (?P<error>)\Z",
+        # A Rust program that runs one test at a time names a test when it begins.
         r"^test (?P<test>\S+) \.\.\. (?P<error>)\Z",
         r"^(?P<test>seed \d+) FAILED: (?P<error>.*)",
         r"^ +process didn't exit successfully: `(?P<test>[^` ]+).*` \((?P<error>signal: .*)\)",

@@ -2,7 +2,7 @@
 # guards.sh [FOLDER/NAME...]: removes one guard at a time, with its patch in tests/guards, and runs the test that must fail.
 # Works on a copy of the last commit, so that an interrupted run does not affect the sources; compiled files are kept.
 # Without names, SHARE=2/5 takes the second fifth of the patches. Prints a row for each.
-# guards.sh --check only tests that each patch still applies.
+# guards.sh --check only tests that each patch still applies. guards.sh --tests runs the tests in `slow` that the patches name.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -10,6 +10,11 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 if [[ ${1:-} == --check ]]; then
     printf '%s\n' tests/guards/*/*.patch | xargs --max-args=1 git apply --check --recount
     exit
+fi
+
+if [[ ${1:-} == --tests ]]; then
+    mapfile -t names < <(sed --separate --quiet '1s/^test: --test slow //p' tests/guards/*/*.patch)
+    exec cargo test --locked --test slow -- "${names[@]}"
 fi
 
 TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# hosts.sh BINARY SCRIPT: makes the Debian package of this static binary, builds a Debian for some hosts, and runs
-# machines.py or playbook.py of tests/python on them. Needs root, a Docker daemon and the distribution's archive. The hosts
-# have no route to any other host.
+# hosts.sh BINARY hosts|playbook: makes the Debian package of this static binary, builds a Debian for some hosts, and runs
+# the end-to-end test of this part on them. Needs root, a Docker daemon and the distribution's archive. The hosts have no
+# route to any other host.
 
 source "$(dirname "$0")/stages.sh"
 
-(($# == 2)) || { echo "usage: .ci/hosts.sh BINARY SCRIPT" >&2; exit 2; }
+(($# == 2)) || { echo "usage: .ci/hosts.sh BINARY hosts|playbook" >&2; exit 2; }
 binary=$1
 # It is kept, because it takes minutes to build. Delete it after a change of PACKAGES.
 ROOT=$PWD/target/hosts/root
@@ -13,7 +13,7 @@ PACKAGES=systemd,systemd-sysv,sudo,openssh-server,iproute2,python3,python3-apt,x
 ANSIBLE=$PWD/target/hosts/ansible
 
 need mmdebstrap mmdebstrap
-[[ $2 != machines.py ]] || need qemu-system-x86_64 qemu-system-x86
+[[ $2 != hosts ]] || need qemu-system-x86_64 qemu-system-x86
 need mke2fs e2fsprogs
 need ssh openssh-client
 need ip iproute2
@@ -46,12 +46,16 @@ if [[ ! -d $ROOT ]]; then
     mv "$ROOT.new" "$ROOT"
 fi
 
-packages=("$(docker/packages/deb.sh "$binary" "$work")")
+made=$PWD/target/hosts/packages
+mkdir -p "$made"
+mv "$(docker/packages/deb.sh "$binary" "$work")" "$made/1.deb"
 # Two upgrades need the same package with later versions. An emulated machine would take long to decompress them.
-dpkg-deb --raw-extract "${packages[0]}" "$work/later"
+dpkg-deb --raw-extract "$made/1.deb" "$work/later"
 for revision in 2 3; do
     sed -i "s/^\(Version: .*\)-.*/\1-$revision/" "$work/later/DEBIAN/control"
-    packages+=("$work/$revision.deb")
-    dpkg-deb --root-owner-group -Znone --build "$work/later" "${packages[-1]}" >/dev/null
+    dpkg-deb --root-owner-group -Znone --build "$work/later" "$made/$revision.deb" >/dev/null
 done
-TMPDIR=$work setpriv --pdeathsig KILL unshare --net --mount python3 -u "tests/python/$2" "$binary" "$ROOT" "${packages[@]}"
+# It installs its tools while it still has a network.
+.ci/pytest --version
+PILOTHOUSE=$binary TMPDIR=$work setpriv --pdeathsig KILL unshare --net --mount \
+    .ci/pytest -m "long(part='$2')" --numprocesses 0 --capture no

@@ -128,15 +128,13 @@ need_module() {
     python3 -c "import $1" || { echo "==> FAILED: package $2 does not contain $1" >&2; exit 1; }
 }
 
-# Sets PYTHON_WITH_GRPC to an interpreter that has the packages of the Python routers.
-need_python_routers() {
-    local environment=$PWD/target/example-tests
-    need_module ensurepip python3-venv
-    [[ -x $environment/bin/pip ]] || python3 -m venv "$environment"
-    "$environment/bin/pip" install --quiet --disable-pip-version-check --only-binary :all: --requirement tests/python/requirements.txt
-    # shellcheck disable=SC2034 # the callers use it
-    PYTHON_WITH_GRPC=$environment/bin/python
+# Lets Clippy check the code while it is compiled for the tests. `cargo clippy` would compile all dependencies again.
+compile_with_clippy() {
+    export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ CARGO_INCREMENTAL=0
 }
+
+# end_to_end PART MINUTES BINARY [ARGUMENT…]: runs the long tests of this part, and shows the figures that they print.
+end_to_end() { stage end-to-end "$2" env PILOTHOUSE="$3" .ci/pytest -m "long(part='$1')" -rfP "${@:4}"; }
 
 need_cargo_deb() {
     cargo deb --version >/dev/null 2>&1 || cargo install --quiet --locked --debug --no-default-features "cargo-deb@$CARGO_DEB"

@@ -16,11 +16,11 @@ concurrency:
 jobs:
   gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     steps:
       - uses: actions/checkout@v7
         with:
-          # The last release is built from the history.
+          # The second tier builds the last release from the history.
           fetch-depth: 0
           persist-credentials: false
       - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
@@ -37,8 +37,11 @@ jobs:
           key: gate-1.95-${{ hashFiles('Cargo.toml', 'Cargo.lock', '.ci/deny.sh', 'tests/compat/builds.txt') }}
       # In a user namespace, root cannot enter a folder that is closed to others.
       - run: chmod o+x "$HOME"
-      # The tests of the forwarder need root for their network namespaces.
+      # The end-to-end tests need root for their network namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
+      # A release runs the second tier among its long parts.
+      - if: github.event_name == 'push' && github.ref == 'refs/heads/main'
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/long tier2
       # The cache is saved without root.
       - run: sudo chown --recursive "$USER" ~/.cargo target
 

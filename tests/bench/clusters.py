@@ -11,7 +11,7 @@ import urllib.error
 import urllib.request
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "python"))
-from harness import controller_keys, founder, free_ports
+from support.harness import controller_keys, founder, free_ports
 
 FIRST_PORT = 21_000
 READY_S_MAX = 60

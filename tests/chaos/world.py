@@ -16,7 +16,7 @@ import grpc
 from switch import address, on
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python"))
-from harness import PROTO, controller_keys, founder, wait_for
+from support.harness import PROTO, controller_keys, founder, wait_for
 from router import generated
 
 MESSAGES, STUBS = generated(PROTO)

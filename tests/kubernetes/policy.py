@@ -10,7 +10,7 @@ import tempfile
 import time
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python"))
-from harness import free_ports, running, wait_for
+from support.harness import free_ports, running, wait_for
 
 MANIFESTS = pathlib.Path(__file__).resolve().parents[2] / "docker" / "kubernetes"
 ETCD, ETCD_PEER, API = free_ports(3, 21_000)

@@ -14,7 +14,7 @@ import tempfile
 import urllib.error
 import urllib.request
 
-from harness import Cluster, free_ports, wait_for
+from support.harness import Cluster, free_ports, wait_for
 
 ROUTES = """
 route:

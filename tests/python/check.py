@@ -11,7 +11,7 @@ import subprocess
 import sys
 import threading
 
-from harness import HERE, PROTO, SOON_S, Cluster, SecureCluster, run, wait_for
+from support.harness import HERE, PROTO, SOON_S, Cluster, SecureCluster, run, wait_for
 
 
 class IssuingCluster(SecureCluster):

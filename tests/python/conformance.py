@@ -13,7 +13,7 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import HERE, PROTO, free_ports
+from support.harness import HERE, PROTO, free_ports
 
 RUN_S_MAX = 170
 POLL_INTERVAL_S = 0.1

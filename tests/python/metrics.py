@@ -16,7 +16,7 @@ import tempfile
 import urllib.parse
 import urllib.request
 
-from harness import HERE, free_ports, running, wait_for
+from support.harness import HERE, free_ports, running, wait_for
 
 SHIPPED = HERE.parent.parent / "docker" / "observability"
 MONITOR = SHIPPED.parent / "kubernetes/overlays/monitored/monitoring.yaml"

@@ -71,7 +71,7 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
             .next()
             .filter(|_| !(arguments.fail_fast && failed()))
     };
-    // The gate runs these modes side by side, with the same seeds.
+    // The second tier runs these modes side by side, with the same seeds.
     let mode = match (arguments.twice, arguments.choices.real) {
         (true, _) => "twice-",
         (_, true) => "real-",

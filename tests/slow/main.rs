@@ -1,4 +1,4 @@
-//! Integration tests that take long, or need other programs or namespaces. They fail without those. The gate runs them:
+//! Integration tests that take long, or need other programs or namespaces. They fail without those. Run them with
 //! `cargo test --test slow`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on must stop")]
 

@@ -11,10 +11,10 @@ use support::process::binary;
 
 /// The tests that run the other blocks of `recovery.md`, with TLS and on separate hosts.
 const OTHER_RECOVERY_TESTS: [&str; 5] = [
-    include_str!("../../python/defaults.py"),
-    include_str!("../../python/fleet_on_hosts.py"),
-    include_str!("../../python/recovery.py"),
-    include_str!("../../python/docker_run.py"),
+    include_str!("../../python/recovery/test_keep_the_defaults.py"),
+    include_str!("../../python/support/fleet_on_hosts.py"),
+    include_str!("../../python/recovery/test_restore.py"),
+    include_str!("../../python/deployment/test_docker_run.py"),
     include_str!("../../../.ci/packages.sh"),
 ];
 const BY_HAND: &str = include_str!("../../../src/guide/by-hand.md");
@@ -241,7 +241,7 @@ fn own_commands(topics: &[&str]) -> String {
 /// The life of the controllers and of the routers, with loopback addresses for the hosts of the pages.
 fn lives_of_controllers_and_routers() -> String {
     let page = include_str!("../../../src/guide/controllers.md");
-    // `mistakes.py` runs the steps of a renumbering, on separate hosts.
+    // `test_undo_mistakes.py` runs the steps of a renumbering, on separate hosts.
     let controllers = script_of(page, "# Run", "## Renumber all") + &script_of(page, "## Where the files are", "");
     let start = |n: u8| format!("pilothouse controller run --invitation 10.0.0.{n}.invitation");
     let until_up = |id: u8| format!("until pilothouse cluster status | grep '^{id} .* up '; do sleep 0.2; done");

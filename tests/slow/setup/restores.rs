@@ -1,4 +1,4 @@
-//! What `cluster restore` and its invitation refuse. `tests/python/recovery.py` follows the manual, with routers.
+//! What `cluster restore` and its invitation refuse. `tests/python/recovery` follows the manual, with routers.
 
 use std::fs;
 

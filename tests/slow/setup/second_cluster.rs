@@ -1,5 +1,5 @@
 //! What keeps a controller from founding a second cluster, and a new router from joining one.
-//! `tests/python/mistakes.py` tries the mistakes that lead there, and the hints.
+//! `tests/python/recovery/test_undo_mistakes.py` tries the mistakes that lead there, and the hints.
 
 use std::fs;
 
