@@ -18,8 +18,6 @@ use pilothouse_domain::negotiation::{ProtocolSupport, ProtocolVersion};
 use pilothouse_domain::text::excerpt;
 use pilothouse_proto::router::{Diagnosis, Forwarding, Outputs, ReportedEvent};
 
-/// The version that the routers of `pilothouse bench` report in their sessions. They leave no registrations behind.
-pub const SIMULATED_VERSION: &str = "simulated";
 /// Most controllers that a router can report as reachable: as many as a list has.
 pub const REACHED_MAX: usize = pilothouse_domain::controller_list::CONTROLLERS_MAX;
 /// How long a session stays open after the controller announced its shutdown, so that the router can first open another

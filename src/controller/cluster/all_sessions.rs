@@ -31,7 +31,7 @@ use pilothouse_raft::off_worker;
 use pilothouse_rpc::convert::services;
 use pilothouse_rpc::convert::status::live_session;
 use pilothouse_rpc::fleet::EXAMPLES;
-use pilothouse_rpc::session::{LiveSession as Session, SIMULATED_VERSION};
+use pilothouse_rpc::session::LiveSession as Session;
 
 /// Longest wait for a response of one controller; a slower one is listed as unreachable.
 pub(crate) const GATHER_WITHIN: Duration = Duration::from_secs(1);
@@ -216,7 +216,7 @@ fn describe_sessions(
 /// Whether the session's router has had the time to register this start of its process, and has not.
 fn lacks_record(session: &Session, registered: &RouterTable) -> bool {
     let is_of_session = |record: RouterRecord<'_>| session.boot.is_none_or(|boot| boot == record.boot);
-    let is_due = session.opened.elapsed() >= REGISTERS_WITHIN && session.software_version != SIMULATED_VERSION;
+    let is_due = session.opened.elapsed() >= REGISTERS_WITHIN;
     is_due && !registered.get(&session.router).is_some_and(is_of_session)
 }
 

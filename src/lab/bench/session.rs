@@ -20,7 +20,6 @@ use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{Goodbye, HeldVersion, Hello, ListUpdate, Refused, RouterHeartbeat, WatchRequest};
 use pilothouse_router::sessions::HEARTBEATS_MISSED_MAX;
 use pilothouse_rpc::convert::session::PACED;
-use pilothouse_rpc::session::SIMULATED_VERSION;
 use pilothouse_rpc::status::reason_of;
 
 /// Heartbeat interval until the controller states one.
@@ -38,7 +37,7 @@ impl Session {
     /// Opens a session and waits for the first list.
     pub(super) async fn open(channel: Channel, router: &Router) -> Result<Self, String> {
         let hello = Hello {
-            software_version: SIMULATED_VERSION.to_owned(),
+            software_version: "simulated".to_owned(),
             boot_id: router.boot_id.clone(),
             capabilities: vec![PACED.to_owned()],
             ..hello(router.id.as_str())

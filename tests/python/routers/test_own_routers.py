@@ -63,7 +63,7 @@ class Scripted:
         self.name = name
         self.stub = stub
         self.offer = {"router_id": name, "protocol_min": version, "protocol_max": version}
-        self.identity = {**self.offer, "software_version": "scripted", "boot_id": os.urandom(16)}
+        self.identity = {**self.offer, "software_version": "simulated", "boot_id": os.urandom(16)}
         self.was_reset = False
         self.stream = None
 
