@@ -11,6 +11,8 @@
 //! Terms: view in `rpc/view.rs`.
 
 mod actions;
+mod define;
+mod drain;
 mod progress;
 mod requests;
 mod routing;
@@ -36,7 +38,6 @@ use super::membership::{MembershipChanges, services};
 use super::registry::Registry;
 use super::trust_resets;
 use super::upgrade::Upgrade;
-use crate::admin::definitions;
 use crate::cluster::all_sessions::Sessions;
 use crate::cluster::leader::Leader;
 use crate::cluster::{decisions, maintenance};
@@ -48,19 +49,8 @@ use crate::transport::guard::caller;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
 use pilothouse_ops::log_filter;
+use pilothouse_proto::admin;
 use pilothouse_proto::admin::admin_server::Admin;
-use pilothouse_proto::admin::{
-    AllowRouterRequest, AllowRouterResponse, BanAdminRequest, BanAdminResponse, ChangePlan, ChangeProgress,
-    ChangeRequest, CreateTokenRequest, CreateTokenResponse, DefineServiceRequest, DefineServiceResponse,
-    DiagnoseRouterRequest, DrainRequest, EventsRequest, EventsResponse, FinalizeUpgradeRequest, FindRoutersRequest,
-    ForgetRouterRequest, ForgetRouterResponse, ForgetRoutersRequest, ForgetRoutersResponse, InspectRequest, Inspection,
-    InstallCertificatesRequest, InstalledCertificates, ListRoutersRequest, ListRoutersResponse, ListTokensRequest,
-    ListTokensResponse, MoveSessionsRequest, MoveSessionsResponse, ResetTimeRequest, ResetTimeResponse,
-    ResetTrustRequest, ResetTrustResponse, RetireServiceRequest, RetireServiceResponse, RevokeTokenRequest,
-    RevokeTokenResponse, RouterFilter, RouterSummary, SaveSnapshotRequest, SetLogFilterRequest, SetLogFilterResponse,
-    SnapshotPiece, StatusRequest, StatusResponse, TransferRequest, TransferResponse, UpgradeProgress, UpgradeRequest,
-    UpgradeResponse, WatchRoutersRequest,
-};
 use pilothouse_proto::encoded::Encoded;
 use pilothouse_proto::router::Diagnosis;
 use pilothouse_rpc::client::AdminClient;
@@ -83,7 +73,7 @@ pub(crate) struct AdminService {
     pub(crate) leader: Leader,
     pub(crate) status: ClusterStatus,
     /// Lets concurrent requests for the status share one response.
-    pub(crate) statuses: Arc<Coalesced<StatusResponse>>,
+    pub(crate) statuses: Arc<Coalesced<admin::StatusResponse>>,
     pub(crate) sessions: Sessions,
     /// Lists and counts the routers.
     pub(crate) fleet: FleetCounter,
@@ -100,13 +90,13 @@ pub(crate) struct AdminService {
 
 #[async_trait]
 impl Admin for AdminService {
-    type ChangeStream = Messages<ChangeProgress>;
-    type FinalizeUpgradeStream = Messages<UpgradeProgress>;
-    type SaveSnapshotStream = Messages<SnapshotPiece>;
-    type EventsStream = Messages<EventsResponse>;
+    type ChangeStream = Messages<admin::ChangeProgress>;
+    type FinalizeUpgradeStream = Messages<admin::UpgradeProgress>;
+    type SaveSnapshotStream = Messages<admin::SnapshotPiece>;
+    type EventsStream = Messages<admin::EventsResponse>;
     type WatchRoutersStream = Messages<Encoded>;
 
-    async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<admin::StatusRequest>) -> Result<Response<admin::StatusResponse>, Status> {
         let hops = hops(&request);
         let response = async {
             let answer =
@@ -125,23 +115,26 @@ impl Admin for AdminService {
         }))
     }
 
-    async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<Self::ChangeStream>, Status> {
+    async fn change(&self, request: Request<admin::ChangeRequest>) -> Result<Response<Self::ChangeStream>, Status> {
         self.start_change(request).await
     }
 
-    async fn events(&self, request: Request<EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
+    async fn events(&self, request: Request<admin::EventsRequest>) -> Result<Response<Self::EventsStream>, Status> {
         let events = self.events.stream_to_operator(&request)?;
         Ok(Response::new(Box::pin(ReceiverStream::new(events).map(Ok))))
     }
 
     async fn save_snapshot(
         &self,
-        request: Request<SaveSnapshotRequest>,
+        request: Request<admin::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         Ok(messages(self.snapshots.send(request.into_inner()).await?))
     }
 
-    async fn transfer(&self, request: Request<TransferRequest>) -> Result<Response<TransferResponse>, Status> {
+    async fn transfer(
+        &self,
+        request: Request<admin::TransferRequest>,
+    ) -> Result<Response<admin::TransferResponse>, Status> {
         let origin = origin(&request);
         // The id 0 becomes `None`, which lets the leader choose its successor.
         let to = ControllerId::new(request.into_inner().to);
@@ -152,13 +145,13 @@ impl Admin for AdminService {
             .decide(origin, action, there, here)
             .await?
             .ok_or(AdminError::NoLeader)?;
-        Ok(Response::new(TransferResponse { leader: leader.get() }))
+        Ok(Response::new(admin::TransferResponse { leader: leader.get() }))
     }
 
     async fn list_routers(
         &self,
-        request: Request<ListRoutersRequest>,
-    ) -> Result<Response<ListRoutersResponse>, Status> {
+        request: Request<admin::ListRoutersRequest>,
+    ) -> Result<Response<admin::ListRoutersResponse>, Status> {
         let hops = hops(&request);
         let request = request.into_inner();
         let page = page(request.clone())?;
@@ -167,7 +160,10 @@ impl Admin for AdminService {
             .await
     }
 
-    async fn watch_routers(&self, call: Request<WatchRoutersRequest>) -> Result<Response<Messages<Encoded>>, Status> {
+    async fn watch_routers(
+        &self,
+        call: Request<admin::WatchRoutersRequest>,
+    ) -> Result<Response<Messages<Encoded>>, Status> {
         let caller = caller(call.extensions());
         self.registry
             .watch(&caller, &call.get_ref().cursor)
@@ -177,10 +173,10 @@ impl Admin for AdminService {
 
     async fn forget_router(
         &self,
-        request: Request<ForgetRouterRequest>,
-    ) -> Result<Response<ForgetRouterResponse>, Status> {
+        request: Request<admin::ForgetRouterRequest>,
+    ) -> Result<Response<admin::ForgetRouterResponse>, Status> {
         let origin = origin(&request);
-        let ForgetRouterRequest { id, ban } = request.into_inner();
+        let admin::ForgetRouterRequest { id, ban } = request.into_inner();
         let router = RouterId::new(id).map_err(InvalidRequest::from)?;
         let action = actions::forget_router(&router, ban);
         let asked = router.clone();
@@ -192,15 +188,15 @@ impl Admin for AdminService {
             }
         };
         let here = move |service: Self| async move { decisions::forget(&service.leader, router, ban).await };
-        Ok(Response::new(ForgetRouterResponse {
+        Ok(Response::new(admin::ForgetRouterResponse {
             existed: self.decide(origin, action, there, here).await?,
         }))
     }
 
     async fn allow_router(
         &self,
-        request: Request<AllowRouterRequest>,
-    ) -> Result<Response<AllowRouterResponse>, Status> {
+        request: Request<admin::AllowRouterRequest>,
+    ) -> Result<Response<admin::AllowRouterResponse>, Status> {
         let origin = origin(&request);
         let request = request.into_inner();
         let router = RouterId::new(request.id).map_err(InvalidRequest::from)?;
@@ -208,28 +204,31 @@ impl Admin for AdminService {
         let asked = router.clone();
         let there = move |mut leader: AdminClient| async move { leader.allow(&asked).await };
         let here = move |service: Self| async move { decisions::allow(&service.leader, router).await };
-        Ok(Response::new(AllowRouterResponse {
+        Ok(Response::new(admin::AllowRouterResponse {
             existed: self.decide(origin, action, there, here).await?,
         }))
     }
 
-    async fn ban_admin(&self, request: Request<BanAdminRequest>) -> Result<Response<BanAdminResponse>, Status> {
+    async fn ban_admin(
+        &self,
+        request: Request<admin::BanAdminRequest>,
+    ) -> Result<Response<admin::BanAdminResponse>, Status> {
         let origin = origin(&request);
-        let BanAdminRequest { id, lift } = request.into_inner();
+        let admin::BanAdminRequest { id, lift } = request.into_inner();
         let admin = AdminId::new(id).map_err(InvalidRequest::from)?;
         let action = actions::ban_admin(&admin, lift);
         let asked = admin.clone();
         let there = move |mut leader: AdminClient| async move { leader.ban_admin(&asked, lift).await };
         let here = move |service: Self| async move { decisions::ban_admin(&service.leader, admin, lift).await };
-        Ok(Response::new(BanAdminResponse {
+        Ok(Response::new(admin::BanAdminResponse {
             changed: self.decide(origin, action, there, here).await?,
         }))
     }
 
     async fn create_token(
         &self,
-        request: Request<CreateTokenRequest>,
-    ) -> Result<Response<CreateTokenResponse>, Status> {
+        request: Request<admin::CreateTokenRequest>,
+    ) -> Result<Response<admin::CreateTokenResponse>, Status> {
         let origin = origin(&request);
         let request = request.into_inner();
         let action = actions::create_token(&request);
@@ -239,7 +238,10 @@ impl Admin for AdminService {
         Ok(Response::new(self.decide(origin, action, there, here).await?))
     }
 
-    async fn reset_time(&self, request: Request<ResetTimeRequest>) -> Result<Response<ResetTimeResponse>, Status> {
+    async fn reset_time(
+        &self,
+        request: Request<admin::ResetTimeRequest>,
+    ) -> Result<Response<admin::ResetTimeResponse>, Status> {
         let action = Action::new("reset_time", "cluster", "reset the replicated time");
         let there = move |mut leader: AdminClient| async move { leader.reset_time().await };
         let here = |service: Self| async move { decisions::reset_time(&service.leader).await };
@@ -247,7 +249,10 @@ impl Admin for AdminService {
     }
 
     /// Offers the published list again to routers that reject it, from here, because no leader is needed for that.
-    async fn reset_trust(&self, request: Request<ResetTrustRequest>) -> Result<Response<ResetTrustResponse>, Status> {
+    async fn reset_trust(
+        &self,
+        request: Request<admin::ResetTrustRequest>,
+    ) -> Result<Response<admin::ResetTrustResponse>, Status> {
         let origin = origin(&request);
         let routers: Result<BTreeSet<_>, _> = request.into_inner().ids.into_iter().map(RouterId::new).collect();
         let names: Vec<_> = routers
@@ -262,7 +267,10 @@ impl Admin for AdminService {
         Ok(Response::new(self.audit.run(origin, action, reset).await?))
     }
 
-    async fn upgrade(&self, request: Request<UpgradeRequest>) -> Result<Response<UpgradeResponse>, Status> {
+    async fn upgrade(
+        &self,
+        request: Request<admin::UpgradeRequest>,
+    ) -> Result<Response<admin::UpgradeResponse>, Status> {
         let hops = hops(&request);
         let request = request.into_inner();
         let there = |mut leader: AdminClient| async move { leader.upgrade(request).await };
@@ -275,15 +283,15 @@ impl Admin for AdminService {
 
     async fn finalize_upgrade(
         &self,
-        request: Request<FinalizeUpgradeRequest>,
+        request: Request<admin::FinalizeUpgradeRequest>,
     ) -> Result<Response<Self::FinalizeUpgradeStream>, Status> {
         self.start_finalizing(request).await
     }
 
     async fn find_routers(
         &self,
-        request: Request<FindRoutersRequest>,
-    ) -> Result<Response<ListRoutersResponse>, Status> {
+        request: Request<admin::FindRoutersRequest>,
+    ) -> Result<Response<admin::ListRoutersResponse>, Status> {
         let hops = hops(&request);
         let request = request.into_inner();
         let page = filtered_page(request.clone())?;
@@ -292,7 +300,10 @@ impl Admin for AdminService {
             .await
     }
 
-    async fn summarize_routers(&self, request: Request<RouterFilter>) -> Result<Response<RouterSummary>, Status> {
+    async fn summarize_routers(
+        &self,
+        request: Request<admin::RouterFilter>,
+    ) -> Result<Response<admin::RouterSummary>, Status> {
         let hops = hops(&request);
         let filter = checked_filter(request.get_ref().clone())?;
         let there = |mut leader: AdminClient| async move { leader.summarize_routers(request.into_inner()).await };
@@ -302,8 +313,8 @@ impl Admin for AdminService {
 
     async fn forget_routers(
         &self,
-        request: Request<ForgetRoutersRequest>,
-    ) -> Result<Response<ForgetRoutersResponse>, Status> {
+        request: Request<admin::ForgetRoutersRequest>,
+    ) -> Result<Response<admin::ForgetRoutersResponse>, Status> {
         let origin = origin(&request);
         let request = request.into_inner();
         let ban = request.ban;
@@ -311,12 +322,15 @@ impl Admin for AdminService {
         let action = actions::forget_routers(&request.ids, ban);
         let there = move |mut leader: AdminClient| async move { Ok(leader.forget_routers(request).await?.existed) };
         let here = move |service: Self| async move { decisions::forget_all(&service.leader, routers, ban).await };
-        Ok(Response::new(ForgetRoutersResponse {
+        Ok(Response::new(admin::ForgetRoutersResponse {
             existed: self.decide(origin, action, there, here).await?,
         }))
     }
 
-    async fn diagnose_router(&self, request: Request<DiagnoseRouterRequest>) -> Result<Response<Diagnosis>, Status> {
+    async fn diagnose_router(
+        &self,
+        request: Request<admin::DiagnoseRouterRequest>,
+    ) -> Result<Response<Diagnosis>, Status> {
         let origin = origin(&request);
         let request = request.into_inner();
         let controller = request.controller;
@@ -326,7 +340,7 @@ impl Admin for AdminService {
             .await
     }
 
-    async fn plan_change(&self, request: Request<ChangeRequest>) -> Result<Response<ChangePlan>, Status> {
+    async fn plan_change(&self, request: Request<admin::ChangeRequest>) -> Result<Response<admin::ChangePlan>, Status> {
         let origin = origin(&request);
         let request = request.into_inner();
         let asked = change::from_wire(request.clone()).map_err(|why| invalid("the request", why))?;
@@ -342,36 +356,14 @@ impl Admin for AdminService {
         Ok(Response::new(self.on_leader(&origin, there, here).await?))
     }
 
-    async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<ChangePlan>, Status> {
-        let origin = origin(&request);
-        let request = request.into_inner();
-        let id = change::controller(request.controller)?;
-        let action = actions::drain(id, request.lift);
-        let drain = move |service: Self| async move {
-            if request.dry_run {
-                return maintenance::drain(&service.leader, &service.sessions, id, request).await;
-            }
-            // Two drains at once would each count on the other's controller.
-            let turn = service.membership.turns.take().await?;
-            let plan = maintenance::drain(&service.leader, &service.sessions, id, request).await?;
-            // This puts the drain into the list. The empty map says that no configuration file is published with it.
-            services::publish(&service.membership, &turn, &[].into()).await?;
-            Ok(plan)
-        };
-        let there = move |mut leader: AdminClient| async move { leader.drain(request).await };
-        // A dry run is left out of the audit trail.
-        Ok(Response::new(if request.dry_run {
-            let here = || drain(self.clone()).boxed();
-            self.on_leader(&origin, |_, leader| there(leader).boxed(), here).await?
-        } else {
-            self.decide(origin, action, there, drain).await?
-        }))
+    async fn drain(&self, request: Request<admin::DrainRequest>) -> Result<Response<admin::ChangePlan>, Status> {
+        self.serve_drain(request).await
     }
 
     async fn retire_service(
         &self,
-        request: Request<RetireServiceRequest>,
-    ) -> Result<Response<RetireServiceResponse>, Status> {
+        request: Request<admin::RetireServiceRequest>,
+    ) -> Result<Response<admin::RetireServiceResponse>, Status> {
         let origin = origin(&request);
         let request = request.into_inner();
         let (name, action) = retirement(&request)?;
@@ -383,43 +375,15 @@ impl Admin for AdminService {
 
     async fn define_service(
         &self,
-        request: Request<DefineServiceRequest>,
-    ) -> Result<Response<DefineServiceResponse>, Status> {
-        let origin = origin(&request);
-        let request = request.into_inner();
-        let asked = definitions::Request::parse(request.clone())?;
-        let there = move |mut leader: AdminClient| async move { leader.define_service(request).await };
-        // A request without a change only reads the definitions.
-        let Some(asked) = asked else {
-            let of_leader = self.read(origin.hops, SHOW_WITHIN, there).await?;
-            return Ok(Response::new(
-                of_leader.map_or_else(|| self.leader.node().read(definitions::read), Ok)?,
-            ));
-        };
-        // A dry run has no action, and is left out of the audit trail.
-        let action = asked.action();
-        let here = || {
-            let changes = self.membership.clone();
-            let asked = asked.clone();
-            let serving = async move { definitions::serve(&changes, asked).await };
-            match action.clone() {
-                Some(action) => self
-                    .audit
-                    .run_with_details(origin.clone(), action, serving.boxed(), |done| &done.differences)
-                    .boxed(),
-                None => serving.boxed(),
-            }
-        };
-        let response = self
-            .on_leader(&origin, |_, leader| there.clone()(leader).boxed(), here)
-            .await?;
-        Ok(Response::new(response))
+        request: Request<admin::DefineServiceRequest>,
+    ) -> Result<Response<admin::DefineServiceResponse>, Status> {
+        self.serve_definition(request).await
     }
 
     async fn move_sessions(
         &self,
-        request: Request<MoveSessionsRequest>,
-    ) -> Result<Response<MoveSessionsResponse>, Status> {
+        request: Request<admin::MoveSessionsRequest>,
+    ) -> Result<Response<admin::MoveSessionsResponse>, Status> {
         let origin = origin(&request);
         let request = request.into_inner();
         let to = change::controller(request.to)?;
@@ -437,10 +401,13 @@ impl Admin for AdminService {
         .await
     }
 
-    async fn list_tokens(&self, request: Request<ListTokensRequest>) -> Result<Response<ListTokensResponse>, Status> {
-        let there = |mut leader: AdminClient| async move { leader.list_tokens(ListTokensRequest {}).await };
+    async fn list_tokens(
+        &self,
+        request: Request<admin::ListTokensRequest>,
+    ) -> Result<Response<admin::ListTokensResponse>, Status> {
+        let there = |mut leader: AdminClient| async move { leader.list_tokens(admin::ListTokensRequest {}).await };
         let here = |view| async {
-            ListTokensResponse {
+            admin::ListTokensResponse {
                 tokens: self.enroller.tokens(),
                 view: Some(view),
             }
@@ -450,8 +417,8 @@ impl Admin for AdminService {
 
     async fn revoke_token(
         &self,
-        request: Request<RevokeTokenRequest>,
-    ) -> Result<Response<RevokeTokenResponse>, Status> {
+        request: Request<admin::RevokeTokenRequest>,
+    ) -> Result<Response<admin::RevokeTokenResponse>, Status> {
         let origin = origin(&request);
         let request = request.into_inner();
         let id = request.id.parse().map_err(|why| invalid("the token id", why))?;
@@ -461,7 +428,7 @@ impl Admin for AdminService {
         Ok(Response::new(self.decide(origin, action, there, here).await?))
     }
 
-    async fn inspect(&self, request: Request<InspectRequest>) -> Result<Response<Inspection>, Status> {
+    async fn inspect(&self, request: Request<admin::InspectRequest>) -> Result<Response<admin::Inspection>, Status> {
         let origin = origin(&request);
         let request = request.into_inner();
         let there = |mut member: AdminClient| async move { member.inspect(request).await };
@@ -473,8 +440,8 @@ impl Admin for AdminService {
 
     async fn install_certificates(
         &self,
-        request: Request<InstallCertificatesRequest>,
-    ) -> Result<Response<InstalledCertificates>, Status> {
+        request: Request<admin::InstallCertificatesRequest>,
+    ) -> Result<Response<admin::InstalledCertificates>, Status> {
         Ok(Response::new(
             self.install(origin(&request), request.into_inner()).await?,
         ))
@@ -482,14 +449,14 @@ impl Admin for AdminService {
 
     async fn set_log_filter(
         &self,
-        request: Request<SetLogFilterRequest>,
-    ) -> Result<Response<SetLogFilterResponse>, Status> {
+        request: Request<admin::SetLogFilterRequest>,
+    ) -> Result<Response<admin::SetLogFilterResponse>, Status> {
         let origin = origin(&request);
-        let SetLogFilterRequest { controller, filter } = request.get_ref().clone();
+        let admin::SetLogFilterRequest { controller, filter } = request.get_ref().clone();
         let action = actions::set_log_filter(&filter);
         let there = |mut member: AdminClient| async move { member.set_log_filter(request.into_inner()).await };
         let here = async move {
-            Ok(SetLogFilterResponse {
+            Ok(admin::SetLogFilterResponse {
                 before: log_filter::replace(&filter).map_err(|why| invalid("the filter", why))?,
             })
         };
