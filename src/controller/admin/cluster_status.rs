@@ -14,10 +14,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::leader::LIVE_WITHIN;
 use crate::cluster::maintenance::tolerance;
-use crate::cluster::serving::Serving;
 use crate::cluster::view::View;
 use crate::transport::peers::count_request;
 use pilothouse_balancer_checks::overview::{Answers, Overview};
@@ -41,8 +40,7 @@ const SILENT_HEARTBEATS: u32 = 3;
 
 #[derive(Clone)]
 pub(crate) struct ClusterStatus {
-    pub(crate) serving: Serving,
-    pub(crate) sessions: Sessions,
+    pub(crate) context: ControllerContext,
 }
 
 /// What this controller has found out about the members for one response.
@@ -60,13 +58,13 @@ struct MemberEvidence<'a> {
 
 impl ClusterStatus {
     fn node(&self) -> &Node {
-        self.serving.node()
+        self.context.serving.node()
     }
 
     pub(crate) async fn response(&self) -> admin::StatusResponse {
         let began = Instant::now();
         // `count_request` asks each member about itself, without listing its sessions.
-        let (answers, view) = tokio::join!(self.sessions.ask_all(count_request()), View::of(&self.serving));
+        let (answers, view) = tokio::join!(self.context.ask_all(count_request()), View::of(&self.context.serving));
         // The overview joins the services with what the members report about their servers.
         let overview = self.node().read(|state| Overview::of(state, &answers));
         let kept_out = self.kept_out();
@@ -76,7 +74,11 @@ impl ClusterStatus {
         let raft = self.await_silent_members(raft, &answers, began).await;
         // Leadership may have moved during these waits. The former leader must not appear with the new term.
         let moved = view.leader.is_some() && view.leader != raft.leader;
-        let view = if moved { View::of(&self.serving).await } else { view };
+        let view = if moved {
+            View::of(&self.context.serving).await
+        } else {
+            view
+        };
         let me = self.node().me();
         let (applied, routers, level) = self
             .node()
@@ -97,8 +99,8 @@ impl ClusterStatus {
         renew_conditions(&mut healths, me.id, &overview, now_ms);
         let counted = dependable_members(&evidence, &healths);
         let list = self
-            .sessions
-            .publisher()
+            .context
+            .publisher
             .newest()
             .map(|newest| newest.held().list.version());
         admin::StatusResponse {
@@ -216,8 +218,8 @@ impl ClusterStatus {
             applied_index: applied,
             lag_entries: raft.last_log.unwrap_or(0).saturating_sub(applied),
             last_contact: Some(Duration::ZERO),
-            sessions: self.sessions.publisher().session_count() as u64,
-            conditions: self.serving.conditions(),
+            sessions: self.context.publisher.session_count() as u64,
+            conditions: self.context.serving.conditions(),
             ..MemberHealth::default()
         }
     }

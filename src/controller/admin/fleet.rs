@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::all_routers::{AllRouters, records_from};
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::draining::DrainCount;
 use crate::cluster::presence::ClusterSessions;
 use pilothouse_domain::ids::RouterId;
@@ -75,7 +75,7 @@ impl RouterPage {
 /// Lists and counts routers. Clones share the cache and the limit.
 #[derive(Clone)]
 pub(crate) struct FleetCounter {
-    sessions: Sessions,
+    context: ControllerContext,
     cache: Arc<PageCache>,
     searches: Arc<Semaphore>,
     /// The last Raft term in which the progress of a drain was counted, and when that first happened in that term.
@@ -83,9 +83,9 @@ pub(crate) struct FleetCounter {
 }
 
 impl FleetCounter {
-    pub(crate) fn new(sessions: Sessions) -> Self {
+    pub(crate) fn new(context: ControllerContext) -> Self {
         Self {
-            sessions,
+            context,
             cache: Arc::default(),
             term_seen: Arc::new(Mutex::new((0, Instant::now()))),
             searches: Arc::new(Semaphore::new(SEARCHES_MAX)),
@@ -125,13 +125,13 @@ impl FleetCounter {
         };
         let fleet = self.clone();
         self.search(
-            async { self.sessions.gather_some(request).await.into() },
+            async { self.context.sessions().gather_some(request).await.into() },
             None,
             move |routers| {
                 let count = filter.drain.as_ref().and_then(|query| {
                     DrainCount::new(
                         query,
-                        &fleet.sessions,
+                        &fleet.context,
                         &routers.gathered,
                         fleet.note_first_count_in_term(),
                     )
@@ -153,7 +153,7 @@ impl FleetCounter {
     /// When this controller first counted a drain in the current term. The first call in a term records the present
     /// time. A member that the leader has never heard counts as gone since then.
     fn note_first_count_in_term(&self) -> Instant {
-        let term = self.sessions.serving.node().status().term;
+        let term = self.context.serving.node().status().term;
         let (known_term, since) = &mut *self.term_seen.lock();
         if *known_term != term {
             *known_term = term;
@@ -165,7 +165,7 @@ impl FleetCounter {
     /// Collects the sessions that a page needs from all controllers, or takes them from the cache.
     async fn gather(&self, page: &RouterPage) -> Arc<ClusterSessions> {
         if let Some(only) = &page.only {
-            return Arc::new(self.sessions.gather(only.as_str()).await);
+            return Arc::new(self.context.sessions().gather(only.as_str()).await);
         }
         if page.after.is_some()
             && let Some((at, gathered)) = self.cache.lock().as_ref()
@@ -175,7 +175,7 @@ impl FleetCounter {
         }
         // A long listing fills the cache, because each request may wait for a controller that hangs.
         let is_long = page.after.is_some() && page.limit == ROUTERS_PER_PAGE_MAX;
-        if !is_long && let Some(until) = self.sessions.serving.node().read(|state| page.last_id(state)) {
+        if !is_long && let Some(until) = self.context.serving.node().read(|state| page.last_id(state)) {
             // These sessions are of no use to later pages, and what the cache holds is older than this listing.
             *self.cache.lock() = None;
             let request = SessionsRequest {
@@ -183,10 +183,10 @@ impl FleetCounter {
                 until,
                 ..Default::default()
             };
-            return Arc::new(self.sessions.gather_some(request).await);
+            return Arc::new(self.context.sessions().gather_some(request).await);
         }
         // An empty id asks for the sessions of all routers.
-        let gathered = Arc::new(self.sessions.gather("").await);
+        let gathered = Arc::new(self.context.sessions().gather("").await);
         *self.cache.lock() = Some((Instant::now(), gathered.clone()));
         gathered
     }
@@ -201,7 +201,7 @@ impl FleetCounter {
     ) -> T {
         let turn = self.searches.clone().acquire_owned().await;
         let gathered = gather.await;
-        let Sessions { serving, publisher, .. } = &self.sessions;
+        let ControllerContext { serving, publisher, .. } = &self.context;
         let from = Included(page.map_or("", RouterPage::first_id));
         let reach = page.and_then(RouterPage::reach).unwrap_or(usize::MAX);
         let (registered, banned, forget_rules) = serving.node().read(|state| {
@@ -209,7 +209,7 @@ impl FleetCounter {
             (state.routers.clone(), banned.cloned().collect(), state.forget_rules())
         });
         let all = AllRouters {
-            window: self.sessions.contact_window(&gathered),
+            window: self.context.sessions().contact_window(&gathered),
             is_undecided: Cell::default(),
             registered,
             banned,
@@ -217,7 +217,7 @@ impl FleetCounter {
             gathered,
             published: publisher.newest(),
             committed: serving.committed(),
-            policy: self.sessions.certificates.policy(),
+            policy: self.context.certificates.policy(),
         };
         let searching = tokio::task::spawn_blocking(move || {
             // The blocking task holds the permit, because it continues if the caller is cancelled.

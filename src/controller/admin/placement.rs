@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use super::definitions::primaries;
 use super::membership::MembershipChanges;
 use super::membership::services::ServiceCopier;
-use crate::cluster::all_sessions::Sessions;
 use crate::cluster::certificates::write_notes;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::dialing;
 use crate::cluster::maintenance::{membership, tolerance};
 use crate::list_publisher::send_away;
@@ -81,21 +81,21 @@ fn report_unsteady(events: &Events, reported: &mut Option<ControllerId>, unstead
 
 /// Asks all members about themselves and the servers that they check. They also probe again the servers that were in
 /// doubt in the last round, such as those for which a router contradicts the health check.
-async fn ask_members(sessions: &Sessions) -> Answers {
+async fn ask_members(context: &ControllerContext) -> Answers {
     let mut request = count_request();
-    request.probe = sessions.applications.overview.lock().doubted();
-    sessions.ask_all(request).await
+    request.probe = context.applications.overview.lock().doubted();
+    context.ask_all(request).await
 }
 
-fn overview_of(sessions: &Sessions, answers: &Answers) -> Overview {
-    sessions.serving.node().read(|state| Overview::of(state, answers))
+fn overview_of(context: &ControllerContext, answers: &Answers) -> Overview {
+    context.serving.node().read(|state| Overview::of(state, answers))
 }
 
 /// One round on a controller that does not lead. While there is no leader, each voter reports the conditions of the
 /// services, which are their lasting problems, because an outage is most likely then. Otherwise a follower only keeps
 /// up the conditions that it has raised, until they end.
-async fn watch_as_follower(watch: &mut ServiceWatch, sessions: &Sessions, events: &Events) {
-    let serving = &sessions.serving;
+async fn watch_as_follower(watch: &mut ServiceWatch, context: &ControllerContext, events: &Events) {
+    let serving = &context.serving;
     let node = serving.node();
     let has_services = node.read(|state| !state.services().is_empty());
     let votes = node
@@ -105,10 +105,10 @@ async fn watch_as_follower(watch: &mut ServiceWatch, sessions: &Sessions, events
     let is_in_charge = votes && has_services && serving.leader().leader.is_none();
     let mut overview = Overview::default();
     if (is_in_charge || watch.has_conditions()) && !serving.is_removed() {
-        overview = overview_of(sessions, &ask_members(sessions).await);
+        overview = overview_of(context, &ask_members(context).await);
     }
     watch.update_conditions(&overview, is_in_charge, events);
-    *sessions.applications.overview.lock() = if is_in_charge { overview } else { Overview::default() };
+    *context.applications.overview.lock() = if is_in_charge { overview } else { Overview::default() };
 }
 
 /// Loops with a pause of a second. The leader copies zones, services and the members' observations of routers into the
@@ -121,7 +121,7 @@ async fn run_placement_rounds(
     walled_in: &Mutex<Option<u64>>,
     events: &Events,
 ) {
-    let sessions = &changes.sessions;
+    let context = &changes.context;
     let node = changes.leader.node();
     let mut handover = Handover {
         changes,
@@ -138,24 +138,24 @@ async fn run_placement_rounds(
     let mut applications = ServiceWatch::default();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        if sessions.serving.is_drained() {
+        if context.serving.is_drained() {
             // A drained controller asks its routers to move. `None` names no particular controller to move to.
-            send_away(&sessions.publisher.sessions(), None);
+            send_away(&context.publisher.sessions(), None);
         }
         let Some(me) = node.me().id.filter(|_| node.status().leads()) else {
             // A controller that does not lead ends the conditions about handovers and held-back services.
             handover.reset();
             services.report(None);
-            watch_as_follower(&mut applications, sessions, events).await;
+            watch_as_follower(&mut applications, context, events).await;
             continue;
         };
         let definitions = node.read(|state| state.definitions.clone());
-        let answers = ask_members(sessions).await;
-        let overview = overview_of(sessions, &answers);
+        let answers = ask_members(context).await;
+        let overview = overview_of(context, &answers);
         primaries::store_missing(changes, &definitions, &overview).await;
         // This raises and ends the conditions of the services. `true` says that this controller is in charge of them.
         applications.update_conditions(&overview, true, events);
-        *sessions.applications.overview.lock() = overview;
+        *context.applications.overview.lock() = overview;
         copy_zones(changes, &answers, &mut zones_changed).await;
         services.copy(changes, &answers).await;
         write_notes(&changes.leader, &answers).await;
@@ -187,7 +187,7 @@ impl Handover<'_> {
     }
 
     async fn run_if_due(&mut self, me: ControllerId, answers: &Answers, is_walled_in: bool) {
-        let sessions = &self.changes.sessions;
+        let context = &self.changes.context;
         let node = self.changes.leader.node();
         // These are the voters that are live, caught up and not drained.
         let voters = &node.read(membership).voters() & &self.changes.leader.present();
@@ -195,10 +195,10 @@ impl Handover<'_> {
         // A controller that has moved, or is behind a closed firewall, still reaches the others and can win an election,
         // but they cannot forward anything to it. They can take over only if they are a majority without it.
         let moved =
-            (sessions.serving.has_moved() || is_walled_in) && tolerance(node, &node.read(membership), &voters) > 0;
+            (context.serving.has_moved() || is_walled_in) && tolerance(node, &node.read(membership), &voters) > 0;
         let drained = node.read(|state| state.drained.contains(&me));
         // `None` says that this controller should not lead, so any fit voter may take over at once.
-        let own_priority = (!moved && !drained).then_some(sessions.config.priority);
+        let own_priority = (!moved && !drained).then_some(context.config.priority);
         let Some(to) = self.choose_successor(own_priority, &fit) else {
             return;
         };
@@ -230,7 +230,7 @@ impl Handover<'_> {
         own_priority: Option<u32>,
         fit: &BTreeMap<ControllerId, u32>,
     ) -> Option<ControllerId> {
-        let configured = self.changes.sessions.config.priority;
+        let configured = self.changes.context.config.priority;
         let preferred = fit.iter().filter(|(_, priority)| **priority > configured);
         let mut short_reigns = preferred.map(|(id, _)| (*id, self.reigns.lock().short_in_a_row(*id)));
         let unsteady = short_reigns.find(|(_, times)| *times >= SHORT_REIGNS_REPORTED);

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::all_sessions::{GATHER_WITHIN, members};
+use crate::cluster::member_reports::{GATHER_WITHIN, members};
 use crate::list_publisher::ListPublisher;
 use crate::transport::peers;
 use pilothouse_domain::ids::RouterId;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::all_sessions::Sessions;
+use super::context::ControllerContext;
 use crate::list_publisher::send_away;
 use crate::transport::connection_quotas::session_capacity;
 use crate::transport::peers::count_request;
@@ -18,13 +18,13 @@ use pilothouse_rpc::session::STAYS_AFTER_GOODBYE;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the controller stops.
-pub(crate) async fn redirect_routers_when_crowded(sessions: Sessions) {
+pub(crate) async fn redirect_routers_when_crowded(context: ControllerContext) {
     loop {
-        let redirects = plan_redirects(&sessions).await;
+        let redirects = plan_redirects(&context).await;
         let pause = if redirects.is_empty() {
             CHECK_INTERVAL
         } else {
-            redirect(&sessions, &redirects)
+            redirect(&context, &redirects)
         };
         tokio::time::sleep(pause).await;
     }
@@ -32,8 +32,8 @@ pub(crate) async fn redirect_routers_when_crowded(sessions: Sessions) {
 
 /// Redirects the given number of sessions to each controller. Returns how long the sessions of the last batch may take
 /// to leave: their moves are spread over some time, and each session stays open for a moment after that.
-fn redirect(sessions: &Sessions, redirects: &[(ControllerId, u64)]) -> Duration {
-    let mut open = sessions.publisher.sessions();
+fn redirect(context: &ControllerContext, redirects: &[(ControllerId, u64)]) -> Duration {
+    let mut open = context.publisher.sessions();
     // The oldest sessions go first. Routers that could not move have returned with a new session, so they come last.
     open.sort_by_key(|session| session.opened);
     let mut remaining = open.into_iter();
@@ -47,18 +47,18 @@ fn redirect(sessions: &Sessions, redirects: &[(ControllerId, u64)]) -> Duration 
 }
 
 /// Returns how many sessions to redirect to each other controller. It is empty unless this controller is crowded.
-async fn plan_redirects(sessions: &Sessions) -> Vec<(ControllerId, u64)> {
-    let Some(me) = sessions.serving.node().me().id else {
+async fn plan_redirects(context: &ControllerContext) -> Vec<(ControllerId, u64)> {
+    let Some(me) = context.serving.node().me().id else {
         return Vec::new();
     };
-    let count = sessions.publisher.session_count() as u64;
-    let own_load = Load::new(me, sessions.config.zone.clone(), count, session_capacity());
+    let count = context.publisher.session_count() as u64;
+    let own_load = Load::new(me, context.config.zone.clone(), count, session_capacity());
     if !own_load.is_crowded() {
         return Vec::new();
     }
     let mut other_loads = Vec::new();
     let mut is_one_down = false;
-    for (id, response) in sessions.ask_members(count_request()).await {
+    for (id, response) in context.ask_members(count_request()).await {
         let Some(response) = response else {
             is_one_down = true;
             continue;

@@ -8,7 +8,7 @@
 
 use std::time::Instant;
 
-use super::all_sessions::Sessions;
+use super::context::ControllerContext;
 use super::presence::{ClusterSessions, RouterPresence, last_seen};
 use pilothouse_balancer_checks::overview::usage::join;
 use pilothouse_balancer_rules::waiting::{LastReport, RouterProgress, progress};
@@ -39,11 +39,11 @@ impl DrainCount {
     /// the current term.
     pub(crate) fn new(
         query: &DrainQuery,
-        sessions: &Sessions,
+        context: &ControllerContext,
         gathered: &ClusterSessions,
         term_seen: Instant,
     ) -> Option<Self> {
-        let raft = sessions.serving.node().status();
+        let raft = context.serving.node().status();
         let mut members_ms = gathered.remembers_ms.clone();
         for id in &gathered.unreachable {
             let contact = raft.members.get(id).and_then(|progress| progress.contact);
@@ -52,14 +52,16 @@ impl DrainCount {
                 Some(millis(contact.map_or(term_seen.elapsed(), |at| at.elapsed()))),
             );
         }
-        let mut since = sessions.serving.committed()?;
+        let mut since = context.serving.committed()?;
         // The first query has the index 0, which stands for the committed list. Later queries repeat the index of the
         // first response.
         if query.list_index != 0 {
             since.index = query.list_index;
         }
         Some(Self {
-            window: sessions.contact_window_of(&Vec::from_iter(members_ms.into_values())),
+            window: context
+                .sessions()
+                .contact_window_of(&Vec::from_iter(members_ms.into_values())),
             since,
             has_servers: !query.servers.is_empty(),
         })

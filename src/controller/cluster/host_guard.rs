@@ -5,7 +5,7 @@
 //!
 //! Terms: guard in `balancer/rules/guard/mod.rs`; situation in `controller/admin/definitions/review.rs`.
 
-use super::all_sessions::Sessions;
+use super::context::ControllerContext;
 use super::trials::Survey;
 use pilothouse_balancer_checks::overview::Overview;
 use pilothouse_balancer_checks::overview::service::{ListedServer, Service};
@@ -26,17 +26,17 @@ use pilothouse_rpc::errors::AdminError;
 /// `successor` is the member that replaces `leaving`, and its servers must be ready too. With `recheck`, the drain is
 /// already in effect, and is judged as if the servers were still in service.
 pub(crate) async fn check(
-    sessions: &Sessions,
+    context: &ControllerContext,
     leaving: ControllerId,
     drain: Drain,
     successor: Option<ControllerId>,
     recheck: Option<Recheck>,
 ) -> Result<(), AdminError> {
-    let records = sessions.serving.node().read(Overview::listed);
+    let records = context.serving.node().read(Overview::listed);
     if records.of(leaving).is_empty() {
         return Ok(());
     }
-    let survey = Survey::of(sessions).await;
+    let survey = Survey::of(context).await;
     let mut checks = Vec::new();
     for service in &survey.overview.services {
         let mut taken: Vec<_> = service
@@ -102,8 +102,8 @@ fn unready_server_of(successor: ControllerId, service: &Service, after: &Situati
 
 /// Fails if only `leaving` has the health check of a service. Without that check, clients would reach broken servers
 /// and replicas.
-pub(crate) async fn keeps_checks(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
-    let services = Survey::of(sessions).await.overview.services;
+pub(crate) async fn keeps_checks(context: &ControllerContext, leaving: ControllerId) -> Result<(), AdminError> {
+    let services = Survey::of(context).await.overview.services;
     match services.iter().find(|service| service.checked_by.iter().eq([&leaving])) {
         None => Ok(()),
         Some(service) => Err(AdminError::ServiceAtRisk {

@@ -11,9 +11,11 @@ use std::time::Duration;
 use futures::TryFutureExt as _;
 use tokio::time::Instant;
 
-use super::all_sessions::{GATHER_WITHIN, Sessions, count_routers_that, members};
+use super::all_sessions::count_routers_that;
+use super::context::ControllerContext;
 use super::host_guard;
 use super::leader::{LIVE_WITHIN, Leader};
+use super::member_reports::{GATHER_WITHIN, members};
 use super::presence::ClusterSessions;
 use super::presence::RouterPresence;
 use crate::list_publisher::send_away;
@@ -78,20 +80,20 @@ pub(crate) fn check_links(leader: &Leader, after: &Membership, leaving: Controll
 /// `drain` is `Drain::Host` for a drain, and `Drain::Address` for a removal. `successor` is the member that replaces
 /// `leaving`, if any. With `recheck`, the drain is already in effect, and is judged as if it were not.
 pub(crate) async fn check_reach(
-    sessions: &Sessions,
+    context: &ControllerContext,
     leaving: ControllerId,
     drain: Drain,
     successor: Option<ControllerId>,
     recheck: Option<Recheck>,
 ) -> Result<(), AdminError> {
-    let services = sessions.serving.node().read(ClusterState::services);
+    let services = context.serving.node().read(ClusterState::services);
     if let Some(service) = services.depending_on(leaving) {
         return Err(Refusal::LastAddress { service }.into());
     }
     let deadline = Instant::now() + REACH_SETTLES_WITHIN;
     loop {
-        let hosts_checked = host_guard::check(sessions, leaving, drain, successor, recheck);
-        match hosts_checked.and_then(|()| check_reach_now(sessions, leaving)).await {
+        let hosts_checked = host_guard::check(context, leaving, drain, successor, recheck);
+        match hosts_checked.and_then(|()| check_reach_now(context, leaving)).await {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(REACH_CHECKED_EVERY).await,
             checked => return checked,
         }
@@ -99,9 +101,9 @@ pub(crate) async fn check_reach(
 }
 
 /// Checks once that no router would lose its last controller, or the last server of an output, with `leaving`.
-async fn check_reach_now(sessions: &Sessions, leaving: ControllerId) -> Result<(), AdminError> {
-    let node = sessions.serving.node();
-    let gathered = sessions.gather("").await;
+async fn check_reach_now(context: &ControllerContext, leaving: ControllerId) -> Result<(), AdminError> {
+    let node = context.serving.node();
+    let gathered = context.sessions().gather("").await;
     let live: BTreeSet<_> = node.status().live(LIVE_WITHIN).collect();
     // A live member that has not reported its sessions may serve routers of which nothing is known.
     if let Some(&silent) = gathered.unreachable.iter().find(|id| live.contains(id)) {
@@ -165,9 +167,9 @@ fn stranded_routers(
 }
 
 /// A warning about the disconnected routers that may know no member but `leaving`; empty if there are none.
-pub(crate) async fn left_behind(sessions: &Sessions, leaving: ControllerId) -> String {
-    let node = sessions.serving.node();
-    let gathered = sessions.gather("").await;
+pub(crate) async fn left_behind(context: &ControllerContext, leaving: ControllerId) -> String {
+    let node = context.serving.node();
+    let gathered = context.sessions().gather("").await;
     let (registered, members) = node.read(|state| (state.routers.clone(), members(state)));
     // The ids are in ascending order, and the lowest id counts as the oldest controller.
     let oldest_remaining = members
@@ -219,7 +221,7 @@ fn strands_outputs(outputs: &Outputs, leaving: ControllerId, in_service: &BTreeS
 /// sessions. In the request, `successor` is the member that replaces `id`, or 0 if there is none.
 pub(crate) async fn drain(
     leader: &Leader,
-    sessions: &Sessions,
+    context: &ControllerContext,
     id: ControllerId,
     request: DrainRequest,
 ) -> Result<ChangePlan, AdminError> {
@@ -263,9 +265,9 @@ pub(crate) async fn drain(
     }
     if !lift && !accept_stranded_routers {
         if successor != 0 {
-            host_guard::keeps_checks(sessions, id).await?;
+            host_guard::keeps_checks(context, id).await?;
         }
-        check_reach(sessions, id, Drain::Host, ControllerId::new(successor), request.recheck).await?;
+        check_reach(context, id, Drain::Host, ControllerId::new(successor), request.recheck).await?;
     }
     if !dry_run {
         leader.propose(Change::Drain { controller: id, lift }).await?;
@@ -281,11 +283,11 @@ pub(crate) async fn drain(
 /// Asks up to `count` routers of this controller to move to the controller `to`. Routers that already have a session
 /// there are left out.
 pub(crate) async fn move_sessions(
-    sessions: &Sessions,
+    context: &ControllerContext,
     to: ControllerId,
     count: u64,
 ) -> Result<MoveSessionsResponse, AdminError> {
-    let answer = peers::sessions(sessions.serving.node(), to, Default::default(), GATHER_WITHIN).await;
+    let answer = peers::sessions(context.serving.node(), to, Default::default(), GATHER_WITHIN).await;
     let answer = answer.map_err(|why| AdminError::NotAsked {
         whom: format!("controller {to}"),
         reason: why.message().to_owned(),
@@ -295,7 +297,7 @@ pub(crate) async fn move_sessions(
         .iter()
         .map(|session| session.router_id.as_str())
         .collect();
-    let mut moving = sessions.publisher.sessions();
+    let mut moving = context.publisher.sessions();
     moving.retain(|session| !already_there.contains(session.router.as_str()));
     // Routers that could not move have returned with a new session. They come last.
     moving.sort_by_key(|session| session.opened);

@@ -2,6 +2,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
+//! | `context` | holds the handles that the services and tasks share |
 //! | `leader` | finds the leader, and forwards requests to it |
 //! | `serving` | decides whether this controller serves routers |
 //! | `view` | tells an operator how current this controller's response is |
@@ -11,6 +12,7 @@
 //! | `endorsing` | signs lists, exchanges the signatures, and publishes the lists |
 //! | `certificates` | notes the certificates of routers, and replaces this controller's own |
 //! | `decisions` | carries out bans, tokens and other simple requests on the leader |
+//! | `member_reports` | asks the members about their load, problems and sessions, and answers for this one |
 //! | `all_sessions`, `presence` | collect the routers' sessions from all members, and join them by router |
 //! | `crowding` | redirects routers when this controller has too many |
 //! | `maintenance` | drains a controller, and checks that routers can do without it |
@@ -19,6 +21,7 @@
 
 pub(crate) mod all_sessions;
 pub(crate) mod certificates;
+pub(crate) mod context;
 pub(crate) mod crowding;
 pub(crate) mod decisions;
 pub(crate) mod dialing;
@@ -29,6 +32,7 @@ pub(crate) mod following;
 pub(crate) mod host_guard;
 pub(crate) mod leader;
 pub(crate) mod maintenance;
+pub(crate) mod member_reports;
 pub(crate) mod presence;
 pub(crate) mod removal;
 pub(crate) mod serving;

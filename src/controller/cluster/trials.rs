@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use super::all_sessions::Sessions;
+use super::context::ControllerContext;
 use crate::transport::peers::{self, count_request};
 use pilothouse_balancer_checks::overview::{Answers, Overview};
 use pilothouse_balancer_checks::running::dial;
@@ -29,7 +29,7 @@ const FINDING_CHARS_MAX: usize = 200;
 
 /// What the controllers know about the services just before a change.
 pub(crate) struct Survey<'a> {
-    pub(crate) sessions: &'a Sessions,
+    pub(crate) context: &'a ControllerContext,
     /// What each member has reported about itself; `None` for a member that did not respond.
     pub(crate) answers: Answers,
     /// The services and their servers, according to the replicated state and to `answers`.
@@ -52,11 +52,11 @@ pub(crate) struct TrialResult {
 
 impl<'a> Survey<'a> {
     /// Asks all members what they know about the services. No server is tried yet.
-    pub(crate) async fn of(sessions: &'a Sessions) -> Self {
-        let answers = sessions.ask_all(count_request()).await;
-        let overview = sessions.serving.node().read(|state| Overview::of(state, &answers));
+    pub(crate) async fn of(context: &'a ControllerContext) -> Self {
+        let answers = context.ask_all(count_request()).await;
+        let overview = context.serving.node().read(|state| Overview::of(state, &answers));
         Self {
-            sessions,
+            context,
             answers,
             overview,
         }
@@ -66,7 +66,7 @@ impl<'a> Survey<'a> {
     /// addresses.
     pub(crate) fn in_effect(&self, name: &ServiceName) -> Definition {
         let stored = self
-            .sessions
+            .context
             .serving
             .node()
             .read(|state| state.definitions.services.get(name).cloned());
@@ -132,9 +132,9 @@ impl<'a> Survey<'a> {
         name: &ServiceName,
         definition: Definition,
     ) -> Option<TryServiceResponse> {
-        let node = self.sessions.serving.node();
+        let node = self.context.serving.node();
         if node.me().id == Some(member) {
-            return Some(self.sessions.applications.checker.try_service(name, &definition).await);
+            return Some(self.context.applications.checker.try_service(name, &definition).await);
         }
         let request = TryServiceRequest {
             header: None,

@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tonic::Request;
 
 use super::feed::EventFeed;
-use crate::cluster::all_sessions::{GATHER_WITHIN, members};
+use crate::cluster::member_reports::{GATHER_WITHIN, members};
 use crate::cluster::serving::Serving;
 use crate::cluster::serving::own_source;
 use crate::transport::guard::caller;

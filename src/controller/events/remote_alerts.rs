@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::MissedTickBehavior;
 
 use super::feed::{EventFeed, router_of};
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_ops::alerts::{AlertSource, RouterLocation};
 use pilothouse_ops::join_all;
@@ -24,32 +24,31 @@ const CHECK_EVERY: Duration = Duration::from_secs(10);
 const LOOK_UPS_MAX: usize = 16;
 
 /// Locates the routers at regular intervals; never returns.
-pub(crate) async fn locate_routers(node: Node, sessions: Sessions, feed: Arc<EventFeed>) {
+pub(crate) async fn locate_routers(node: Node, context: ControllerContext, feed: Arc<EventFeed>) {
     let mut rounds = tokio::time::interval(CHECK_EVERY);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in 0.. {
         rounds.tick().await;
         for alerts in feed.alert_sources() {
-            locate(&node, &sessions, alerts, round).await;
+            locate(&node, &context, alerts, round).await;
         }
     }
 }
 
 /// Runs one round. Other members are asked only about routers without a session here.
-async fn locate(node: &Node, sessions: &Sessions, alerts: &AlertSource, round: usize) {
+async fn locate(node: &Node, context: &ControllerContext, alerts: &AlertSource, round: usize) {
     let mut missing = Vec::new();
     // The sources are the routers for which this controller keeps conditions.
     for source in alerts.sources() {
         match router_of(&source) {
-            Some(router) if sessions.publisher().has_session(&router) => {
+            Some(router) if context.publisher.has_session(&router) => {
                 alerts.set_location(&source, RouterLocation::Here);
             }
             Some(router) if is_admitted(node, &router) => missing.push((source, router)),
             _ => alerts.set_location(&source, RouterLocation::Forgotten),
         }
     }
-    let lookups =
-        turn(&missing, round).map(|(source, router)| async move { (source, look_up(sessions, router).await) });
+    let lookups = turn(&missing, round).map(|(source, router)| async move { (source, look_up(context, router).await) });
     for (source, location) in join_all(lookups).await {
         alerts.set_location(source, location);
     }
@@ -61,12 +60,12 @@ fn is_admitted(node: &Node, router: &RouterId) -> bool {
 }
 
 /// Asks the other members whether the router has a session with one of them.
-async fn look_up(sessions: &Sessions, router: &RouterId) -> RouterLocation {
+async fn look_up(context: &ControllerContext, router: &RouterId) -> RouterLocation {
     let request = SessionsRequest {
         only: router.to_string(),
         ..Default::default()
     };
-    let answers = sessions.ask_members(request).await;
+    let answers = context.ask_members(request).await;
     let has_session = answers
         .into_iter()
         .any(|(_, answer)| answer.is_some_and(|answer| !answer.sessions.is_empty()));

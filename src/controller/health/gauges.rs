@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use super::findings::usage;
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::leader::Leader;
 use crate::cluster::maintenance::{membership, tolerance};
 use pilothouse_balancer_checks::overview::service::{ListedServer, Service};
@@ -39,7 +39,7 @@ const GAUGES: &[Scraped<Source>] = scraped! {
     Gauge "pilothouse_log_live_bytes", "Size of the log entries that are not purged" => |source| source.node().log_bytes() as f64;
     Gauge "pilothouse_log_disk_bytes", "Size of the files of the log" => |source| source.node().log_file_bytes() as f64;
     Gauge "pilothouse_list_committed_index", "Index of the committed list, whether it is published or not"
-        => |source| source.sessions.serving.committed().map(|version| version.index as f64);
+        => |source| source.context.serving.committed().map(|version| version.index as f64);
     Gauge "pilothouse_list_convergence_seconds", "Time from the commit of the newest list to its last acknowledgement here"
         => |source| source.convergence_s();
     Gauge[member] "pilothouse_raft_lag_entries", "Log entries that a member lacks; only on the leader" => |source| source.lags();
@@ -47,9 +47,9 @@ const GAUGES: &[Scraped<Source>] = scraped! {
     Gauge[state] "pilothouse_sessions_by_list", "Live sessions by their router's list, compared with the committed one"
         => |source| source.by_list();
     Gauge[limit] "pilothouse_limit_used", "Use of a named limit"
-        => |source| Reading::series(usage(&source.sessions).into_iter().map(|(what, used, ..)| ([what], used)));
+        => |source| Reading::series(usage(&source.context).into_iter().map(|(what, used, ..)| ([what], used)));
     Gauge[limit] "pilothouse_limit_max", "A named limit"
-        => |source| Reading::series(usage(&source.sessions).into_iter().map(|(what, _, most, _)| ([what], most)));
+        => |source| Reading::series(usage(&source.context).into_iter().map(|(what, _, most, _)| ([what], most)));
     Gauge[service] "pilothouse_service_down", "1 if a new client of the service would fail; on the leader, or on each voter without one"
         => |source| source.by_service(|service| (service.health.state == ServiceState::Down).into());
     Gauge[service, address] "pilothouse_service_address_working",
@@ -70,15 +70,15 @@ const GAUGES: &[Scraped<Source>] = scraped! {
         => |source| source.by_service(|service| service.cut_off.as_ref().map_or(0, |group| group.count));
     Counter[service, address] "pilothouse_service_address_failures_total",
         "Times that the address has gone from passing its check to failing it; on each controller"
-        => |source| Reading::series(source.sessions.applications.checker.failures());
+        => |source| Reading::series(source.context.applications.checker.failures());
 };
 
-pub(crate) fn register(registry: &mut Registry, leader: Leader, sessions: Sessions) {
+pub(crate) fn register(registry: &mut Registry, leader: Leader, context: ControllerContext) {
     let node = leader.node();
     Metric::register(&node.proposal_latency().clone(), registry, &PROPOSAL);
     Metric::register(&node.apply_latency().clone(), registry, &APPLY);
     Metric::register(&node.sync_latency().clone(), registry, &SYNC);
-    register_scraped(registry, Source { leader, sessions }, GAUGES);
+    register_scraped(registry, Source { leader, context }, GAUGES);
 }
 
 pub(crate) fn declared_metrics() -> impl Iterator<Item = Declared> {
@@ -94,7 +94,7 @@ fn index(at: Option<LogPosition>) -> u64 {
 /// What the metrics are read from.
 struct Source {
     leader: Leader,
-    sessions: Sessions,
+    context: ControllerContext,
 }
 
 impl Source {
@@ -103,7 +103,7 @@ impl Source {
     }
 
     fn known_leader(&self) -> Option<ControllerId> {
-        self.sessions.serving.leader().leader
+        self.context.serving.leader().leader
     }
 
     /// The failure tolerance; `None` unless this controller leads.
@@ -113,7 +113,7 @@ impl Source {
     }
 
     fn convergence_s(&self) -> Option<f64> {
-        Some(self.sessions.publisher.history().first()?.converged_ms? as f64 / 1e3)
+        Some(self.context.publisher.history().first()?.converged_ms? as f64 / 1e3)
     }
 
     fn lags(&self) -> Reading {
@@ -130,16 +130,16 @@ impl Source {
             .versions()
             .map(|version| ([version.get()], 0))
             .collect();
-        for session in self.sessions.publisher.sessions() {
+        for session in self.context.publisher.sessions() {
             *counts.entry([session.protocol.get()]).or_default() += 1;
         }
         Reading::series(counts)
     }
 
     fn by_list(&self) -> Reading {
-        let committed = self.sessions.serving.committed();
+        let committed = self.context.serving.committed();
         let mut counts = BTreeMap::from([(["behind"], 0), (["current"], 0), (["ahead"], 0)]);
-        for session in self.sessions.publisher.sessions() {
+        for session in self.context.publisher.sessions() {
             let held = session.held().map(|held| held.version);
             let state = match held.partial_cmp(&committed) {
                 Some(Ordering::Equal) => "current",
@@ -154,7 +154,7 @@ impl Source {
     /// One value for each service in the overview. `admin::placement` refreshes the overview on the leader, and on each
     /// voter while there is no leader. On other controllers it is empty.
     fn by_service(&self, value: fn(&Service) -> u64) -> Reading {
-        let overview = self.sessions.applications.overview.lock();
+        let overview = self.context.applications.overview.lock();
         let services = overview.services.iter();
         Reading::series(services.map(|service| ([&service.name], value(service))))
     }
@@ -162,7 +162,7 @@ impl Source {
     /// One value for each server of each service in the same overview.
     fn by_address(&self, value: fn(&ListedServer) -> u64) -> Reading {
         let mut series = Vec::new();
-        for service in &self.sessions.applications.overview.lock().services {
+        for service in &self.context.applications.overview.lock().services {
             for server in &service.addresses {
                 series.push(([service.name.to_string(), server.address.to_string()], value(server)));
             }

@@ -9,11 +9,9 @@ use prometheus_client::registry::Registry;
 
 use super::addresses::AddressCheck;
 use super::status_line;
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::maintenance::membership;
-use crate::cluster::serving::{Serving, Stage};
-use crate::config::ControllerConfig;
-use crate::list_publisher::ListPublisher;
+use crate::cluster::serving::Stage;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::membership::Member;
@@ -34,11 +32,9 @@ const STORAGE_LOST: &str =
 
 #[derive(Clone)]
 pub(crate) struct Inspector {
-    serving: Serving,
-    publisher: Arc<ListPublisher>,
+    context: ControllerContext,
     pub(crate) addresses: AddressCheck,
     security: Security,
-    config: Arc<ControllerConfig>,
     pub(crate) registry: Arc<Registry>,
     /// Held while addresses are probed, so that operators with the read-only role `viewer` cannot use up the
     /// connections that other members allow this controller.
@@ -46,40 +42,33 @@ pub(crate) struct Inspector {
 }
 
 impl Inspector {
-    pub(crate) fn new(sessions: Sessions, security: Security, registry: Registry) -> Self {
-        let Sessions {
-            serving,
-            publisher,
-            config,
-            ..
-        } = sessions;
-        let addresses = AddressCheck::new(serving.clone(), security.clone());
+    pub(crate) fn new(context: ControllerContext, security: Security, registry: Registry) -> Self {
+        let addresses = AddressCheck::new(context.serving.clone(), security.clone());
         Self {
-            serving,
-            publisher,
+            context,
             addresses,
             security,
-            config,
             registry: registry.into(),
             probing: Arc::default(),
         }
     }
 
     pub(crate) async fn inspect(&self, request: InspectRequest) -> Inspection {
-        let me = self.serving.node().me();
-        let raft = self.serving.node().status();
+        let me = self.context.serving.node().me();
+        let raft = self.context.serving.node().status();
         let credentials = self.security.store().map(|store| store.current());
         let certificates = credentials.iter().flat_map(|credentials| credentials.validities());
         let mut inspection = Inspection {
             id: me.id.map_or(0, ControllerId::get),
-            name: self.config.name.to_string(),
+            name: self.context.config.name.to_string(),
             software_version: env!("CARGO_PKG_VERSION").to_owned(),
-            summary: status_line::line(&self.serving, &self.publisher),
+            summary: status_line::line(&self.context.serving, &self.context.publisher),
             cluster: me.cluster.map(|(cluster, _)| cluster.to_string()).unwrap_or_default(),
-            leader: self.serving.leader().leader.map_or(0, ControllerId::get),
+            leader: self.context.serving.leader().leader.map_or(0, ControllerId::get),
             term: raft.term,
             applied_index: raft.applied.map_or(0, |applied| applied.index),
             list: self
+                .context
                 .publisher
                 .newest()
                 .map(|newest| newest.held().list.version().to_string())
@@ -88,15 +77,20 @@ impl Inspector {
                 .iter()
                 .map(|check| probe(check.name.to_owned(), (check.run)()))
                 .collect(),
-            conditions: self.serving.conditions(),
+            conditions: self.context.serving.conditions(),
             certificates: certificates
                 .map(|(name, validity)| Certificate {
                     name: (*name).to_owned(),
                     not_after_s: validity.not_after,
                 })
                 .collect(),
-            sends_alerts: !self.config.alerts.is_empty(),
-            copies_backups: self.config.backup.iter().any(|backup| backup.after_save.is_some()),
+            sends_alerts: !self.context.config.alerts.is_empty(),
+            copies_backups: self
+                .context
+                .config
+                .backup
+                .iter()
+                .any(|backup| backup.after_save.is_some()),
             clock_s: pilothouse_tls::store::unix_now(),
             // The anchors are the CA certificates that this host trusts. This is the number of their signed statement,
             // or 0 without one.
@@ -108,6 +102,7 @@ impl Inspector {
             // A list has a bridge after the cluster has shrunk to one voter. The bridge is the earlier lists that
             // routers may need before they accept that voter's list.
             has_shrunk: self
+                .context
                 .publisher
                 .newest()
                 .is_some_and(|newest| !newest.bridge().is_empty()),
@@ -121,14 +116,14 @@ impl Inspector {
             // Writing to a string cannot fail.
             let _ = prometheus_text::encode(&mut inspection.metrics, &self.registry);
             inspection.log = log_queue::tail();
-            inspection.configuration = self.config.without_secrets();
+            inspection.configuration = self.context.config.without_secrets();
         }
         inspection
     }
 
     async fn probe_members(&self) -> Vec<Probe> {
         let _turn = self.probing.lock().await;
-        let node = self.serving.node();
+        let node = self.context.serving.node();
         let members = node.read(membership);
         let others = members.members().filter(|member| Some(member.id) != node.me().id);
         join_all(others.map(|member| self.probe_member(member))).await.concat()
@@ -162,7 +157,7 @@ impl Inspector {
 
     /// The member with the addresses of its configuration; `None` if it does not respond.
     async fn configured_record(&self, member: &Member) -> Option<Member> {
-        let node = self.serving.node();
+        let node = self.context.serving.node();
         let questions = member.peer.iter().map(|at| node.identify(at, Some(member.id)));
         let answers = join_all(questions.map(|question| tokio::time::timeout(RESPONDS_WITHIN, question))).await;
         let mut records = answers.into_iter().flatten().flatten();
@@ -192,6 +187,7 @@ impl Inspector {
             reason: reason.into(),
         };
         let session = self
+            .context
             .publisher
             .session_of(router)
             .ok_or_else(|| failed("its session has ended"))?;
@@ -211,7 +207,7 @@ fn probe(name: String, outcome: Result<(), String>) -> Probe {
 }
 
 fn check_storage(controller: &Inspector) -> Result<(), String> {
-    let node = controller.serving.node();
+    let node = controller.context.serving.node();
     let has_stopped = node.status().role == RaftRole::Stopped;
     if node.have_files_returned() {
         Err(STORAGE_RETURNED.into())
@@ -225,7 +221,7 @@ fn check_storage(controller: &Inspector) -> Result<(), String> {
 }
 
 fn check_leader(controller: &Inspector) -> Result<(), String> {
-    let view = controller.serving.leader();
+    let view = controller.context.serving.leader();
     if view.leader.is_some() {
         return Ok(());
     }
@@ -236,8 +232,8 @@ fn check_leader(controller: &Inspector) -> Result<(), String> {
 }
 
 fn check_membership(controller: &Inspector) -> Result<(), String> {
-    let node = controller.serving.node();
-    if controller.serving.is_removed() {
+    let node = controller.context.serving.node();
+    if controller.context.serving.is_removed() {
         return Err("this controller was removed from its cluster".into());
     }
     match node.founding_obstacle() {
@@ -261,14 +257,14 @@ pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
         check("member", check_membership),
         check("leader", check_leader),
         check("caught-up", |controller| {
-            if controller.serving.stage() > Stage::CatchingUp {
+            if controller.context.serving.stage() > Stage::CatchingUp {
                 Ok(())
             } else {
                 Err("has not caught up with the cluster since the start".into())
             }
         }),
         check("history", |controller| {
-            match controller.serving.node().conflicting_leader() {
+            match controller.context.serving.node().conflicting_leader() {
                 None => Ok(()),
                 Some(leader) => Err(format!(
                     "leader {leader} contradicts what is committed here; see `pilothouse events`"
@@ -277,6 +273,7 @@ pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
         }),
         check("list", |controller| {
             controller
+                .context
                 .publisher
                 .newest()
                 .map(|_| ())
@@ -287,13 +284,13 @@ pub(crate) fn checks(controller: &Inspector) -> Vec<Check> {
             _ => Ok(()),
         }),
         check("maintenance", |controller| {
-            if controller.serving.is_drained() {
+            if controller.context.serving.is_drained() {
                 return Err("this controller is drained; `pilothouse cluster undrain` ends that".into());
             }
             Ok(())
         }),
         check("draining", |controller| {
-            if controller.serving.stage() == Stage::Stopping {
+            if controller.context.serving.stage() == Stage::Stopping {
                 return Err("this controller is stopping".into());
             }
             Ok(())

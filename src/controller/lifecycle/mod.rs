@@ -151,7 +151,7 @@ impl RunningController {
     /// Starts a task that applies `[services]` and `[checks]` of each reloaded configuration, and replies with the
     /// outcome.
     pub fn follow(&self, mut changes: Changes<ControllerConfig>) {
-        let applications = self.controller.sessions.applications.clone();
+        let applications = self.controller.context.applications.clone();
         let events = self.events().clone();
         self.controller.tasks.spawn_until_stop("reloads", async move {
             while let Some((change, reply)) = changes.recv().await {
@@ -182,24 +182,24 @@ impl RunningController {
     }
 
     pub fn publisher(&self) -> &Arc<ListPublisher> {
-        &self.controller.publisher
+        &self.controller.context.publisher
     }
 
     /// Whether this controller accepts routers at the moment.
     #[must_use]
     pub fn serves(&self) -> bool {
-        self.controller.serving.check().is_ok()
+        self.controller.context.serving.check().is_ok()
     }
 
     #[must_use]
     pub fn is_removed(&self) -> bool {
-        self.controller.serving.is_removed()
+        self.controller.context.serving.is_removed()
     }
 
     /// Returns a function that works like [`Self::is_removed`], and stays usable after [`Self::until`] has consumed
     /// this controller.
     pub fn removal_probe(&self) -> impl Fn() -> bool + use<> {
-        let serving = self.controller.serving.clone();
+        let serving = self.controller.context.serving.clone();
         move || serving.is_removed()
     }
 
@@ -210,8 +210,8 @@ impl RunningController {
     /// Liveness and status line for the service manager.
     #[must_use]
     pub fn service_status(&self) -> ServiceStatus {
-        let serving = self.controller.serving.clone();
-        let publisher = self.controller.publisher.clone();
+        let serving = self.controller.context.serving.clone();
+        let publisher = self.controller.context.publisher.clone();
         let events = self.events().clone();
         let status =
             Arc::new(move || with_first_problem(crate::health::status_line::line(&serving, &publisher), &events));

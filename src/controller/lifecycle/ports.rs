@@ -96,12 +96,16 @@ impl Ports {
         let mut outside = Vec::new();
         let tasks = &controller.tasks;
         // On the router port, `Certificates` makes the TLS handshake, so that it can note each router's certificate.
-        let incoming = routers.incoming(router, controller.sessions.certificates.clone());
+        let incoming = routers.incoming(router, controller.context.certificates.clone());
         let routes = router_handler(controller, timeouts);
         outside.push(tasks.spawn("router port", serve(incoming, routes, None, stop.clone())));
         // The port and the socket share the limits of this service.
         let service = controller.admin_service();
-        let dashboard = dashboard::routes(controller.admin_service(), controller.config.clone(), stop.clone());
+        let dashboard = dashboard::routes(
+            controller.admin_service(),
+            controller.context.config.clone(),
+            stop.clone(),
+        );
         // Until `entered` is dropped, new tasks are spawned on the operators' threads.
         let entered = operators.handle.enter();
         // Responses to operators wait for the audit trail, so it is written on the same threads.
@@ -275,10 +279,10 @@ fn other_router_routes(controller: &Arc<Controller>) -> Routes {
         controller,
         &[
             ("pilothouse.router.v1.RouterControl", |controller| {
-                controller.serving.check().is_ok()
+                controller.context.serving.check().is_ok()
             }),
             ("pilothouse.enrolment.v1.Enrolment", |controller| {
-                controller.serving.check().is_ok()
+                controller.context.serving.check().is_ok()
                     && controller.enroller.authority.issuer.is_some()
                     && has_leader(controller)
             }),
@@ -343,7 +347,7 @@ fn with_reflection(routes: Routes, services: &[&str]) -> Routes {
 type ServiceHealth = (&'static str, fn(&Controller) -> bool);
 
 fn has_leader(controller: &Controller) -> bool {
-    !controller.serving.is_removed() && controller.serving.leader().leader.is_some()
+    !controller.context.serving.is_removed() && controller.context.serving.leader().leader.is_some()
 }
 
 /// Returns the gRPC health service of one port, and starts the task that keeps it current. The first of `services` also

@@ -17,10 +17,9 @@ use tonic::{Request, Response, Status, async_trait};
 
 use crate::admin::trust_resets;
 use crate::admin::upgrade::Upgrade;
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::dialing;
 use crate::cluster::endorsing::ListSigner;
-use crate::cluster::serving::Serving;
 use crate::events::cluster_events::ClusterEvents;
 use crate::routers::enrolment::Enroller;
 use crate::routers::registrar::{FORWARDED_MAX, Registrar};
@@ -50,10 +49,9 @@ const SESSIONS_PER_MESSAGE: usize = 256;
 const CONFIRMED_WITHIN: Duration = Duration::from_millis(800);
 
 pub(crate) struct RelayService {
-    pub(crate) serving: Serving,
     pub(crate) registrar: Registrar,
     pub(crate) enroller: Enroller,
-    pub(crate) sessions: Sessions,
+    pub(crate) context: ControllerContext,
     pub(crate) events: ClusterEvents,
     pub(crate) endorsing: Arc<ListSigner>,
     pub(crate) upgrade: Arc<Upgrade>,
@@ -68,7 +66,7 @@ impl RelayService {
     }
 
     fn node(&self) -> &Node {
-        self.serving.node()
+        self.context.serving.node()
     }
 
     /// Admits a caller by the rules for peers, and returns its id and its request.
@@ -80,10 +78,10 @@ impl RelayService {
 
     /// Splits this controller's sessions into pages. The fields that describe the controller are repeated on each page.
     fn session_pages(&self, request: &SessionsRequest) -> Vec<SessionsResponse> {
-        let mut whole = self.sessions.own(request);
+        let mut whole = self.context.own_report(request);
         // `holders` counts the routers that hold the list with this index, or a newer one. The index 0 asks for no
         // count.
-        whole.holders = (request.list_index > 0).then(|| self.sessions.publisher().holders(request.list_index));
+        whole.holders = (request.list_index > 0).then(|| self.context.publisher.holders(request.list_index));
         let mut live = take(&mut whole.sessions).into_iter();
         let mut ended = take(&mut whole.ended).into_iter();
         let mut watching = take(&mut whole.watching).into_iter();
@@ -240,7 +238,7 @@ impl Relay for RelayService {
         request: Request<RelayResetTrust>,
     ) -> Result<Response<RelayResetTrustResponse>, Status> {
         let (_, request) = self.admit(request)?;
-        let ids = trust_resets::here(self.sessions.publisher(), &request.ids);
+        let ids = trust_resets::here(&self.context.publisher, &request.ids);
         Ok(Response::new(RelayResetTrustResponse { ids }))
     }
 
@@ -253,7 +251,7 @@ impl Relay for RelayService {
     async fn exchange_checks(&self, request: Request<CheckReport>) -> Result<Response<CheckReport>, Status> {
         let (sender, report) = self.admit(request)?;
         Ok(Response::new(
-            self.sessions.applications.checker.exchange(sender, &report)?,
+            self.context.applications.checker.exchange(sender, &report)?,
         ))
     }
 
@@ -263,7 +261,7 @@ impl Relay for RelayService {
         let decoded = decode_service(request.definition.unwrap_or_default());
         let (name, definition) = decoded.map_err(|why| Status::invalid_argument(why.to_string()))?;
         Ok(Response::new(
-            self.sessions.applications.checker.try_service(&name, &definition).await,
+            self.context.applications.checker.try_service(&name, &definition).await,
         ))
     }
 
@@ -279,7 +277,7 @@ impl Relay for RelayService {
             return Err(Status::permission_denied("this controller follows another leader"));
         }
         tracing::info!(by = %sender, "a peer reported that this controller was removed from the cluster");
-        self.serving.remove();
+        self.context.serving.remove();
         Ok(Response::new(RemovedResponse {}))
     }
 }

@@ -33,7 +33,7 @@ impl RunningController {
     }
 
     fn stop_being_ready(&self) {
-        self.controller.serving.advance(Stage::Stopping);
+        self.controller.context.serving.advance(Stage::Stopping);
         tracing::info!("stopping: no longer ready");
     }
 
@@ -49,15 +49,15 @@ impl RunningController {
 
     async fn drain(&self) {
         // This sends the farewells, and returns the time over which the routers' moves are spread.
-        let spread = self.controller.publisher.drain(self.drain);
-        let emptied = tokio::time::timeout(spread + LEAVE_WITHIN, self.controller.publisher.emptied());
+        let spread = self.controller.context.publisher.drain(self.drain);
+        let emptied = tokio::time::timeout(spread + LEAVE_WITHIN, self.controller.context.publisher.emptied());
         // While the routers leave, the events are saved. A small state is also saved as a snapshot, from which it can
         // be salvaged if the log is damaged later.
         let saver = self.controller.event_saver();
         let saved = futures::future::join(saver.save(), self.controller.node.snapshot_if_small());
         let (emptied, _) = tokio::join!(emptied, tokio::time::timeout(LEAVE_WITHIN, saved));
         if emptied.is_err() {
-            let sessions = self.controller.publisher.session_count();
+            let sessions = self.controller.context.publisher.session_count();
             tracing::info!(sessions, "stopping: sessions did not end in time");
         }
         tracing::info!("stopping: sessions drained");

@@ -1,10 +1,11 @@
 //! Creates the services of a controller, and starts their background tasks. The diagram shows what each of them uses.
+//! Most of them reach `Serving` and `ListPublisher` through the `ControllerContext`.
 //!
 //! ```text
 //! Node ── Serving ── Leader ─┬─ Registrar, Enroller          routers register and get certificates
 //!  │         │               ├─ MembershipChanges, Upgrade   operators change the cluster
 //!  │         │               └─ Snapshots
-//!  │      ListSigner ── ListPublisher ── Sessions             routers follow the list
+//!  │      ListSigner ── ListPublisher                         routers follow the list
 //!  └─ ClusterStatus, Fleet, ClusterEvents, Inspector, Audit  operators see the cluster
 //! ```
 
@@ -25,8 +26,8 @@ use crate::admin::upgrade::Upgrade;
 use crate::admin::upgrade::watching::{Soak, SoakIntervals};
 use crate::balancing::Applications;
 use crate::balancing::checker::deciding;
-use crate::cluster::all_sessions::Sessions;
 use crate::cluster::certificates::Certificates;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::crowding;
 use crate::cluster::endorsing::ListSigner;
 use crate::cluster::leader::Leader;
@@ -92,8 +93,6 @@ pub(crate) struct Foundation {
 /// The parts of a running controller. `ports` calls its methods to get the gRPC services.
 pub(crate) struct Controller {
     pub(crate) node: Node,
-    pub(crate) serving: Serving,
-    pub(crate) publisher: Arc<ListPublisher>,
     pub(crate) leader: Leader,
     pub(crate) events: Events,
     pub(crate) metrics: Metrics,
@@ -102,10 +101,9 @@ pub(crate) struct Controller {
     /// The events that this controller keeps besides its own, such as those that routers report.
     pub(crate) feed: Arc<EventFeed>,
     pub(crate) inspector: Inspector,
-    pub(crate) config: Arc<ControllerConfig>,
     traces: Traces,
     pub(crate) audit: Audit,
-    pub(super) sessions: Sessions,
+    pub(crate) context: ControllerContext,
     registrar: Registrar,
     registry: registry::Registry,
     /// Signs each list, and publishes it once enough controllers have signed it.
@@ -119,9 +117,9 @@ pub(crate) struct Controller {
 
 impl Foundation {
     /// Creates the publisher of the list, and what decides whether and how its sessions are served.
-    fn sessions(&self) -> Sessions {
+    fn context(&self) -> ControllerContext {
         let publisher = ListPublisher::new(self.codec.clone(), self.events.clone(), self.metrics.clone());
-        Sessions {
+        ControllerContext {
             serving: Serving::new(self.node.clone(), publisher.clone(), self.events.clone()),
             config: self.config.clone(),
             certificates: Certificates::new(self.node.clone(), self.security.clone(), self.config.certificates),
@@ -131,10 +129,10 @@ impl Foundation {
         }
     }
 
-    fn list_signer(&self, sessions: &Sessions) -> ListSigner {
+    fn list_signer(&self, context: &ControllerContext) -> ListSigner {
         ListSigner::new(
-            sessions.serving.clone(),
-            sessions.publisher.clone(),
+            context.serving.clone(),
+            context.publisher.clone(),
             self.events.clone(),
             self.security.store().cloned(),
             SideFile::endorsed(&self.config.data_dir),
@@ -145,9 +143,9 @@ impl Foundation {
 impl Controller {
     /// Creates the services, and starts their tasks, which run until the foundation's tasks are stopped.
     pub(crate) fn start(mut foundation: Foundation) -> Self {
-        let sessions = foundation.sessions();
-        let leader = Leader::new(sessions.serving.clone(), foundation.security.clone());
-        let endorsing = foundation.list_signer(&sessions);
+        let context = foundation.context();
+        let leader = Leader::new(context.serving.clone(), foundation.security.clone());
+        let endorsing = foundation.list_signer(&context);
         let Foundation {
             node,
             events,
@@ -161,7 +159,7 @@ impl Controller {
         let audit = Audit::new(node.clone(), feed.clone(), tasks.clone(), audit_files);
         let rate_limits = Arc::new(RateLimits::default());
         let turns = Turns::default();
-        gauges::register(&mut foundation.registry, leader.clone(), sessions.clone());
+        gauges::register(&mut foundation.registry, leader.clone(), context.clone());
         // The registrar counts new routers in `arrivals`, and the task "findings" reports them as an event.
         let arrivals = Arrivals::default();
         let traces = Traces::start(&config, &tasks);
@@ -173,13 +171,13 @@ impl Controller {
             &tasks,
         );
         let controller = Self {
-            inspector: Inspector::new(sessions.clone(), foundation.security.clone(), foundation.registry),
+            inspector: Inspector::new(context.clone(), foundation.security.clone(), foundation.registry),
             registrar,
-            registry: registry::Registry::start(sessions.clone(), &tasks),
+            registry: registry::Registry::start(context.clone(), &tasks),
             endorsing: Arc::new(endorsing),
             enroller: Enroller {
                 leader: leader.clone(),
-                sessions: sessions.clone(),
+                context: context.clone(),
                 authority: foundation.authority,
                 rate_limits: rate_limits.clone(),
                 events: events.clone(),
@@ -188,7 +186,7 @@ impl Controller {
             },
             upgrade: Arc::new(Upgrade {
                 leader: leader.clone(),
-                serving: sessions.serving.clone(),
+                serving: context.serving.clone(),
                 events: events.clone(),
                 metrics: metrics.clone(),
                 audit: audit.clone(),
@@ -197,8 +195,6 @@ impl Controller {
                 intervals: foundation.soak_intervals,
             }),
             node,
-            serving: sessions.serving.clone(),
-            publisher: sessions.publisher.clone(),
             leader,
             events,
             metrics,
@@ -208,9 +204,8 @@ impl Controller {
             audit,
             rate_limits,
             turns,
-            sessions,
+            context,
             traces,
-            config,
         };
         controller.start_tasks(arrivals, foundation.saved.members, foundation.patience);
         controller
@@ -223,8 +218,7 @@ impl Controller {
         let other_epochs = OtherEpochs::default();
         // `CheckInput` looks for problems of the cluster itself. The health checks of services are those of `start_checks`.
         let checks = CheckInput {
-            serving: self.serving.clone(),
-            sessions: self.sessions.clone(),
+            context: self.context.clone(),
             events: self.events.clone(),
             metrics: self.metrics.clone(),
             addresses: self.inspector.addresses.clone(),
@@ -242,13 +236,9 @@ impl Controller {
     /// Starts the tasks that react to what Raft applies.
     fn start_following_the_log(&self) {
         let Self {
-            node,
-            serving,
-            publisher,
-            events,
-            tasks,
-            ..
+            node, events, tasks, ..
         } = self;
+        let ControllerContext { serving, publisher, .. } = &self.context;
         tasks.spawn_until_stop("list publication", self.endorsing.clone().publish_applied_lists());
         tasks.spawn_until_stop("endorsements", self.endorsing.clone().keep_exchanging());
         let defects = following::defects(node.clone(), events.clone(), self.metrics.clone());
@@ -267,20 +257,17 @@ impl Controller {
     /// Starts the tasks that look for problems at intervals, and report them.
     fn start_watching_the_cluster(&self, checks: CheckInput, other_epochs: OtherEpochs) {
         let Self {
-            node,
-            serving,
-            events,
-            tasks,
-            ..
+            node, events, tasks, ..
         } = self;
-        let alerts = remote_alerts::locate_routers(node.clone(), self.sessions.clone(), self.feed.clone());
+        let serving = &self.context.serving;
+        let alerts = remote_alerts::locate_routers(node.clone(), self.context.clone(), self.feed.clone());
         tasks.spawn_until_stop("remote alerts", alerts);
         tasks.spawn_until_stop("event file", self.event_saver().save_regularly());
         tasks.spawn_until_stop("findings", checks.run_regularly());
         tasks.spawn_until_stop("upgrades", self.upgrade.clone().check_regularly());
         tasks.spawn_until_stop("removal", removal::ask_whether_removed(serving.clone()));
         tasks.spawn_until_stop("addresses", self.inspector.addresses.clone().check_regularly());
-        let epochs = epochs::look_for_other_epochs(node.clone(), self.config.data_dir.clone(), other_epochs);
+        let epochs = epochs::look_for_other_epochs(node.clone(), self.context.config.data_dir.clone(), other_epochs);
         tasks.spawn_until_stop("other epochs", epochs);
         let broken_links = follower_links::report_broken_links(self.leader.clone(), events.clone());
         tasks.spawn_until_stop("links", broken_links);
@@ -296,13 +283,13 @@ impl Controller {
         let Self { events, tasks, .. } = self;
         let placement = placement::keep_placement(self.membership_changes(), patience.steady, events.clone());
         tasks.spawn_until_stop("placement", placement);
-        let crowding = crowding::redirect_routers_when_crowded(self.sessions.clone());
+        let crowding = crowding::redirect_routers_when_crowded(self.context.clone());
         tasks.spawn_until_stop("crowding", crowding);
         let invitations = invited::admit_and_promote(self.membership_changes(), events.clone());
         tasks.spawn_until_stop("invitations", invitations);
-        if let Some(config) = self.config.backup.clone() {
-            let name = self.config.name.clone();
-            let data_dir = self.config.data_dir.clone();
+        if let Some(config) = self.context.config.backup.clone() {
+            let name = self.context.config.name.clone();
+            let data_dir = self.context.config.data_dir.clone();
             let metrics = self.metrics.clone();
             let backups = backup::save_on_schedule(self.snapshots(), config, name, data_dir, events.clone(), metrics);
             tasks.spawn_until_stop("backups", backups);
@@ -310,42 +297,38 @@ impl Controller {
     }
 
     fn snapshots(&self) -> Snapshots {
-        let checker = self.sessions.applications.checker.clone();
+        let checker = self.context.applications.checker.clone();
         Snapshots::new(self.leader.clone(), checker, self.tasks.clone())
     }
 
     /// Starts the tasks of the services' health checks. They save which server is each service's primary, run the
     /// checks and decide on the verdicts, and wake the sessions when a verdict changes.
     fn start_checks(&self) {
-        let checker = &self.sessions.applications.checker;
+        let checker = &self.context.applications.checker;
         self.tasks
             .spawn_until_stop("primaries", checker.clone().save_primaries());
-        let serving = self.serving.clone();
+        let serving = self.context.serving.clone();
         let deciding = deciding::run_checks(
             checker.clone(),
-            self.publisher.clone(),
+            self.context.publisher.clone(),
             self.node.clone(),
             Box::new(move || serving.stage() > Stage::CatchingUp),
             self.events.clone(),
         );
         self.tasks.spawn_until_stop("checks", deciding);
         self.tasks
-            .spawn_until_stop("verdicts", checker.clone().announce(self.publisher.clone()));
+            .spawn_until_stop("verdicts", checker.clone().announce(self.context.publisher.clone()));
     }
 
     pub(crate) fn router_service(&self, timeouts: SessionTimeouts) -> RouterService {
         RouterService(Arc::new(Routers {
-            serving: self.serving.clone(),
             registrar: self.registrar.clone(),
-            publisher: self.publisher.clone(),
             feed: self.feed.clone(),
             rate_limits: self.rate_limits.clone(),
             metrics: self.metrics.clone(),
             tasks: self.tasks.clone(),
             traces: self.traces.clone(),
-            certificates: self.sessions.certificates.clone(),
-            applications: self.sessions.applications.clone(),
-            sessions: self.sessions.clone(),
+            context: self.context.clone(),
             timeouts,
         }))
     }
@@ -353,7 +336,7 @@ impl Controller {
     fn membership_changes(&self) -> MembershipChanges {
         MembershipChanges {
             leader: self.leader.clone(),
-            sessions: self.sessions.clone(),
+            context: self.context.clone(),
             endorsing: self.endorsing.clone(),
             audit: self.audit.clone(),
             turns: self.turns.clone(),
@@ -366,13 +349,12 @@ impl Controller {
             leader: self.leader.clone(),
             statuses: Arc::default(),
             status: ClusterStatus {
-                serving: self.serving.clone(),
-                sessions: self.sessions.clone(),
+                context: self.context.clone(),
             },
-            sessions: self.sessions.clone(),
+            context: self.context.clone(),
             events: self.cluster_events(),
             membership: self.membership_changes(),
-            fleet: FleetCounter::new(self.sessions.clone()),
+            fleet: FleetCounter::new(self.context.clone()),
             registry: self.registry.clone(),
             inspector: self.inspector.clone(),
             enroller: self.enroller.clone(),
@@ -385,10 +367,9 @@ impl Controller {
 
     pub(crate) fn relay_service(&self) -> RelayService {
         RelayService {
-            serving: self.serving.clone(),
             registrar: self.registrar.clone(),
             enroller: self.enroller.clone(),
-            sessions: self.sessions.clone(),
+            context: self.context.clone(),
             events: self.cluster_events(),
             endorsing: self.endorsing.clone(),
             upgrade: self.upgrade.clone(),
@@ -400,13 +381,13 @@ impl Controller {
             node: self.node.clone(),
             own: self.events.clone(),
             feed: self.feed.clone(),
-            file: Files::of(&self.config.data_dir).events,
+            file: Files::of(&self.context.config.data_dir).events,
         }
     }
 
     fn cluster_events(&self) -> ClusterEvents {
         ClusterEvents::new(
-            self.serving.clone(),
+            self.context.serving.clone(),
             self.events.clone(),
             self.feed.clone(),
             self.tasks.clone(),

@@ -19,12 +19,9 @@ use std::time::Duration;
 use self::duplicate_sessions::is_outdated;
 use self::registrar::Registrar;
 use self::traces::Traces;
-use super::list_publisher::{ListPublisher, Subscription};
+use super::list_publisher::Subscription;
 use super::metrics::Metrics;
-use crate::balancing::Applications;
-use crate::cluster::all_sessions::Sessions;
-use crate::cluster::certificates::Certificates;
-use crate::cluster::serving::Serving;
+use crate::cluster::context::ControllerContext;
 use crate::events::feed::EventFeed;
 use crate::transport::rate_limits::RateLimits;
 use crate::transport::tasks::Tasks;
@@ -69,19 +66,14 @@ impl Default for SessionTimeouts {
 
 /// The state that `Register`, `Session` and `Watch` share.
 pub(super) struct Routers {
-    pub(super) serving: Serving,
     pub(super) registrar: Registrar,
-    pub(super) publisher: Arc<ListPublisher>,
     /// Receives the events and conditions that routers report.
     pub(super) feed: Arc<EventFeed>,
     pub(super) rate_limits: Arc<RateLimits>,
     pub(super) metrics: Metrics,
     pub(super) tasks: Tasks,
     pub(super) traces: Traces,
-    pub(super) certificates: Certificates,
-    /// The health checks of the services, and the sums of what routers report about the servers.
-    pub(super) applications: Arc<Applications>,
-    pub(super) sessions: Sessions,
+    pub(super) context: ControllerContext,
     pub(super) timeouts: SessionTimeouts,
 }
 
@@ -90,7 +82,11 @@ impl Routers {
     fn update(&self, list: &Publication, protocol: ProtocolVersion, nonce: u64) -> ListUpdate {
         let mut update = list.encoding(protocol).update(nonce);
         if protocol.has_versioned_lists() && !list.held().list.services().is_empty() {
-            update.with_primary = self.applications.checker.primary_services(self.serving.node());
+            update.with_primary = self
+                .context
+                .applications
+                .checker
+                .primary_services(self.context.serving.node());
         }
         update
     }
@@ -98,8 +94,8 @@ impl Routers {
     /// The identity of this controller and the protocols of the cluster. Fails while this controller does not serve
     /// routers.
     pub(super) fn info(&self) -> Result<ServingInfo, NotServing> {
-        let (cluster, me) = self.serving.check()?;
-        let protocols = self.serving.node().read(ClusterState::protocols);
+        let (cluster, me) = self.context.serving.check()?;
+        let protocols = self.context.serving.node().read(ClusterState::protocols);
         let capabilities = [CAPABILITY, PACED, verdicts::CAPABILITY].map(str::to_owned).into();
         Ok(ServingInfo {
             cluster,
@@ -115,8 +111,8 @@ impl Routers {
     /// Adds a session until the subscription is dropped, and ends an older session of the same router. If the router
     /// has registered from a later start of its process that still runs, the new session is the one that is told to end.
     pub(super) async fn subscribe(&self, session: Arc<LiveSession>) -> Result<Subscription, NotServing> {
-        let node = self.serving.node();
-        self.serving.check()?;
+        let node = self.context.serving.node();
+        self.context.serving.check()?;
         bans::check(node, &session.router)?;
         self.rate_limits
             .session(&session.router)
@@ -124,14 +120,14 @@ impl Routers {
                 retry_after_ms: why.retry_after_ms,
             })?;
         if node.read(|state| is_outdated(state, &session)) {
-            if !readmission::may_return(&self.sessions, &session, self.timeouts.twin_gone).await {
-                return self.publisher.subscribe_outdated(session);
+            if !readmission::may_return(&self.context, &session, self.timeouts.twin_gone).await {
+                return self.context.publisher.subscribe_outdated(session);
             }
             tracing::info!(router = %session.router, "a superseded router gets its id back, because its twin has gone");
             session.hear(|facts| facts.is_readmitted = true);
-            self.publisher.forget_twins(&session.router);
+            self.context.publisher.forget_twins(&session.router);
         }
-        let subscription = self.publisher.subscribe(session.clone())?;
+        let subscription = self.context.publisher.subscribe(session.clone())?;
         // A ban that was applied in the meantime may have missed this session.
         bans::check(node, &session.router)?;
         Ok(subscription)

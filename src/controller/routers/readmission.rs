@@ -7,17 +7,17 @@
 use std::time::Duration;
 
 use super::duplicate_sessions::is_superseded;
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use pilothouse_domain::ids::{BootId, RouterId};
 use pilothouse_domain::timing::millis;
 use pilothouse_proto::relay::{SessionsRequest, SessionsResponse};
 use pilothouse_rpc::session::LiveSession;
 
 /// Asks all controllers whether they have heard another process of this router within `gone_after`.
-pub(super) async fn may_return(sessions: &Sessions, session: &LiveSession, gone_after: Duration) -> bool {
-    let node = sessions.serving.node();
+pub(super) async fn may_return(context: &ControllerContext, session: &LiveSession, gone_after: Duration) -> bool {
+    let node = context.serving.node();
     // A controller that is cut off does not see the twin's sessions.
-    if sessions.serving.leader().leader.is_none() {
+    if context.serving.leader().leader.is_none() {
         return false;
     }
     let gone_after_ms = millis(gone_after);
@@ -27,7 +27,7 @@ pub(super) async fn may_return(sessions: &Sessions, session: &LiveSession, gone_
         return false;
     }
     let boot = session.boot.map(|boot| boot.to_bytes()).unwrap_or_default();
-    let answers = sessions.ask_all(request_about(&session.router)).await;
+    let answers = context.ask_all(request_about(&session.router)).await;
     answers.iter().all(|(member, answer)| match answer {
         Some(answer) => rules_out_a_twin(answer, &boot, gone_after_ms),
         // A twin whose only controller has just failed needs time to notice that, and to find another.
@@ -36,11 +36,16 @@ pub(super) async fn may_return(sessions: &Sessions, session: &LiveSession, gone_
 }
 
 /// Whether this start of a router is superseded, and a controller has heard another start within `gone_after`.
-pub(super) async fn has_live_twin(sessions: &Sessions, router: &RouterId, boot: BootId, gone_after: Duration) -> bool {
-    if !sessions.serving.node().read(|state| is_superseded(state, router, boot)) {
+pub(super) async fn has_live_twin(
+    context: &ControllerContext,
+    router: &RouterId,
+    boot: BootId,
+    gone_after: Duration,
+) -> bool {
+    if !context.serving.node().read(|state| is_superseded(state, router, boot)) {
         return false;
     }
-    let answers = sessions.ask_all(request_about(router)).await;
+    let answers = context.ask_all(request_about(router)).await;
     let mut answers = answers.values().flatten();
     answers.any(|answer| has_heard_a_twin(answer, &boot.to_bytes(), millis(gone_after)))
 }

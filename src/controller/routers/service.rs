@@ -86,7 +86,7 @@ async fn register(routers: Arc<Routers>, caller: Caller, request: RegisterReques
 
 /// A router that is told that its registration is stale draws a new boot id, and would take the id from a live twin.
 async fn refusal_for(routers: &Routers, router: RouterId, boot: BootId, error: RegisterError) -> RegisterError {
-    if is_stale(&error, &router) && has_live_twin(&routers.sessions, &router, boot, routers.timeouts.twin_gone).await {
+    if is_stale(&error, &router) && has_live_twin(&routers.context, &router, boot, routers.timeouts.twin_gone).await {
         return RegisterError::Superseded { router };
     }
     error
@@ -97,7 +97,7 @@ fn admit_registration(routers: &Routers, caller: &Caller, registration: &Registr
     if !caller.may_speak_for_router(&registration.router) {
         return Err(wrong_identity(caller, &format!("router {}", registration.router)));
     }
-    if routers.serving.is_removed() {
+    if routers.context.serving.is_removed() {
         return Err(NotServing::NotMember.into());
     }
     routers.rate_limits.registration(&registration.router).map_err(|why| {
@@ -143,10 +143,13 @@ impl Watch {
         };
         let router = router.or(certified);
         if let Some(router) = &router {
-            bans::check(routers.serving.node(), router)?;
+            bans::check(routers.context.serving.node(), router)?;
         }
         Ok(Self {
-            _subscription: routers.publisher.subscribe_watcher(router.as_ref(), agreed.protocol)?,
+            _subscription: routers
+                .context
+                .publisher
+                .subscribe_watcher(router.as_ref(), agreed.protocol)?,
             router,
             protocol: agreed.protocol,
         })
@@ -154,7 +157,7 @@ impl Watch {
 
     /// Sends the current list and all later ones, until the router or the controller ends the stream.
     async fn run(self, routers: Arc<Routers>, mut replies: Replies) {
-        let mut lists = routers.publisher.published();
+        let mut lists = routers.context.publisher.published();
         let mut nonce = 0;
         // This lets the first round send the current list without waiting for a change.
         lists.mark_changed();
@@ -180,14 +183,14 @@ impl Watch {
     async fn ended(&self, routers: &Routers) -> NotServing {
         let banned = async {
             match &self.router {
-                Some(router) => bans::until_banned(routers.serving.node(), router).await,
+                Some(router) => bans::until_banned(routers.context.serving.node(), router).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             () = banned => NotServing::Banned,
-            why = routers.publisher.closed() => why,
-            () = routers.serving.until_cut_off() => NotServing::NoLeader,
+            why = routers.context.publisher.closed() => why,
+            () = routers.context.serving.until_cut_off() => NotServing::NoLeader,
         }
     }
 }

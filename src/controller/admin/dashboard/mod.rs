@@ -126,7 +126,7 @@ pub(crate) fn routes(admin: AdminService, config: Arc<ControllerConfig>, stop: C
 
 /// Tells the page who the caller is. The token is needed for actions, and is `null` for a caller who may only view.
 async fn session(dashboard: Shared, extensions: Extensions) -> Json<Value> {
-    let controller = &dashboard.admin.sessions.config.name;
+    let controller = &dashboard.admin.context.config.name;
     let token = dashboard.gate.token_for(&extensions);
     Json(json!({ "caller": caller(&extensions).to_string(), "controller": controller, "token": token }))
 }

@@ -79,7 +79,7 @@ impl Reports {
 
     fn describe(&self, status: &StatusResponse) -> Value {
         let id = ClusterId::from_slice(&status.cluster_id);
-        json!({ "id": id, "status": status, "lists": self.admin.sessions.publisher.history() })
+        json!({ "id": id, "status": status, "lists": self.admin.context.publisher.history() })
     }
 
     /// Counts the routers, and stores the result in `last`.

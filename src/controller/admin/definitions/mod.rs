@@ -21,8 +21,9 @@ pub(crate) use self::request::Request;
 use self::request::{Edit, too_large, without_query};
 use self::review::Review;
 use super::membership::{MembershipChanges, services};
-use crate::cluster::all_sessions::{Sessions, members};
+use crate::cluster::context::ControllerContext;
 use crate::cluster::maintenance::membership;
+use crate::cluster::member_reports::members;
 use crate::cluster::trials::Survey;
 use crate::transport::peers::count_request;
 use pilothouse_domain::command::Change;
@@ -62,7 +63,7 @@ pub(crate) async fn serve(changes: &MembershipChanges, request: Request) -> Resu
     node.read(|state| state.require_level(FeatureLevel::EIGHT))?;
     let before = node.read(|state| state.definitions.clone());
     // This asks each member for the services in its file, and for the health of their servers.
-    let survey = Survey::of(&changes.sessions).await;
+    let survey = Survey::of(&changes.context).await;
     let next = request.edit.apply(&before, &survey.overview, node.clock_ms())?;
     node.read(|state| state.require_level(next.level()))?;
     let mut response = DefineServiceResponse {
@@ -104,7 +105,7 @@ pub(crate) async fn serve(changes: &MembershipChanges, request: Request) -> Resu
             let has_primary = next.services[name].primary;
             let had_primary = survey.overview.service(name).is_some_and(|service| service.primary);
             if has_primary || had_primary {
-                let announced = until_announced(&changes.sessions, name, has_primary);
+                let announced = until_announced(&changes.context, name, has_primary);
                 let _ = timeout(ANNOUNCEMENT_TIMEOUT, announced).await;
             }
         }
@@ -134,9 +135,9 @@ fn after_unset(state: &ClusterState, name: &ServiceName, files: &Configured) -> 
 /// Waits until the controllers tell their routers whether the service has a primary. A router before 0.13 that got the
 /// addresses first would spread writes over them. And a controller that missed a definition without a primary, because
 /// `unset` followed at once, would keep that primary. A controller that does not respond is not waited for.
-async fn until_announced(sessions: &Sessions, name: &ServiceName, has_primary: bool) {
+async fn until_announced(context: &ControllerContext, name: &ServiceName, has_primary: bool) {
     loop {
-        let answers = sessions.ask_all(count_request()).await;
+        let answers = context.ask_all(count_request()).await;
         let mut verdicts = answers
             .into_values()
             .filter_map(|answer| answer?.applications?.verdicts);

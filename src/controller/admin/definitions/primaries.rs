@@ -26,7 +26,7 @@ struct Correction {
 
 /// Stores one correction, if any is due. `before` are the definitions from before the `overview` was gathered.
 pub(crate) async fn store_missing(changes: &MembershipChanges, before: &Definitions, overview: &Overview) {
-    let lost = changes.sessions.applications.checker.lost_primaries();
+    let lost = changes.context.applications.checker.lost_primaries();
     let Some(correction) = first_correction(before, overview, &lost) else {
         return;
     };

@@ -177,7 +177,7 @@ impl Review<'_> {
         // This is the service's check in this controller's own file, if it has one.
         let of_file = self
             .survey
-            .sessions
+            .context
             .applications
             .checker
             .configured
@@ -328,7 +328,7 @@ impl Review<'_> {
     }
 
     fn node(&self) -> &Node {
-        self.survey.sessions.serving.node()
+        self.survey.context.serving.node()
     }
 
     /// The drained controller on whose host this server runs, if there is one.

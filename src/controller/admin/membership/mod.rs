@@ -33,7 +33,7 @@ use crate::cluster::host_guard::keeps_checks;
 use crate::cluster::leader::{LEADER_WITHIN, LIVE_WITHIN, Leader, Origin, forwarded};
 use crate::events::audit::{Action, Audit, outcome};
 
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::maintenance::{check_links, check_reach, left_behind, membership, tolerance};
 use crate::transport::tasks::Tasks;
 use pilothouse_balancer_rules::judgement::Drain;
@@ -52,7 +52,7 @@ const COUNTS_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(crate) struct MembershipChanges {
     pub(crate) leader: Leader,
-    pub(crate) sessions: Sessions,
+    pub(crate) context: ControllerContext,
     /// Collects the controllers' signatures of each list. Some steps have to wait for them.
     pub(crate) endorsing: Arc<ListSigner>,
     pub(crate) audit: Audit,
@@ -123,7 +123,7 @@ impl MembershipChanges {
                 .map(|step| describe(step, change.absent(&plan)))
                 .collect(),
             warning: match request {
-                Request::Remove(id) => left_behind(&self.sessions, id).await,
+                Request::Remove(id) => left_behind(&self.context, id).await,
                 _ => String::new(),
             },
             failure_tolerance_before: tolerance(self.leader.node(), &now, &present),
@@ -374,8 +374,8 @@ impl MembershipChange<'_> {
             // Routers and services must be able to do without this member, and it must not have the only copy of a
             // health check. Its host may be switched off, so its servers count as drained. The two `None`s say that no
             // successor is named, and that this is no repeated check of a drain.
-            check_reach(&self.changes.sessions, *id, Drain::Address, None, None).await?;
-            keeps_checks(&self.changes.sessions, *id).await?;
+            check_reach(&self.changes.context, *id, Drain::Address, None, None).await?;
+            keeps_checks(&self.changes.context, *id).await?;
         }
         Ok((request, plan))
     }
@@ -395,7 +395,7 @@ impl MembershipChange<'_> {
             done: true,
             member: member.get(),
             warning: match now.member(member) {
-                None => left_behind(&self.changes.sessions, member).await,
+                None => left_behind(&self.changes.context, member).await,
                 Some(_) => String::new(),
             },
             failure_tolerance: tolerance(self.changes.leader.node(), &now, &self.changes.leader.present()),
@@ -417,7 +417,7 @@ impl MembershipChange<'_> {
             .keys()
             .filter_map(|id| Some((*id, raft.lag_entries(*id)?)))
             .collect();
-        let newest = self.changes.sessions.publisher.newest();
+        let newest = self.changes.context.publisher.newest();
         // The planner uses this to ask whether routers that hold the published list would accept a new one.
         let judge = |list: &pilothouse_domain::controller_list::ControllerList| {
             list_codec::judge(list, newest.as_deref().map(list_codec::Publication::held))

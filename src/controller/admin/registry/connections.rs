@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::registry::ConnectedRouters;
 use pilothouse_domain::timing::millis;
@@ -47,14 +47,14 @@ impl Connections {
     }
 
     /// Runs the rounds.
-    pub(super) async fn follow(self, sessions: Sessions) {
+    pub(super) async fn follow(self, context: ControllerContext) {
         let started = Instant::now();
         let mut routers = ConnectedRouters::default();
         loop {
             self.wanted.notified().await;
             routers.resume(millis(started.elapsed()));
             while self.newest.receiver_count() > 0 {
-                let next_round = self.round(&sessions, &mut routers, started).await;
+                let next_round = self.round(&context, &mut routers, started).await;
                 tokio::time::sleep_until(next_round).await;
             }
             self.newest.send_replace(None);
@@ -62,9 +62,9 @@ impl Connections {
     }
 
     /// Returns when the next round is due.
-    async fn round(&self, sessions: &Sessions, routers: &mut ConnectedRouters, started: Instant) -> Instant {
+    async fn round(&self, context: &ControllerContext, routers: &mut ConnectedRouters, started: Instant) -> Instant {
         let began = Instant::now();
-        let gathered = sessions.contacts().await;
+        let gathered = context.sessions().contacts().await;
         // Waiting for a silent member is no work.
         let working_since = if gathered.unreachable.is_empty() {
             began

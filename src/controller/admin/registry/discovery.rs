@@ -19,10 +19,10 @@ impl Registry {
     /// The JSON of all routers that have this label, whose value is the address to scrape. A controller that is not
     /// current fails, because Prometheus keeps its targets after an error, but not after a shorter list.
     pub(crate) async fn targets(&self, address_label: String) -> Result<Vec<u8>, Status> {
-        check_current(&self.sessions.serving)?;
+        check_current(&self.context.serving)?;
         let turn = self.discoveries.clone().acquire_owned().await;
         let connected = connections::newest(&mut self.connections.subscribe()).await;
-        let routers = self.sessions.serving.node().read(|state| state.routers.clone());
+        let routers = self.context.serving.node().read(|state| state.routers.clone());
         let encoding = tokio::task::spawn_blocking(move || {
             // The blocking task holds the permit, because it continues if the caller is cancelled.
             let _turn = turn;

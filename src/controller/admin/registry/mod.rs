@@ -20,7 +20,7 @@ use self::connections::Connections;
 use self::pages::Pages;
 use self::places::Places;
 use self::stream::Consumer;
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::serving::{Serving, Stage};
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::access::Caller;
@@ -36,7 +36,7 @@ const DISCOVERIES_MAX: usize = 2;
 /// Clones share everything.
 #[derive(Clone)]
 pub(crate) struct Registry {
-    sessions: Sessions,
+    context: ControllerContext,
     connections: Connections,
     pages: Arc<Pages>,
     places: Arc<Places>,
@@ -44,14 +44,14 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) fn start(sessions: Sessions, tasks: &Tasks) -> Self {
+    pub(crate) fn start(context: ControllerContext, tasks: &Tasks) -> Self {
         let connections = Connections::default();
-        tasks.spawn_until_stop("connected routers", connections.clone().follow(sessions.clone()));
+        tasks.spawn_until_stop("connected routers", connections.clone().follow(context.clone()));
         Self {
-            pages: Arc::new(Pages::new(sessions.serving.node().clone())),
+            pages: Arc::new(Pages::new(context.serving.node().clone())),
             places: Arc::default(),
             discoveries: Arc::new(Semaphore::new(DISCOVERIES_MAX)),
-            sessions,
+            context,
             connections,
         }
     }
@@ -67,7 +67,7 @@ impl Registry {
             what: "the cursor",
             reason: why.to_string(),
         })?;
-        check_current(&self.sessions.serving)?;
+        check_current(&self.context.serving)?;
         let place = self.places.take(caller)?;
         let after = match &cursor {
             Some(cursor) => self.resume(cursor).await?,
@@ -78,7 +78,7 @@ impl Registry {
 
     /// The log index after which the consumer needs changes; `None` if it needs all routers.
     async fn resume(&self, cursor: &Cursor) -> Result<Option<u64>, AdminError> {
-        let node = self.sessions.serving.node();
+        let node = self.context.serving.node();
         let judge = || {
             node.read(pages::cursor_of)
                 .map_or(Resumption::Ahead, |own| cursor.resume_at(&own))

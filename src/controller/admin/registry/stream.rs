@@ -76,12 +76,12 @@ enum ConnectedSet {
 
 impl Consumer {
     pub(super) fn new(registry: &Registry, place: Place, index: Option<u64>, has_copy: bool) -> Self {
-        let sessions = registry.sessions.clone();
-        let router_changes = sessions.serving.node().router_changes();
+        let context = registry.context.clone();
+        let router_changes = context.serving.node().router_changes();
         let ended = async move {
             tokio::select! {
-                why = sessions.publisher.closed() => why,
-                () = sessions.serving.until_cut_off() => NotServing::NoLeader,
+                why = context.publisher.closed() => why,
+                () = context.serving.until_cut_off() => NotServing::NoLeader,
             }
         };
         Self {

@@ -19,11 +19,11 @@ impl AdminService {
         let action = actions::drain(id, request.lift);
         let drain = move |service: Self| async move {
             if request.dry_run {
-                return maintenance::drain(&service.leader, &service.sessions, id, request).await;
+                return maintenance::drain(&service.leader, &service.context, id, request).await;
             }
             // Two drains at once would each count on the other's controller.
             let turn = service.membership.turns.take().await?;
-            let plan = maintenance::drain(&service.leader, &service.sessions, id, request).await?;
+            let plan = maintenance::drain(&service.leader, &service.context, id, request).await?;
             // This puts the drain into the list. The empty map says that no configuration file is published with it.
             services::publish(&service.membership, &turn, &[].into()).await?;
             Ok(plan)

@@ -38,7 +38,7 @@ use super::membership::{MembershipChanges, services};
 use super::registry::Registry;
 use super::trust_resets;
 use super::upgrade::Upgrade;
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::leader::Leader;
 use crate::cluster::{decisions, maintenance};
 use crate::events::audit::{Action, Audit};
@@ -74,7 +74,7 @@ pub(crate) struct AdminService {
     pub(crate) status: ClusterStatus,
     /// Lets concurrent requests for the status share one response.
     pub(crate) statuses: Arc<Coalesced<admin::StatusResponse>>,
-    pub(crate) sessions: Sessions,
+    pub(crate) context: ControllerContext,
     /// Lists and counts the routers.
     pub(crate) fleet: FleetCounter,
     pub(crate) registry: Registry,
@@ -262,7 +262,7 @@ impl Admin for AdminService {
             .collect();
         let action = actions::reset_trust(&names);
         let node = self.leader.node().clone();
-        let publisher = self.sessions.publisher().clone();
+        let publisher = self.context.publisher.clone();
         let reset = async move { Ok(trust_resets::everywhere(&node, &publisher, names).await) };
         Ok(Response::new(self.audit.run(origin, action, reset).await?))
     }
@@ -388,10 +388,10 @@ impl Admin for AdminService {
         let request = request.into_inner();
         let to = change::controller(request.to)?;
         let count = request.sessions;
-        let sessions = self.sessions.clone();
+        let context = self.context.clone();
         let action = actions::move_sessions(count, to);
         let there = |mut member: AdminClient| async move { member.move_sessions(request).await };
-        let here = async move { maintenance::move_sessions(&sessions, to, count).await };
+        let here = async move { maintenance::move_sessions(&context, to, count).await };
         self.on_controller(
             request.from,
             &origin,

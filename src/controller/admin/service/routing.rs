@@ -159,14 +159,14 @@ impl AdminService {
         // leader thereby learns who leads, so that `read` can forward the request.
         let mut view = None;
         if let Location::Here = self.leader.locate() {
-            view = Some(View::of(&self.status.serving).await);
+            view = Some(View::of(&self.context.serving).await);
         }
         if let Some(answer) = self.read(hops, SHOW_WITHIN, there).await? {
             return Ok(Response::new(answer));
         }
         let view = match view {
             Some(view) => view,
-            None => View::of(&self.status.serving).await,
+            None => View::of(&self.context.serving).await,
         };
         Ok(Response::new(here(view.wire).await))
     }
@@ -215,12 +215,12 @@ impl AdminService {
             .filter(|(_, bytes)| *bytes > 0)
             .map(|(what, _)| *what)
             .collect();
-        let install = self.sessions.certificates.clone().install(request);
+        let install = self.context.certificates.clone().install(request);
         // A request without these parts asks for a description of the files, which the audit trail leaves out.
         if parts.is_empty() {
             return install.await;
         }
-        let name = &self.sessions.config.name;
+        let name = &self.context.config.name;
         let what = format!("replace the {} of {name}", parts.join(" and "));
         self.audit
             .run(

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Patience;
-use crate::cluster::all_sessions::{GATHER_WITHIN, members};
 use crate::cluster::leader::LIVE_WITHIN;
+use crate::cluster::member_reports::{GATHER_WITHIN, members};
 use crate::cluster::serving::{Serving, Stage};
 use crate::events::store::member_of;
 use crate::transport::peers;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Patience;
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::serving::Serving;
 use crate::transport::peers::count_request;
 use pilothouse_domain::debounce::{Debounce, DebounceDelays};
@@ -22,7 +22,7 @@ impl Leadership {
     pub(super) async fn look(
         &mut self,
         serving: &Serving,
-        sessions: &Sessions,
+        context: &ControllerContext,
         now: Duration,
         patience: &Patience,
     ) -> Option<Event> {
@@ -46,7 +46,7 @@ impl Leadership {
             return None;
         }
         if !was_reported {
-            let answers = sessions.ask_members(count_request()).await;
+            let answers = context.ask_members(count_request()).await;
             self.silent = answers
                 .into_iter()
                 .filter(|(_, answer)| answer.is_none())

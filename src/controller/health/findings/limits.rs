@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::cluster::all_sessions::{Sessions, members};
+use crate::cluster::context::ControllerContext;
+use crate::cluster::member_reports::members;
 use crate::transport::connection_quotas::session_capacity;
 use pilothouse_domain::command::{BANNED_ADMINS_MAX, BANNED_ROUTERS_MAX};
 use pilothouse_domain::controller_list::{CONTROLLERS_MAX, LIST_BYTES_MAX};
@@ -25,13 +26,13 @@ const LOG_GARBAGE_BYTES_MAX: u64 = 2 * PINNED_BYTES_MAX;
 pub(crate) type LimitUsage = (&'static str, u64, u64, &'static str);
 
 /// The use of the cluster's limits, and of this controller's own. The gauges show these numbers too.
-pub(crate) fn usage(sessions: &Sessions) -> Vec<LimitUsage> {
-    cluster_usage(sessions).into_iter().chain(own_usage(sessions)).collect()
+pub(crate) fn usage(context: &ControllerContext) -> Vec<LimitUsage> {
+    cluster_usage(context).into_iter().chain(own_usage(context)).collect()
 }
 
-fn cluster_usage(sessions: &Sessions) -> [LimitUsage; 6] {
-    let node = sessions.serving.node();
-    let publisher = &sessions.publisher;
+fn cluster_usage(context: &ControllerContext) -> [LimitUsage; 6] {
+    let node = context.serving.node();
+    let publisher = &context.publisher;
     let list_bytes = publisher
         .newest()
         .map_or(0, |newest| newest.encoding(ProtocolRange::SUPPORTED.max()).bytes.len());
@@ -79,9 +80,9 @@ fn cluster_usage(sessions: &Sessions) -> [LimitUsage; 6] {
     replicated.map(|(what, used, limit, hint)| (what, used as u64, limit as u64, hint))
 }
 
-fn own_usage(sessions: &Sessions) -> [LimitUsage; 3] {
-    let node = sessions.serving.node();
-    let publisher = &sessions.publisher;
+fn own_usage(context: &ControllerContext) -> [LimitUsage; 3] {
+    let node = context.serving.node();
+    let publisher = &context.publisher;
     [
         (
             "sessions",
@@ -109,8 +110,8 @@ fn own_usage(sessions: &Sessions) -> [LimitUsage; 3] {
 pub(super) struct NearLimits(BTreeSet<&'static str>);
 
 impl NearLimits {
-    pub(super) fn look(&mut self, sessions: &Sessions) -> Vec<Event> {
-        let mut near = usage(sessions);
+    pub(super) fn look(&mut self, context: &ControllerContext) -> Vec<Event> {
+        let mut near = usage(context);
         // A limit that was near at the last check stays near down to a lower percentage.
         near.retain(|(what, used, limit, _)| is_near_limit(self.0.contains(what), *used, *limit));
         self.0 = near.iter().map(|(what, ..)| *what).collect();

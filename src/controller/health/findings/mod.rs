@@ -33,8 +33,7 @@ pub(crate) use self::limits::usage;
 pub(crate) use self::routers::Arrivals;
 use super::addresses::AddressCheck;
 use super::epochs::OtherEpochs;
-use crate::cluster::all_sessions::Sessions;
-use crate::cluster::serving::Serving;
+use crate::cluster::context::ControllerContext;
 use crate::metrics::Metrics;
 use crate::transport::listeners::backlog_shortage;
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, Shortage};
@@ -72,8 +71,7 @@ impl Default for Patience {
 
 /// The input of the checks.
 pub(crate) struct CheckInput {
-    pub(crate) serving: Serving,
-    pub(crate) sessions: Sessions,
+    pub(crate) context: ControllerContext,
     pub(crate) events: Events,
     pub(crate) metrics: Metrics,
     pub(crate) addresses: AddressCheck,
@@ -88,8 +86,8 @@ pub(crate) struct CheckInput {
 impl CheckInput {
     /// Runs the checks until the controller stops.
     pub(crate) async fn run_regularly(self) {
-        let node = self.serving.node();
-        let publisher = self.sessions.publisher();
+        let node = self.context.serving.node();
+        let publisher = &self.context.publisher;
         let began = Instant::now();
         let mut leadership = leadership::Leadership::default();
         let mut health = health::WatchedMembers::resuming(&self.reported);
@@ -112,17 +110,17 @@ impl CheckInput {
             found.extend(slow_links.look(node, now));
             found.extend(
                 leadership
-                    .look(&self.serving, &self.sessions, now, &self.patience)
+                    .look(&self.context.serving, &self.context, now, &self.patience)
                     .await,
             );
-            found.extend(health.look(&self.serving, now, &self.patience).await);
+            found.extend(health.look(&self.context.serving, now, &self.patience).await);
             publication.look(node, publisher, &self.events, now).await;
             found.extend(ahead.look(publisher, &self.metrics));
-            found.extend(commits.look(&self.serving, now));
-            found.extend(limits.look(&self.sessions));
-            found.extend(fleet.look(&self.sessions, now, self.patience.router_lost).await);
-            found.extend(way_back.look(&self.sessions, now).await);
-            if let Some(backup) = &self.sessions.config.backup
+            found.extend(commits.look(&self.context.serving, now));
+            found.extend(limits.look(&self.context));
+            found.extend(fleet.look(&self.context, now, self.patience.router_lost).await);
+            found.extend(way_back.look(&self.context, now).await);
+            if let Some(backup) = &self.context.config.backup
                 && node.me().cluster.is_some()
             {
                 // While no backup is known, the age counts from the start of this loop.
@@ -141,7 +139,7 @@ impl CheckInput {
 
     /// The findings that do not depend on earlier checks.
     fn findings(&self) -> Vec<Event> {
-        let node = self.serving.node();
+        let node = self.context.serving.node();
         let mut found = Vec::new();
         found.extend(descriptors::shortage());
         found.extend(backlog_shortage());
@@ -158,11 +156,11 @@ impl CheckInput {
         found.extend(members::histories(node));
         found.extend(self.addresses.finding());
         // Twins are router ids that two hosts use at the same time.
-        let twins = self.sessions.publisher().twins().into_iter().map(String::from);
+        let twins = self.context.publisher.twins().into_iter().map(String::from);
         found.extend(twins.map(|router| Event::RouterTwice { router }));
         // The members reject a removed controller too. That must not look as if they ran in another epoch, or as if
         // controllers without this cluster's data were at their addresses.
-        if !self.serving.is_removed() {
+        if !self.context.serving.is_removed() {
             found.extend(self.other_epochs.findings());
             found.extend(members::strangers(node));
         }

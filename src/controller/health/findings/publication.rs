@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use crate::cluster::all_sessions::GATHER_WITHIN;
 use crate::cluster::leader::LIVE_WITHIN;
+use crate::cluster::member_reports::GATHER_WITHIN;
 use crate::list_publisher::ListPublisher;
 use crate::transport::peers;
 use pilothouse_domain::controller_list::ListVersion;

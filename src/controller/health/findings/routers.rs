@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::census::{Census, Lost};
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::decisions::FORGOTTEN_AT_ONCE;
 use crate::events::store::finding_about_routers;
 use crate::transport::peers::count_request;
@@ -87,12 +87,12 @@ impl FleetWatch {
 
     /// Runs a search if one is due, and returns the current findings. Followers call this too, because each controller
     /// notes which members its own routers know.
-    pub(super) async fn look(&mut self, sessions: &Sessions, now: Duration, patience: Duration) -> Vec<Event> {
-        let serving = &sessions.serving;
+    pub(super) async fn look(&mut self, context: &ControllerContext, now: Duration, patience: Duration) -> Vec<Event> {
+        let serving = &context.serving;
         let is_due = now >= self.next && serving.leader().leader.is_some();
         if is_due {
             self.next = now + patience / CHECKS_PER_PATIENCE;
-            note_known_members(sessions);
+            note_known_members(context);
         }
         let has_findings = !self.of_routers.is_empty() || self.of_capacity.is_some();
         // A controller that has no reason to watch forgets what it has seen. A new leader searches at once.
@@ -102,19 +102,19 @@ impl FleetWatch {
                 ..Self::default()
             };
         } else if is_due || (self.since.is_none() && serving.leader().leader.is_some()) {
-            let ((), of_capacity) = tokio::join!(self.search(sessions, now, patience), capacity(sessions));
+            let ((), of_capacity) = tokio::join!(self.search(context, now, patience), capacity(context));
             self.of_capacity = of_capacity;
         }
         self.of_routers.iter().chain(&self.of_capacity).cloned().collect()
     }
 
-    async fn search(&mut self, sessions: &Sessions, now: Duration, patience: Duration) {
-        let gathered = sessions.contacts().await;
+    async fn search(&mut self, context: &ControllerContext, now: Duration, patience: Duration) {
+        let gathered = context.sessions().contacts().await;
         let connected = Arc::make_mut(&mut self.connected);
         let found = gathered.routers.iter().filter(|(_, seen)| seen.is_connected());
         connected.extend(found.map(|(id, _)| (id.to_string(), now)));
         connected.retain(|_, at| now < *at + patience);
-        let node = sessions.serving.node();
+        let node = context.serving.node();
         let is_idle = self.marking.as_ref().is_none_or(|task| task.is_finished());
         // The records of routers have no marks below feature level 9.
         let takes_marks = node.read(|state| state.require_level(FeatureLevel::NINE)).is_ok();
@@ -124,11 +124,11 @@ impl FleetWatch {
             registered,
             forget_rules,
             unregistered_since_ms: self.unregistered_since_ms.clone(),
-            window: sessions.contact_window(&gathered),
+            window: context.sessions().contact_window(&gathered),
             gathered,
             connected: self.connected.clone(),
             settled_ms: node.clock_ms().saturating_sub(millis(patience)),
-            policy: sessions.certificates.policy(),
+            policy: context.certificates.policy(),
         };
         let may_mark = takes_marks && is_idle && node.status().leads();
         // A router counts as lost only after the searches have missed it for the whole patience, so the first searches
@@ -204,22 +204,22 @@ async fn write_marks(node: Node, marks: Vec<(RouterId, u64)>) {
 
 /// Notes that the routers which hold the committed list, and have a session here, know the newest member. The leader
 /// later writes these notes to the log, so that a removal can name the routers that do not know that member.
-fn note_known_members(sessions: &Sessions) {
-    let committed = sessions.serving.committed();
-    let newest = sessions.serving.node().read(ClusterState::newest_controller);
-    for session in sessions.publisher.sessions() {
+fn note_known_members(context: &ControllerContext) {
+    let committed = context.serving.committed();
+    let newest = context.serving.node().read(ClusterState::newest_controller);
+    for session in context.publisher.sessions() {
         if session.held().is_some_and(|held| Some(held.version) == committed) {
             // `None` and `Unknown` leave the notes on the router's certificate and on its renewals as they are.
             let notes = RouterNotes::new(None, Upkeep::Unknown, newest);
-            sessions.certificates.notes.observe(&session.router, notes);
+            context.certificates.notes.observe(&session.router, notes);
         }
     }
 }
 
 /// Finds whether the other controllers could take all sessions after the loss of one.
-async fn capacity(sessions: &Sessions) -> Option<Event> {
-    let drained = sessions.serving.node().read(|state| state.drained.clone());
-    let serving = sessions
+async fn capacity(context: &ControllerContext) -> Option<Event> {
+    let drained = context.serving.node().read(|state| state.drained.clone());
+    let serving = context
         .ask_all(count_request())
         .await
         .into_iter()

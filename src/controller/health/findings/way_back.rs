@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::list_publisher::{IdRange, ListPublisher};
 use crate::transport::peers::count_request;
 use pilothouse_domain::acceptance::RefusalKind;
@@ -30,22 +30,22 @@ pub(super) struct WayBack {
 }
 
 impl WayBack {
-    pub(super) async fn look(&mut self, sessions: &Sessions, now: Duration) -> Vec<Event> {
-        let Ok((cluster, me)) = sessions.serving.check() else {
+    pub(super) async fn look(&mut self, context: &ControllerContext, now: Duration) -> Vec<Event> {
+        let Ok((cluster, me)) = context.serving.check() else {
             *self = Self::default();
             return Vec::new();
         };
         if now >= self.next_search {
             self.next_search = now + SEARCH_INTERVAL;
-            let routers = routers_without_another(sessions.publisher());
+            let routers = routers_without_another(&context.publisher);
             let serving = if routers.is_empty() {
                 BTreeSet::new()
             } else {
-                others_in_service(sessions).await
+                others_in_service(context).await
             };
             self.found.clear();
             self.found.extend(self.dependence.judge(me, &routers, &serving, now));
-            self.found.extend(foreign_routers(sessions.publisher(), cluster));
+            self.found.extend(foreign_routers(&context.publisher, cluster));
         }
         self.found.clone()
     }
@@ -69,10 +69,10 @@ fn routers_without_another(publisher: &ListPublisher) -> Reach {
 }
 
 /// The other members that respond, serve routers, and are not drained.
-async fn others_in_service(sessions: &Sessions) -> BTreeSet<ControllerId> {
-    let drained = sessions.serving.node().read(|state| state.drained.clone());
+async fn others_in_service(context: &ControllerContext) -> BTreeSet<ControllerId> {
+    let drained = context.serving.node().read(|state| state.drained.clone());
     let mut serving = BTreeSet::new();
-    for (id, response) in sessions.ask_members(count_request()).await {
+    for (id, response) in context.ask_members(count_request()).await {
         // A controller states its priority only while it serves routers.
         if response.is_some_and(|response| response.priority.is_some()) && !drained.contains(&id) {
             serving.insert(id);

@@ -91,7 +91,7 @@ impl Enroller {
     /// Binds an invitation to the host that asks, if this controller reaches it at the invited address, and returns the
     /// opener.
     pub(super) async fn open_invitation(&self, request: AcceptRequest) -> Result<AcceptResponse, EnrolmentError> {
-        self.sessions.serving.check()?;
+        self.context.serving.check()?;
         let unknown = || EnrolmentError::Refused(TokenRefusal::Unknown);
         let id = TokenId::from_slice(&request.token_id).ok_or_else(unknown)?;
         let invitation = self.node().read(|state| state.invitations.get(&id).cloned());

@@ -20,7 +20,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use sha2::{Digest as _, Sha256};
 use tonic::{Request, Response, Status, async_trait};
 
-use crate::cluster::all_sessions::Sessions;
+use crate::cluster::context::ControllerContext;
 use crate::cluster::leader::{Leader, Location, Origin};
 use crate::cluster::presence::RouterPresence;
 use crate::events::audit::{Action, Audit, outcome};
@@ -73,7 +73,7 @@ struct Application {
 #[derive(Clone)]
 pub(crate) struct Enroller {
     pub(crate) leader: Leader,
-    pub(crate) sessions: Sessions,
+    pub(crate) context: ControllerContext,
     /// The issuer that signs certificates, and the trust anchors that routers get. A controller may lack either.
     pub(crate) authority: EnrolmentAuthority,
     pub(crate) rate_limits: Arc<RateLimits>,
@@ -86,7 +86,7 @@ pub(crate) struct Enroller {
 impl Enrolment for Enroller {
     async fn trust(&self, _: Request<TrustRequest>) -> Result<Response<TrustResponse>, Status> {
         // Routers trust this response because it comes from a member.
-        if self.sessions.serving.is_removed() {
+        if self.context.serving.is_removed() {
             return Err(NotServing::NotMember.into());
         }
         let trust = self.authority.trust.as_ref().ok_or(EnrolmentError::NoTrust)?;
@@ -94,7 +94,7 @@ impl Enrolment for Enroller {
             ca_controllers: trust.ca_controllers(),
             trust_domain: trust.domain(),
             time_s: self.node().clock_ms() / 1_000,
-            anchors: self.sessions.certificates.statement(),
+            anchors: self.context.certificates.statement(),
         }))
     }
 
@@ -187,7 +187,7 @@ impl Enroller {
         lapsed: Option<&Lapsed>,
         request: &[u8],
     ) -> Result<RenewResponse, EnrolmentError> {
-        self.sessions.serving.check()?;
+        self.context.serving.check()?;
         if self.node().live_leader().is_none() {
             return Err(NotServing::NotReady.into());
         }
@@ -196,7 +196,7 @@ impl Enroller {
         // disk, does not use up the renewals of the router itself.
         if let Some(lapsed) = lapsed {
             let key = issuer.key_sha256(request).map_err(invalid_request)?;
-            let policy = self.sessions.certificates.policy();
+            let policy = self.context.certificates.policy();
             self.node().read(|state| policy.renews(state, lapsed, key))?;
         }
         self.rate_limits
@@ -216,7 +216,7 @@ impl Enroller {
 
     /// Redeems the application's token, and issues the certificate.
     async fn redeem_and_issue(&self, application: Application) -> Result<EnrollResponse, EnrolmentError> {
-        let (cluster, _) = self.sessions.serving.check()?;
+        let (cluster, _) = self.context.serving.check()?;
         let issuer = self.authority.issuer.as_ref().ok_or(EnrolmentError::NoIssuer)?;
         let trust = self.authority.trust.as_ref().ok_or(EnrolmentError::NoTrust)?;
         let Application {
@@ -368,13 +368,13 @@ impl Enroller {
         if !is_shared_and_new {
             return false;
         }
-        let gathered = self.sessions.gather(router.as_str()).await;
+        let gathered = self.context.sessions().gather(router.as_str()).await;
         gathered.routers.get(router).is_some_and(RouterPresence::is_connected)
     }
 
     /// The router endpoints in the published list: one of each member first, then the others.
     fn router_endpoints(&self, count_max: usize) -> Vec<Endpoint> {
-        let Some(newest) = self.sessions.publisher.newest() else {
+        let Some(newest) = self.context.publisher.newest() else {
             return Vec::new();
         };
         let controllers = newest.held().list.controllers();

@@ -37,7 +37,7 @@ impl Enroller {
     ) -> Result<admin::CreateTokenResponse, AdminError> {
         let trust = self.authority.trust.as_ref().ok_or(AdminError::NoTrust)?;
         let trust_domain = TrustDomain::new(trust.domain()).map_err(|why| invalid("the trust domain", why))?;
-        let mut published = self.sessions.publisher.published();
+        let mut published = self.context.publisher.published();
         let _ = tokio::time::timeout(FIRST_LIST_WITHIN, published.wait_for(Option::is_some)).await;
         let controllers = self.router_endpoints(CONTROLLERS_IN_TOKEN_MAX);
         if controllers.is_empty() {

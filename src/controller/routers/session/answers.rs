@@ -43,7 +43,7 @@ impl Session {
 
         let is_news = |version: &_| self.live.held().is_none_or(|held| held.version < *version);
         if let Some(version) = version.filter(is_news) {
-            self.service.publisher.acknowledged(version, self.live.opened);
+            self.service.context.publisher.acknowledged(version, self.live.opened);
         }
         self.live.hear(|facts| {
             if let Some(version) = version {
@@ -87,6 +87,7 @@ impl Session {
         // flag is ignored for other reasons.
         let late = nack.late && reason.parse() == Ok(RefusalKind::Stale);
         self.service
+            .context
             .publisher
             .refused_by_router(&self.live.router, &reason, &message, late);
         self.answered(nack.nonce, Answer::Nack);
@@ -99,7 +100,7 @@ impl Session {
             self.service.feed.set_conditions(&self.live.router, conditions);
         }
         if let Some(report) = heartbeat.forwarding.take() {
-            self.service.applications.report(&self.live, report);
+            self.service.context.applications.report(&self.live, report);
         }
         // The upkeep says whether the router renews its certificate and its trusted CA certificates (its anchors) by
         // itself. Only such a router states `anchors`. A change is noted for the router's replicated record, where
@@ -107,7 +108,7 @@ impl Session {
         let upkeep = heartbeat.anchors.map_or(Upkeep::Manual, Upkeep::Follows);
         if self.upkeep.is_some_and(|known| known != upkeep) {
             self.upkeep = Some(upkeep);
-            let notes = &self.service.certificates.notes;
+            let notes = &self.service.context.certificates.notes;
             notes.observe(&self.live.router, RouterNotes::new(None, upkeep, 0));
         }
         convert::record_heartbeat(&self.live, heartbeat);

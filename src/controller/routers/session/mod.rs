@@ -106,11 +106,11 @@ pub(crate) async fn run(
     };
     // The sums of what routers report about services depend on the set of sessions, so they are counted again now, and
     // after this session has ended.
-    session.service.applications.mark_sums_outdated(&session.live);
+    session.service.context.applications.mark_sums_outdated(&session.live);
     let served = session.serve(&mut incoming).await;
     session.log_end(&served);
     drop(subscription);
-    session.service.applications.mark_sums_outdated(&session.live);
+    session.service.context.applications.mark_sums_outdated(&session.live);
     if let Err(SessionEnded(Some(error))) = served {
         session.replies.fail(error);
     }
@@ -203,7 +203,7 @@ impl Session {
         let mut answered = began;
         // The verdicts go before the list, so that a new router has its primaries at once.
         self.send_verdicts().await?;
-        if let Some(newest) = self.service.publisher.newest() {
+        if let Some(newest) = self.service.context.publisher.newest() {
             self.offer(&newest).await?;
         }
         // These futures outlive a round of the loop, because registering them again costs more than handling a message.
@@ -323,7 +323,7 @@ impl Session {
     /// so each call looks for new verdicts.
     async fn serve_requests(&mut self, requests: Requests) -> Result<(), StreamEnded> {
         self.send_verdicts().await?;
-        if let Some(newest) = self.service.publisher.newest() {
+        if let Some(newest) = self.service.context.publisher.newest() {
             if requests.offer && !self.is_offered(&newest) {
                 self.offer(&newest).await?;
             }
@@ -338,7 +338,7 @@ impl Session {
     }
 
     async fn send_verdicts(&mut self) -> Result<(), StreamEnded> {
-        let Some(verdicts) = self.verdicts.next(&self.service.applications.checker) else {
+        let Some(verdicts) = self.verdicts.next(&self.service.context.applications.checker) else {
             return Ok(());
         };
         self.send(Kind::Verdicts(verdicts)).await
@@ -363,7 +363,7 @@ impl Session {
         let ack_after_ms = self
             .sent
             .as_ref()
-            .map_or(0, |_| ack_after_ms(self.service.publisher.occupied()));
+            .map_or(0, |_| ack_after_ms(self.service.context.publisher.occupied()));
         self.send(Kind::Update(ListUpdate {
             reset_trust,
             ack_after_ms,
@@ -384,7 +384,10 @@ impl Session {
     /// first thousand would keep the short interval.
     fn beat(&mut self, why: Beat) -> impl Future<Output = Result<(), StreamEnded>> {
         if self.paced {
-            self.intervals = SessionIntervals::of(self.service.publisher.occupied(), self.service.timeouts.heartbeat);
+            self.intervals = SessionIntervals::of(
+                self.service.context.publisher.occupied(),
+                self.service.timeouts.heartbeat,
+            );
             // `aligned` shortens the interval a little, so that the heartbeats of many routers arrive together. Only an
             // answer does that, because a router restarts its interval at each change. If every heartbeat brought a
             // change, the router might never send.
@@ -392,15 +395,15 @@ impl Session {
                 self.intervals = self.intervals.aligned(since_1970());
             }
         }
-        let newest = self.service.publisher.newest();
+        let newest = self.service.context.publisher.newest();
         let digest = newest.as_ref().map(|newest| newest.encoding(self.live.protocol).digest);
-        let serving = &self.service.serving;
+        let serving = &self.service.context.serving;
         let diagnose = why == Beat::Diagnose;
         let mut heartbeat = convert::heartbeat(digest, serving.leader(), serving.committed(), self.intervals, diagnose);
         if let Kind::Heartbeat(heartbeat) = &mut heartbeat {
             // The upkeep tells the router the time, and which trust anchors and which issuer are current, so that it
             // knows when to fetch or renew certificates.
-            heartbeat.upkeep = self.service.certificates.upkeep();
+            heartbeat.upkeep = self.service.context.certificates.upkeep();
         }
         self.send(heartbeat)
     }
@@ -411,7 +414,13 @@ impl Session {
             Some(FromRouter::Nack(nack)) => self.refused(&nack)?,
             Some(FromRouter::Heartbeat(heartbeat)) => {
                 self.record_heartbeat(heartbeat);
-                if let Some(newest) = self.service.publisher.newest().filter(|newest| self.missed(newest)) {
+                if let Some(newest) = self
+                    .service
+                    .context
+                    .publisher
+                    .newest()
+                    .filter(|newest| self.missed(newest))
+                {
                     self.offer(&newest).await?;
                 }
             }
@@ -426,7 +435,7 @@ impl Session {
             None => self.live.record_contact(),
         }
         // The message may have changed which list the router holds, and that list may be ahead of the published one.
-        self.service.publisher.note_if_ahead(&self.live);
+        self.service.context.publisher.note_if_ahead(&self.live);
         Ok(())
     }
 
@@ -435,7 +444,7 @@ impl Session {
     async fn leave(&mut self, farewell: Farewell, incoming: &mut Streaming<RouterMessage>) -> Result<(), SessionEnded> {
         let draining = matches!(farewell, Farewell::Draining { .. } | Farewell::Move { .. });
         if let Farewell::Draining { spread } | Farewell::Move { spread, .. } = farewell {
-            let share = f64::from(self.service.serving.node().random()) / f64::from(u32::MAX);
+            let share = f64::from(self.service.context.serving.node().random()) / f64::from(u32::MAX);
             tokio::time::sleep(spread.mul_f64(share)).await;
         }
         self.send(convert::goodbye(farewell)).await?;

@@ -134,7 +134,7 @@ async fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<
     let is_own = held.is_some_and(|held| held.cluster == info.cluster);
     // An old router cannot state its primaries, and must not seem to hold none.
     let can_state = !used_primaries.is_empty() || Release::of(&software_version) >= Release::of(STATES_PRIMARIES_SINCE);
-    let checker = &service.applications.checker;
+    let checker = &service.context.applications.checker;
     if !has_verdicts {
         checker.receive_from_router(&live.router, None);
     } else if !is_own {
@@ -142,8 +142,8 @@ async fn accept(service: &Routers, caller: &Caller, mut hello: Hello) -> Result<
     } else if can_state {
         checker.receive_from_router(&live.router, Some(&used_primaries));
     }
-    let intervals = SessionIntervals::of(service.publisher.occupied(), service.timeouts.heartbeat);
-    let welcome = convert::welcome(&info, &agreed, service.serving.leader(), intervals);
+    let intervals = SessionIntervals::of(service.context.publisher.occupied(), service.timeouts.heartbeat);
+    let welcome = convert::welcome(&info, &agreed, service.context.serving.leader(), intervals);
     let paced = agreed.capabilities.contains(PACED);
     Ok(Opened {
         cluster: info.cluster,
