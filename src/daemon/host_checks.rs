@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use nix::unistd::{AccessFlags, access};
 
-use pilothouse_console::output::checks::{Findings, grade};
+use pilothouse_console::output::checks::grade;
 use pilothouse_console::output::text::instant;
 use pilothouse_controller::config::InitialMember;
 use pilothouse_controller::findings::ELECTION_PARTS;
@@ -24,6 +24,7 @@ use pilothouse_domain::disk_space::lacks_inodes;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::timing::{Profile, Timing, millis};
 use pilothouse_net::{Handshake, Resolver, Stage};
+use pilothouse_ops::Findings;
 use pilothouse_ops::descriptors;
 use pilothouse_ops::events::Severity;
 use pilothouse_storage::{FreeSpace, free_inodes};

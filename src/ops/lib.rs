@@ -24,6 +24,7 @@ mod logging;
 mod measuring;
 
 pub use health::check::Check;
+pub use health::findings::Findings;
 pub use health::liveness::Liveness;
 pub use health::problem::Problem;
 pub use health::service_manager::{ReadySignal, ServiceStatus};

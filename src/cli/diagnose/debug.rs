@@ -17,6 +17,7 @@ use crate::events;
 use crate::events::render::{as_json, merge};
 use crate::routers::selection;
 use pilothouse_console::flags::{Output, Reach};
+use pilothouse_console::output::checks;
 use pilothouse_console::output::console::{Console, Style};
 use pilothouse_console::output::exit::ExitStatus;
 use pilothouse_console::output::failure::Failure;
@@ -121,10 +122,9 @@ impl Bundle {
         let events = within(reach.deadline_or(ANSWER_MAX), events).await;
         let mut bundle = Self::default();
         bundle.add("status.json", Ok(json(&status_json(&status))));
-        bundle.add(
-            "checks.txt",
-            Ok(check::of_cluster(reach).await.text(Style::PLAIN) + &check::of_routers(reach).await.text(Style::PLAIN)),
-        );
+        let of_cluster = checks::text(&check::of_cluster(reach).await, Style::PLAIN);
+        let of_routers = checks::text(&check::of_routers(reach).await, Style::PLAIN);
+        bundle.add("checks.txt", Ok(of_cluster + &of_routers));
         bundle.add(
             "events.json",
             events.map(|events| json(&as_json(&merge(events, Severity::Info)))),
@@ -168,7 +168,10 @@ impl Bundle {
             within(deadline, router_metrics(config)),
         );
         let mut bundle = Self::default();
-        bundle.add("router/checks.txt", checks.map(|checks| checks.text(Style::PLAIN)));
+        bundle.add(
+            "router/checks.txt",
+            checks.map(|findings| checks::text(&findings, Style::PLAIN)),
+        );
         bundle.add("router/status.json", status.map(|status| json(&status)));
         bundle.add("router/list.json", list.map(|list| json(&list)));
         bundle.add("router/metrics.txt", metrics);

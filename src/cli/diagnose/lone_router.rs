@@ -8,13 +8,13 @@ use serde_json::Value;
 use crate::cluster::render_daemon::{router_problems, usable_sessions};
 use pilothouse_console::flags::Reach;
 use pilothouse_console::host::homes;
-use pilothouse_console::output::checks::Findings;
 use pilothouse_console::output::failure::Failure;
 use pilothouse_console::reach::{ANSWER_MAX, knows_no_controller, within};
 use pilothouse_daemon::config::arguments::DaemonKind;
 use pilothouse_daemon::config::detect_role;
 use pilothouse_daemon::health::{has_router_variables, router_api};
 use pilothouse_domain::text::shell_word;
+use pilothouse_ops::Findings;
 use pilothouse_ops::events::Severity;
 
 pub(super) struct LoneRouter {

@@ -1,21 +1,21 @@
 //! Prints the results of checks.
 
-use super::checks::Findings;
+use super::checks;
 use super::console::Console;
 use super::exit::ExitStatus;
 use super::failure::Failure;
-use super::text::json;
 use crate::flags::{Output, OutputFlag};
 use crate::host::host_daemons;
+use pilothouse_ops::Findings;
 
 /// Prints the findings, as text if `format` is `None`. Then it fails if a check has failed. Warnings do not count.
 pub fn report(findings: &Findings, format: Option<OutputFlag>, console: Console) -> Result<ExitStatus, Failure> {
     console.data(&match format {
-        Some(OutputFlag { junit: true, .. }) => findings.junit(),
+        Some(OutputFlag { junit: true, .. }) => checks::junit(findings),
         Some(OutputFlag {
             output: Output::Json, ..
-        }) => json(findings),
-        _ => findings.text(console.style()),
+        }) => checks::json(findings),
+        _ => checks::text(findings, console.style()),
     })?;
     let sudo = findings
         .failures()

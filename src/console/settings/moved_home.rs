@@ -16,9 +16,9 @@ use std::path::{Path, PathBuf};
 
 use crate::config_layers::{FlagValue, HOME_FALLBACK, Origin, Setting};
 use crate::host::homes::{self, CONTROLLER, ROUTER};
-use crate::output::checks::Findings;
 use crate::output::failure::Failure;
 use pilothouse_domain::principal::Role;
+use pilothouse_ops::Findings;
 use pilothouse_ops::events::Event;
 use pilothouse_ops::events::Severity;
 use pilothouse_router::list_store::{self, DataOrigin};

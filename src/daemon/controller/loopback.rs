@@ -3,10 +3,10 @@
 
 use std::net::SocketAddr;
 
-use pilothouse_console::output::checks::Findings;
 use pilothouse_console::peer_address::is_loopback;
 use pilothouse_controller::config::{Bootstrap, ControllerConfig};
 use pilothouse_domain::endpoint::Endpoint;
+use pilothouse_ops::Findings;
 use pilothouse_ops::events::Severity;
 
 /// Adds a finding for each loopback address that other hosts would have to reach.

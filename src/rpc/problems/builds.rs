@@ -1,11 +1,12 @@
 //! Whether the controllers have the same data, and whether an upgrade is unfinished. It is unfinished while the
 //! controllers run different versions, or while the feature level is below `UpgradeResponse::target`.
 
+use super::HASHES;
 use super::controllers::is_out;
-use super::{Findings, HASHES};
 use crate::convert::status::MemberState;
 use crate::convert::upgrade::{STATE_DIFFERS, STATE_UNKNOWN};
 use pilothouse_domain::release::{Release, TooOld, check_window};
+use pilothouse_ops::Findings;
 use pilothouse_proto::admin::{StatusResponse, UpgradeResponse};
 
 pub(super) fn add(upgrade: &UpgradeResponse, status: &StatusResponse, findings: &mut Findings) {

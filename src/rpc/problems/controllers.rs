@@ -8,12 +8,13 @@
 use std::collections::BTreeSet;
 
 use super::majority::{self, has_withdrawn};
-use super::{Findings, conditions, is_reported, severity_of};
+use super::{conditions, is_reported, severity_of};
 use crate::convert::status::MemberState;
 use crate::view::{HasView as _, Respondent, warning_of};
 use pilothouse_domain::host_names::with_current_address;
 use pilothouse_domain::membership_change::CAUGHT_UP_LAG_ENTRIES_MAX;
 use pilothouse_domain::text::counted;
+use pilothouse_ops::Findings;
 use pilothouse_ops::events::{Kind, Severity, Subject};
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
 use pilothouse_proto::router::ReportedEvent;
@@ -159,16 +160,16 @@ pub(super) fn add_conditions(status: &StatusResponse, findings: &mut Findings) {
             }
             if let Some(back) = returned_member(condition, status) {
                 let message = format!("{} has only just returned, so its alarm has not ended yet", label(back));
-                findings.add(
+                findings.push(
                     severity,
                     &condition.code,
-                    message,
+                    &message,
                     "no action needed if it stays up for 10 s",
                 );
                 continue;
             }
             let message = format!("{} (reported by {})", condition.message, label(member));
-            findings.add(severity, &condition.code, message, &condition.hint);
+            findings.push(severity, &condition.code, &message, &condition.hint);
         }
     }
 }

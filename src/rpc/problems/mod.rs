@@ -17,8 +17,8 @@ mod tests;
 
 pub use self::controllers::label;
 use self::routers::Fleet;
-use pilothouse_ops::Problem;
 use pilothouse_ops::events::{Kind, Severity};
+use pilothouse_ops::{Findings, Problem};
 use pilothouse_proto::admin::{StatusResponse, UpgradeResponse};
 use pilothouse_proto::router::ReportedEvent;
 
@@ -38,37 +38,7 @@ pub fn list(status: &StatusResponse, upgrade: Option<&UpgradeResponse>, fleet: O
     }
     controllers::add_conditions(status, &mut findings);
     routers::add_as_warnings(fleet, status, &mut findings);
-    findings.0
-}
-
-#[derive(Default)]
-struct Findings(Vec<Problem>);
-
-impl Findings {
-    fn add(&mut self, severity: Severity, code: &str, message: impl Into<String>, hint: impl Into<String>) {
-        self.0.push(Problem {
-            code: code.to_owned(),
-            severity,
-            message: message.into(),
-            hint: hint.into(),
-        });
-    }
-
-    fn fail(&mut self, code: &str, message: impl Into<String>, hint: impl Into<String>) {
-        self.add(Severity::Error, code, message, hint);
-    }
-
-    fn warn(&mut self, code: &str, message: impl Into<String>, hint: impl Into<String>) {
-        self.add(Severity::Warning, code, message, hint);
-    }
-
-    /// Records that a check has passed, unless a finding with its code exists. So call it after the check's problems
-    /// were added.
-    fn otherwise_pass(&mut self, code: &str, message: impl Into<String>) {
-        if self.0.iter().all(|finding| finding.code != code) {
-            self.add(Severity::Info, code, message, "");
-        }
-    }
+    findings.checks
 }
 
 /// The conditions that the members report.

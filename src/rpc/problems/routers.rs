@@ -6,15 +6,15 @@
 //! Terms: condition in `guide/concepts.md`.
 
 use super::controllers::{has_confirmed_leader, is_out};
-use super::{Findings, is_reported};
+use super::is_reported;
 use crate::fleet::RouterState;
 use crate::view::warning_of;
 use pilothouse_domain::acceptance::RefusalKind;
 use pilothouse_domain::certificates::grace::CertificateStanding;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::text::routers_that;
-use pilothouse_ops::Problem;
 use pilothouse_ops::events::{Kind, Severity};
+use pilothouse_ops::{Findings, Problem};
 use pilothouse_proto::admin::{ListRoutersRequest, RouterGroup, RouterStatus, RouterSummary, StatusResponse};
 
 /// Most conditions of routers whose cause is looked up. Each costs a request to every controller.
@@ -65,7 +65,7 @@ pub fn list(fleet: &Fleet) -> Vec<Problem> {
     add_certificates(&fleet.summary, &mut findings);
     add_fallbacks(&fleet.summary, &mut findings);
     add_old_protocols(&fleet.summary, &mut findings);
-    findings.0
+    findings.checks
 }
 
 /// The warnings of `check --routers` that come from the conditions of controllers.
@@ -75,9 +75,9 @@ pub fn found_by_controllers(status: &StatusResponse) -> Vec<Problem> {
     super::controllers::add_conditions(status, &mut findings);
     let about_routers = [Kind::RoutersDependent, Kind::RoutersForeign].map(Kind::as_str);
     findings
-        .0
+        .checks
         .retain(|finding| about_routers.contains(&finding.code.as_str()));
-    findings.0
+    findings.checks
 }
 
 /// Adds the problems of routers as warnings, because a router must never change the exit code of a plain `check`.
@@ -208,7 +208,7 @@ fn add_certificates(summary: &RouterSummary, findings: &mut Findings) {
         {
             let message = format!("{} a certificate {fault}", subject(group, "has", "have"));
             let hint = format!("`pilothouse routers show {}` says what to do", example(group));
-            findings.add(severity, "certificates", message, hint);
+            findings.push(severity, "certificates", &message, &hint);
         }
     }
 }

@@ -5,9 +5,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{Findings, severity_of};
+use super::severity_of;
 use pilothouse_balancer_rules::judgement::ServiceState;
 use pilothouse_domain::text::{shell_word, time_span};
+use pilothouse_ops::Findings;
 use pilothouse_ops::events::{Kind, Severity, Subject};
 use pilothouse_proto::admin::{ServiceStatus, StatusResponse};
 use pilothouse_proto::router::ReportedEvent;
@@ -36,7 +37,7 @@ pub(super) fn add(status: &StatusResponse, findings: &mut Findings) {
     let mut problems = Vec::from_iter(conditions(status));
     problems.sort_by_key(|problem| Reverse(severity_of(problem)));
     for problem in problems {
-        findings.add(severity_of(problem), &problem.code, &problem.message, &problem.hint);
+        findings.push(severity_of(problem), &problem.code, &problem.message, &problem.hint);
     }
     // Services that are neither degraded nor down share one finding for each wording.
     let mut groups = BTreeMap::<_, Vec<_>>::new();
@@ -60,7 +61,7 @@ pub(super) fn add(status: &StatusResponse, findings: &mut Findings) {
         groups.entry(group).or_default().push(service.name.as_str());
     }
     for ((severity, words), names) in groups {
-        findings.add(severity, "services", format!("{words}: {}", names.join(", ")), HINT);
+        findings.push(severity, "services", &format!("{words}: {}", names.join(", ")), HINT);
     }
     add_drains(status, findings);
 }

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::render_daemon::InspectionResult;
-use pilothouse_console::output::checks::Findings;
 use pilothouse_console::output::text::listed;
+use pilothouse_ops::Findings;
 use pilothouse_ops::events::Severity;
 
 const HINT: &str =

@@ -4,8 +4,8 @@
 //! An `InspectionResult` is a member's label, with that member's report about itself or the reason why it gave none.
 
 use crate::cluster::render_daemon::InspectionResult;
-use pilothouse_console::output::checks::Findings;
 use pilothouse_console::output::checks::grade;
+use pilothouse_ops::Findings;
 use pilothouse_ops::events::Severity;
 use pilothouse_ops::events::{Kind, Subject};
 use pilothouse_proto::admin::{MemberStatus, StatusResponse};
@@ -97,6 +97,7 @@ fn is_misplaced(member: &MemberStatus, status: &StatusResponse) -> bool {
 mod tests {
     use super::*;
     use crate::golden::golden;
+    use pilothouse_console::output::checks;
     use pilothouse_console::output::console::Style;
     use pilothouse_proto::admin::{Build, Certificate, Inspection, Probe, RouterGroup, RouterSummary, UpgradeResponse};
     use pilothouse_rpc::problems;
@@ -156,8 +157,8 @@ mod tests {
         let mut findings = Findings::of(problems::list(&status, Some(&upgrade), Some(&Fleet::default())));
         certificate_ends(&inspected, None, 100, &mut findings);
         addresses(&status, &inspected, &mut findings);
-        golden("check.txt", &findings.text(Style::PLAIN));
-        golden("check.xml", &findings.junit());
+        golden("check.txt", &checks::text(&findings, Style::PLAIN));
+        golden("check.xml", &checks::junit(&findings));
     }
 
     #[test]
@@ -186,6 +187,6 @@ mod tests {
             summary,
             examples: Vec::new(),
         });
-        golden("check-routers.txt", &Findings::of(listed).text(Style::PLAIN));
+        golden("check-routers.txt", &checks::text(&Findings::of(listed), Style::PLAIN));
     }
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 use futures::future::join_all;
 
 use pilothouse_console::flags::Reach;
-use pilothouse_console::output::checks::Findings;
 use pilothouse_console::reach::endpoints;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ClusterId;
+use pilothouse_ops::Findings;
 use pilothouse_ops::events::Kind;
 use pilothouse_ops::events::Severity;
 use pilothouse_proto::admin::{InspectRequest, Inspection, StatusResponse};
