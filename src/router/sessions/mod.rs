@@ -17,6 +17,7 @@ mod event_reporter;
 mod flaw;
 mod heartbeat;
 mod migration;
+mod pauses;
 mod reach;
 mod registrar;
 mod search;
@@ -43,6 +44,7 @@ pub use timing::{HEARTBEATS_MISSED_MAX, SILENCE_MAX, Timing};
 
 use connect::{DialError, OpenSession};
 use migration::Requirement;
+use pauses::{Pauses, Setback};
 use search::find;
 use session::{End, run_session};
 
@@ -56,7 +58,6 @@ use pilothouse_domain::controller_list::Digest;
 use pilothouse_domain::ids::{ControllerId, RouterId, Zone};
 use pilothouse_domain::negotiation::Incompatible;
 use pilothouse_domain::retry;
-use pilothouse_domain::session_pacing::RECONNECT_SPREAD_MS_MAX;
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::KeyedLogThrottle;
 use pilothouse_ops::events::{Event, Kind, Subject};
@@ -181,10 +182,7 @@ async fn end_twins_when_stable(context: &Context) -> std::convert::Infallible {
 /// Searches for a session, runs it until it ends, pauses, and begins again.
 async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
     let mut known = context.known.clone();
-    // The failed searches and short sessions in a row.
-    let mut attempt = 0_u32;
-    // The sessions in a row that a twin has ended.
-    let mut superseded = 0_u32;
+    let mut pauses = Pauses::new(context.timing);
     // The moves to another controller in a row.
     let mut searches = 0_u32;
     // The session that the previous one has opened before it ended.
@@ -202,15 +200,10 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
             Some(live) => Ok(live),
             None => find(&context, Requirement::Any).await,
         };
-        let mut shortest_pause = context.timing.retry.base / 4;
-        let has_failed = live.is_err();
-        // The error of `find` is the pause that the controllers' refusals call for. New candidates or a new certificate
-        // can end that pause early, but a waiting client cannot.
-        let earliest = Instant::now() + live.as_ref().err().copied().unwrap_or_default();
-        let pause = match live {
+        let setback = match live {
             Err(requested) => {
-                log_no_controller(&context, attempt);
-                requested.max(retry::delay(context.timing.retry, attempt, (context.random)()))
+                log_no_controller(&context, pauses.setbacks());
+                Setback::NoController { requested }
             }
             Ok(live) => {
                 let began = Instant::now();
@@ -218,10 +211,7 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
                     end = run_session(&context, live, &mut searches) => end,
                     never = end_twins_when_stable(&context) => match never {},
                 };
-                if began.elapsed() >= context.timing.stable {
-                    attempt = 0;
-                    superseded = 0;
-                }
+                pauses.session_lasted(began.elapsed());
                 match end {
                     End::Moved(live) => {
                         // Consecutive moves delay the next search, until a session turns out to be good.
@@ -230,32 +220,25 @@ async fn keep_a_session(context: Arc<Context>) -> std::convert::Infallible {
                         continue;
                     }
                     End::Superseded => {
-                        superseded = superseded.saturating_add(1);
                         let router = context.router.to_string();
                         context.telemetry.events.raise(Event::RouterTwice { router });
-                        retry::delay(context.timing.superseded, superseded - 1, (context.random)())
+                        Setback::Superseded
                     }
-                    End::Over { retry_after } => {
-                        // A new list reaches all routers at once, and must not undo their spread.
-                        shortest_pause =
-                            shortest_pause.max(retry_after.min(Duration::from_millis(RECONNECT_SPREAD_MS_MAX.into())));
-                        retry_after.max(retry::delay(context.timing.retry, attempt, (context.random)()))
-                    }
+                    End::Over { retry_after } => Setback::SessionOver { retry_after },
                 }
             }
         };
         drop(session_attempt);
-        attempt = attempt.saturating_add(1);
+        let pause = pauses.after(setback, (context.random)());
+        let has_failed = pause.before_waiting_client.is_some();
+        let earliest = Instant::now() + pause.before_waiting_client.unwrap_or_default();
         known.mark_unchanged();
         tokio::select! {
-            () = tokio::time::sleep(pause.min(context.timing.pause_max())) => {}
-            // New candidates end the pause early, but not before a minimum, so that frequent changes cannot cause a
-            // busy loop.
-            () = candidates_changed(&mut known, shortest_pause) => {}
+            () = tokio::time::sleep(pause.length) => {}
+            () = candidates_changed(&mut known, pause.before_new_candidates) => {}
             // The controllers may accept the router's new certificate.
             Ok(()) = replaced.changed(), if has_failed => {}
-            // A client needs another search. Such an extra search does not lengthen the next pause.
-            () = client_dials.until_due(searched_at, earliest), if has_failed => attempt -= 1,
+            () = client_dials.until_due(searched_at, earliest), if has_failed => pauses.cut_short_by_client(),
         }
     }
 }
