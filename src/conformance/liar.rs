@@ -19,7 +19,7 @@ use pilothouse_proto::router::router_message::Kind as FromRouter;
 use pilothouse_proto::router::{ControllerHeartbeat, Digest, Endorsement, HeldVersion, Hello, Refused, Welcome};
 use pilothouse_rpc::list_codec::endorsement_to_wire;
 use pilothouse_tls::CredentialStore;
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::files::store::unix_now;
 
 const ROUTERS_MAX: usize = 1_024;
 const EXPECTED: &str = "refuses it, and keeps its list";

@@ -17,7 +17,7 @@ use super::lists::{Draft, DraftService, hostile, large};
 use super::report::{CaseFailure, failed};
 use super::server::ControllerSlot;
 use super::steps::Reply;
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::files::store::unix_now;
 
 /// Most lists in rapid succession.
 const UPDATES_MAX: u64 = 200;

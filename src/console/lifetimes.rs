@@ -10,7 +10,7 @@ use super::output::failure::Failure;
 use super::output::text::lasting;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_tls::authority::CLOCK_SKEW;
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::files::store::unix_now;
 
 /// Default lifetime of an issuer: ten years, because its replacement touches every host.
 pub const ISSUER_DAYS: u32 = 3650;

@@ -17,33 +17,28 @@
 //! | `admin` | what operators call: status, membership, upgrades, backups, the dashboard |
 //! | `lifecycle` | joins the services to their ports; stop and recovery |
 
-mod admin;
+pub mod admin;
 mod balancing;
 mod cluster;
 pub mod config;
 mod error;
 mod events;
-mod health;
+pub mod health;
 #[cfg_attr(test, allow(unused, reason = "the unit tests lack `RunningController::start`"))]
-mod lifecycle;
+pub mod lifecycle;
 pub mod list_publisher;
 pub mod metrics;
 pub mod routers;
-mod transport;
+pub mod transport;
 
-pub use self::admin::upgrade;
-pub use self::health::findings;
-pub use self::lifecycle::{recovering, stopping};
-pub use self::routers::{enrolment, service as router_service};
 pub use self::transport::dialer::Dialer;
-pub use self::transport::{accept, call_limits, listeners, rate_limits, tasks};
 pub use pilothouse_balancer_checks::running::attempt::Attempts;
 
 pub use self::error::ControllerError;
 pub use self::lifecycle::{ControllerParts, RunningController};
 
 /// The metrics that only controllers have, for the manual.
-pub fn declared_metrics() -> Vec<pilothouse_ops::table::Declared> {
+pub fn declared_metrics() -> Vec<pilothouse_ops::measuring::table::Declared> {
     let counted = metrics::Metrics::DECLARED.iter().copied();
     counted.chain(health::gauges::declared_metrics()).collect()
 }

@@ -103,7 +103,7 @@ impl Metrics {
     }
 
     /// The counter of one port: `peer`, `router`, `admin`, `socket` or `http`.
-    pub(super) fn connections_refused(&self, port: &'static str) -> pilothouse_ops::table::Counter {
+    pub(super) fn connections_refused(&self, port: &'static str) -> pilothouse_ops::measuring::table::Counter {
         self.connections_refused.of([port])
     }
 

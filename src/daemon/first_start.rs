@@ -8,7 +8,7 @@ use pilothouse_console::output::console::Console;
 use pilothouse_console::output::failure::Failure;
 use pilothouse_console::process::signals;
 use pilothouse_domain::retry::{Backoff, delay};
-use pilothouse_ops::service_manager::ServiceManager;
+use pilothouse_ops::health::service_manager::ServiceManager;
 use tokio::time::{Duration, Instant};
 use tracing::Level;
 
@@ -25,7 +25,7 @@ pub(crate) const OWN_HOME: &str = "each daemon on a machine needs a directory of
 pub(crate) fn lock(directory: &Path) -> Result<File, Failure> {
     make_private(directory).map_err(|failure| failure.hint("choose a writable directory, for example with --home"))?;
     let opened = File::open(directory)?;
-    match pilothouse_ops::files::lock(&opened) {
+    match pilothouse_ops::host::files::lock(&opened) {
         Ok(()) => Ok(opened),
         Err(_) => Err(
             Failure::new(format!("another process is setting up {}", directory.display()))

@@ -17,18 +17,18 @@ use nix::unistd::{AccessFlags, access};
 use pilothouse_console::output::checks::grade;
 use pilothouse_console::output::text::instant;
 use pilothouse_controller::config::InitialMember;
-use pilothouse_controller::findings::ELECTION_PARTS;
+use pilothouse_controller::health::findings::ELECTION_PARTS;
 use pilothouse_controller::list_publisher::SESSIONS_MAX;
-use pilothouse_controller::listeners::backlog_shortage;
+use pilothouse_controller::transport::listeners::backlog_shortage;
 use pilothouse_domain::disk_space::lacks_inodes;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::timing::{Profile, Timing, millis};
 use pilothouse_net::{Handshake, Resolver, Stage};
 use pilothouse_ops::Findings;
-use pilothouse_ops::descriptors;
 use pilothouse_ops::events::Severity;
+use pilothouse_ops::host::descriptors;
 use pilothouse_storage::{FreeSpace, free_inodes};
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::files::store::unix_now;
 use pilothouse_tls::{Credentials, Expiry, TlsConfig};
 
 /// The round trip to a member is not measured if connecting takes longer.

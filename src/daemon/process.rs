@@ -14,10 +14,12 @@ use pilothouse_console::output::exit::ExitStatus;
 use pilothouse_console::output::failure::Failure;
 use pilothouse_console::process::{logging, parent, signals};
 use pilothouse_console::settings::configured::Daemon;
+use pilothouse_ops::ReadySignal;
 use pilothouse_ops::change::Changes;
 use pilothouse_ops::config::Log;
-use pilothouse_ops::service_manager::ServiceManager;
-use pilothouse_ops::{ReadySignal, descriptors, log_queue};
+use pilothouse_ops::health::service_manager::ServiceManager;
+use pilothouse_ops::host::descriptors;
+use pilothouse_ops::logging::log_queue;
 
 /// Adds a hint to the failure of a daemon that was started without a configuration file. `flag` is the flag with which
 /// the daemon sets itself up, such as `--invitation FILE`.

@@ -17,23 +17,19 @@ pub mod alerts;
 pub mod change;
 pub mod config;
 pub mod events;
-mod health;
-mod host;
+pub mod health;
+pub mod host;
 pub mod http;
-mod logging;
-mod measuring;
+pub mod logging;
+pub mod measuring;
 
 pub use health::check::Check;
 pub use health::findings::Findings;
 pub use health::liveness::Liveness;
 pub use health::problem::Problem;
 pub use health::service_manager::{ReadySignal, ServiceStatus};
-pub use health::{check, liveness, service_manager};
 pub use host::tasks::{blocking, join_all};
-pub use host::{command, descriptors, files, process, side_tasks};
 #[cfg(feature = "http")]
 pub use http::{HttpService, Incoming, serve};
 pub use logging::log_throttle::{KeyedLogThrottle, LogThrottle};
-pub use logging::{library_log_throttle, log_filter, log_queue, log_throttle};
 pub use measuring::latency::Latency;
-pub use measuring::table;

@@ -23,22 +23,16 @@
 pub mod codec;
 mod elections;
 pub mod errors;
-mod log;
+pub mod log;
 pub mod network;
 pub mod node;
 mod peer_port;
-mod peers;
+pub mod peers;
 pub mod recovery;
 pub mod settings;
-mod state;
+pub mod state;
 mod tasks;
 pub mod types;
-
-pub use self::log::store as log_store;
-pub use self::network::peer_record;
-pub use self::node::{propose, status};
-pub use self::peers::{identity, links, snapshot_transfers, timekeeping, tracker as peer_tracker};
-pub use self::state::{digest as state_digest, machine as state_machine, snapshot};
 
 pub use self::log::threads::{Threads, off_worker};
 pub use self::network::peer_record::PeerRecord;

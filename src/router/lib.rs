@@ -72,7 +72,7 @@ pub const SOFTWARE_VERSION: &str = pilothouse_domain::release::SOFTWARE_VERSION;
 
 /// The metrics that only routers have, for the manual.
 #[doc(hidden)]
-pub fn declared_metrics() -> Vec<pilothouse_ops::table::Declared> {
+pub fn declared_metrics() -> Vec<pilothouse_ops::measuring::table::Declared> {
     [
         metrics::Metrics::DECLARED,
         pilothouse_balancer_forwarder::metrics::Families::DECLARED,

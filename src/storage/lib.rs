@@ -37,15 +37,10 @@
 pub mod directory;
 pub mod error;
 pub mod fatal;
-mod files;
+pub mod files;
 pub mod log;
 pub mod recovery;
-mod snapshots;
-
-pub use self::directory::format;
-pub use self::files::{disk, free_space};
-pub use self::log::{flusher, journaled_log, memory_log, record, sled_log, sync_watch};
-pub use self::snapshots::{snapshot_file, snapshot_files};
+pub mod snapshots;
 
 pub use self::directory::format::{Assignment, Marker};
 pub use self::files::append_file::AppendFile;

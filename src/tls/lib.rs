@@ -8,9 +8,9 @@
 //! |---|---|
 //! | `enrolment` | how a node gets its certificate: tokens, invitations and renewal |
 //! | [`rotation`], [`endorsement`] | installs new trust anchors and certificates; signs controller lists |
-//! | `connections` | the `[tls]` table; [`security`], for connections with controllers; TLS to other programs |
+//! | `connections` | the `[tls]` table; [`connections::security`], for connections with controllers; TLS to other programs |
 //! | `files` | loads and reloads certificate, key and trust anchors |
-//! | `trust` | [`verify`], handshakes, and signed statements of trust anchors |
+//! | `trust` | [`trust::verify`], handshakes, and signed statements of trust anchors |
 //! | [`authority`] | issuers, requests and certificates, for `pilothouse pki` and enrolment |
 //! | [`certificate`], [`validity`], `pem`, `provider` | identity and lifetime of a certificate; its file format; the ciphers |
 //!
@@ -18,31 +18,23 @@
 
 pub mod authority;
 pub mod certificate;
-mod connections;
+pub mod connections;
 pub mod endorsement;
-mod enrolment;
-mod files;
+pub mod enrolment;
+pub mod files;
 mod pem;
 mod provider;
 pub mod rotation;
-mod trust;
+pub mod trust;
 pub mod validity;
 
 #[cfg(test)]
 mod tests;
 
 pub use connections::bootstrap_trust::{BootstrapClient, BootstrapError};
-#[cfg(feature = "alerts")]
-pub use connections::check_tls;
 pub use connections::config::{ControllerTlsFile, TlsConfig, TlsFile};
 pub use connections::security::{ControllerConnection, PeerCheck, Security, Stream, expect_controller, failure_kind};
-#[cfg(feature = "alerts")]
-pub use connections::webhook_tls;
-pub use connections::{bootstrap_trust, certificate_monitor, config, security};
-pub use enrolment::{enrol, identity, invitation, renewal};
 pub use files::credentials::{CredentialFiles, Credentials, CredentialsError};
 pub use files::store::{CredentialStore, Reload};
-pub use files::{credentials, store};
 pub use trust::handshake::ListenerKind;
-pub use trust::verify;
 pub use validity::{Expiry, Validity};

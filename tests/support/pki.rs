@@ -9,7 +9,7 @@ use pilothouse_tls::authority::{
     Issuer, LeafSpec, PrivateKey, Request, ValidityPeriod, make_request, make_request_with_key, plural,
     write_certificates, write_key,
 };
-use pilothouse_tls::config::file_names;
+use pilothouse_tls::connections::config::file_names;
 use pilothouse_tls::{CredentialFiles, CredentialStore, Security};
 use strum::VariantArray as _;
 use tempfile::TempDir;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use pilothouse_conformance::client::{FakeRouter, hello};
-use pilothouse_controller::stopping::STOP_WITHIN;
+use pilothouse_controller::lifecycle::stopping::STOP_WITHIN;
 use pilothouse_proto::router::controller_message::Kind;
 use pilothouse_raft::settings::{ELECTION_MS_MAX, ELECTION_MS_MIN};
 use tonic::transport::Channel;

@@ -6,7 +6,7 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use pilothouse_controller::call_limits::CANCELLED_CALLS;
+use pilothouse_controller::transport::call_limits::CANCELLED_CALLS;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::timing::millis;
 use pilothouse_net::connect_to;

@@ -224,7 +224,7 @@ async fn flood(port: u16, bytes: Arc<[u8]>, stop: CancellationToken) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_routers_are_back_soon_after_they_lose_their_controller() {
     let _alone = crate::ALONE.lock().await;
-    pilothouse_ops::descriptors::raise_limit().unwrap();
+    pilothouse_ops::host::descriptors::raise_limit().unwrap();
     let count = std::env::var("PILOTHOUSE_ROUTERS").map_or(ROUTERS, |count| count.parse().unwrap());
     let mut controller = Controller::first_of(3).await;
     let routers = Routers::start(count, &controller).await;

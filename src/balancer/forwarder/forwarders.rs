@@ -29,9 +29,9 @@ use pilothouse_balancer_rules::steering::ResetReason;
 use pilothouse_domain::controller_list::Backend;
 use pilothouse_domain::ids::{ControllerId, RouterId, Zone};
 use pilothouse_domain::timing::millis;
-use pilothouse_ops::descriptors;
+use pilothouse_ops::host::descriptors;
+use pilothouse_ops::host::side_tasks::SideTasks;
 use pilothouse_ops::join_all;
-use pilothouse_ops::side_tasks::SideTasks;
 use pilothouse_proto::router::ForwardedAddress;
 
 /// Descriptors that clients cannot take, so that the router can still reach controllers and save its list. At most half

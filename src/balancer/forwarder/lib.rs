@@ -86,8 +86,8 @@ use pilothouse_balancer_rules::steering::{Mode, ResetReason, SUCCESSOR_TIMEOUT};
 use pilothouse_domain::controller_list::{Catalog, ControllerList};
 use pilothouse_domain::ids::{RouterId, Zone};
 use pilothouse_domain::retry;
-use pilothouse_ops::descriptors;
-use pilothouse_ops::side_tasks::SideTasks;
+use pilothouse_ops::host::descriptors;
+use pilothouse_ops::host::side_tasks::SideTasks;
 
 /// Shortest time between two checks of the addresses. Up to a quarter is added, so that routers do not probe together.
 const CHECK_INTERVAL: Duration = Duration::from_millis(900);

@@ -6,7 +6,7 @@ use super::config::Forward;
 use super::resets::Resets;
 use pilothouse_balancer_rules::steering::ResetReason;
 use pilothouse_domain::services::Address;
-use pilothouse_ops::table::{Counter, Gauge, Registry};
+use pilothouse_ops::measuring::table::{Counter, Gauge, Registry};
 
 pilothouse_ops::metrics! {
     /// The metrics of all forwarders.

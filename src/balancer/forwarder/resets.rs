@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 
 use pilothouse_balancer_rules::steering::ResetReason;
-use pilothouse_ops::table::Counter;
+use pilothouse_ops::measuring::table::Counter;
 
 #[derive(Debug)]
 pub(super) struct Resets {

@@ -23,7 +23,7 @@ use pilothouse_domain::services::Address;
 use pilothouse_domain::timing::millis;
 use pilothouse_net::ServerName;
 use pilothouse_net::stagger::{self, Schedule};
-use pilothouse_ops::descriptors;
+use pilothouse_ops::host::descriptors;
 
 /// The next address is tried beside one that has not answered within the interval, as RFC 8305 recommends.
 pub(super) const ATTEMPTS: Schedule = Schedule {

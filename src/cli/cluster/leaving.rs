@@ -84,7 +84,7 @@ async fn fetch_and_save(id: u64, reach: &Reach, console: Console) -> Result<(), 
     }
     let name = RestoreNotes::of(reach).path().with_file_name("audit");
     let path = unused_name(&name, &format!("controller-{id}"));
-    pilothouse_ops::files::create_durably(&path.with_file_name(""))?;
+    pilothouse_ops::host::files::create_durably(&path.with_file_name(""))?;
     PrivateFile::create(path.clone())?.write_new(&json(&events::render::as_json(&merged)))?;
     console.note(&format!(
         "saved the audit entries of controller {id} in {}",

@@ -17,7 +17,7 @@ use pilothouse_domain::text::shell_word;
 use pilothouse_tls::authority::{
     CertificateInfo, Issuer, LeafSpec, Request, describe, leaf_issued_by, plural, read_certificates,
 };
-use pilothouse_tls::config::file_names::{CERTIFICATE, KEY, ROUTER_ISSUER, ROUTER_ISSUER_KEY};
+use pilothouse_tls::connections::config::file_names::{CERTIFICATE, KEY, ROUTER_ISSUER, ROUTER_ISSUER_KEY};
 
 pub(super) fn issue(asked: &PkiIssue, console: Console) -> Result<ExitStatus, Failure> {
     if asked.with_router_issuer && asked.role != "controller" {

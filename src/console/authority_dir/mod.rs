@@ -23,7 +23,7 @@ use pilothouse_tls::authority::{
     Issuer, IssuerError, LeafSpec, PrivateKey, Request, ValidityPeriod, make_request, merge_bundles, plural,
     read_certificates, read_key, write_certificates, write_pair,
 };
-use pilothouse_tls::config::file_names::{CERTIFICATE, KEY, ROUTER_ISSUER, ROUTER_ISSUER_KEY};
+use pilothouse_tls::connections::config::file_names::{CERTIFICATE, KEY, ROUTER_ISSUER, ROUTER_ISSUER_KEY};
 
 /// Only the owner has access.
 const DIR_MODE: u32 = 0o700;
@@ -232,7 +232,7 @@ pub fn refuse_existing(paths: &[PathBuf], hint: &str) -> Result<(), Failure> {
 
 /// Creates a directory that only its owner can access.
 pub fn make_private(dir: &Path) -> Result<(), Failure> {
-    let made = pilothouse_ops::files::create_durably(dir);
+    let made = pilothouse_ops::host::files::create_durably(dir);
     made.map_err(|why| Failure::from(why).doing(format!("cannot create the directory {}", dir.display())))
 }
 

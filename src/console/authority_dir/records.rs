@@ -13,7 +13,7 @@ use crate::lifetimes::{DAYS_MAX, leaf_lifetime};
 use crate::output::failure::Failure;
 use pilothouse_domain::principal::{Role, RoleKind};
 use pilothouse_tls::authority::{ValidityPeriod, leaf_issued_by, read_certificates, write_certificates};
-use pilothouse_tls::config::file_names::CERTIFICATE;
+use pilothouse_tls::connections::config::file_names::CERTIFICATE;
 
 /// The file with the number of days for which the cluster's certificates are valid.
 const DAYS: &str = "lifetime-days";

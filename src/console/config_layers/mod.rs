@@ -26,7 +26,7 @@ use toml_edit::de::from_document;
 use toml_edit::{Document, Item};
 
 use self::keyed::Misfit;
-use pilothouse_ops::files::{open_regular, text};
+use pilothouse_ops::host::files::{open_regular, text};
 
 pub use environment::{parse_value, variables};
 pub use error::LoadError;

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::config_layers::{FlagValue, quoted};
 use crate::output::failure::Failure;
-use pilothouse_ops::files::NewFile;
+use pilothouse_ops::host::files::NewFile;
 
 /// Makes a path absolute, because a daemon may be started in any directory.
 pub fn absolute(path: &Path) -> Result<PathBuf, Failure> {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 
 use crate::output::failure::Failure;
-use pilothouse_ops::files::sync_parent;
+use pilothouse_ops::host::files::sync_parent;
 
 /// A file that only its owner can read. It appears only when it is complete, so that a waiting router never reads half
 /// a token.

@@ -9,8 +9,8 @@ use std::io::{ErrorKind, Read as _};
 use std::path::Path;
 
 use crate::output::failure::Failure;
-use pilothouse_ops::files::text;
-use pilothouse_tls::invitation::{INVITATION_CHARS_MAX, InvalidInvitation, InvitationFile};
+use pilothouse_ops::host::files::text;
+use pilothouse_tls::enrolment::invitation::{INVITATION_CHARS_MAX, InvalidInvitation, InvitationFile};
 
 pub fn read_invitation(path: &Path) -> Result<InvitationFile, Failure> {
     let file = File::open(path).map_err(unreadable)?;

@@ -13,7 +13,7 @@ use nix::unistd::{AccessFlags, access};
 use super::host_daemons::{SYSTEM_SETTINGS, SYSTEM_STATE};
 use super::{first_process, user_home};
 use pilothouse_domain::text::shell_word;
-use pilothouse_ops::files::{open_regular, text};
+use pilothouse_ops::host::files::{open_regular, text};
 use pilothouse_router::list_store::{HOME_PRIMARIES, HOME_STARTS};
 
 pub const CONTROLLER: &str = "controller";

@@ -13,7 +13,7 @@ impl FromStr for AddressList {
 
     fn from_str(text: &str) -> Result<Self, String> {
         // The argument may be the content of a file, as in `"$(cat servers)"`.
-        let text = pilothouse_ops::files::text::decode(text.as_bytes()).map_err(|why| why.to_string())?;
+        let text = pilothouse_ops::host::files::text::decode(text.as_bytes()).map_err(|why| why.to_string())?;
         let words = text.split(|c: char| c == ',' || c.is_whitespace());
         let mut addresses = Vec::new();
         for word in words.filter(|word| !word.is_empty()) {

@@ -12,9 +12,9 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::output::failure::Failure;
 use crate::output::journal;
 use pilothouse_ops::config::LogFormat;
-use pilothouse_ops::library_log_throttle::LibraryLogThrottle;
-use pilothouse_ops::log_filter;
-use pilothouse_ops::log_queue::LogQueue;
+use pilothouse_ops::logging::library_log_throttle::LibraryLogThrottle;
+use pilothouse_ops::logging::log_filter;
+use pilothouse_ops::logging::log_queue::LogQueue;
 
 pub(crate) const FILTER_BYTES_MAX: usize = 1024;
 

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::output::console::Console;
 use crate::output::exit::ExitStatus;
-use pilothouse_ops::log_queue;
+use pilothouse_ops::logging::log_queue;
 
 /// A process that a signal ended has this exit code plus the signal's number.
 const SIGNALLED: i32 = 128;

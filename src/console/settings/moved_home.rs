@@ -22,7 +22,7 @@ use pilothouse_ops::Findings;
 use pilothouse_ops::events::Event;
 use pilothouse_ops::events::Severity;
 use pilothouse_router::list_store::{self, DataOrigin};
-use pilothouse_tls::identity;
+use pilothouse_tls::enrolment::identity;
 
 const MOUNT_HINT: &str = "if the disk of data_dir is not mounted, mount it and restart the router";
 

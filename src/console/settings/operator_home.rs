@@ -16,7 +16,7 @@ use crate::host::homes;
 use crate::output::failure::Failure;
 use crate::output::view::View;
 use pilothouse_domain::ids::ClusterId;
-use pilothouse_ops::files::{NewFile, open_regular, text};
+use pilothouse_ops::host::files::{NewFile, open_regular, text};
 use pilothouse_rpc::client::AdminClient;
 
 /// The file beside the settings that holds the id of their cluster. It is empty until a leader has responded.

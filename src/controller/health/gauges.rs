@@ -12,7 +12,7 @@ use pilothouse_balancer_rules::judgement::{ServerState, ServiceState};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::negotiation::ProtocolRange;
 use pilothouse_domain::state::LogPosition;
-use pilothouse_ops::table::{Declared, Metric, Reading, Registry, Scraped, register_scraped};
+use pilothouse_ops::measuring::table::{Declared, Metric, Reading, Registry, Scraped, register_scraped};
 use pilothouse_ops::{declared, scraped};
 use pilothouse_raft::Node;
 

@@ -15,9 +15,10 @@ use crate::cluster::serving::Stage;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::{ControllerId, RouterId};
 use pilothouse_domain::membership::Member;
+use pilothouse_ops::Check;
 use pilothouse_ops::events::Event;
 use pilothouse_ops::join_all;
-use pilothouse_ops::{Check, log_filter, log_queue};
+use pilothouse_ops::logging::{log_filter, log_queue};
 use pilothouse_proto::admin::{Certificate, InspectRequest, Inspection, Probe};
 use pilothouse_proto::router::Diagnosis;
 use pilothouse_raft::RaftRole;
@@ -91,7 +92,7 @@ impl Inspector {
                 .backup
                 .iter()
                 .any(|backup| backup.after_save.is_some()),
-            clock_s: pilothouse_tls::store::unix_now(),
+            clock_s: pilothouse_tls::files::store::unix_now(),
             // The anchors are the CA certificates that this host trusts. This is the number of their signed statement,
             // or 0 without one.
             anchors: credentials.as_ref().map_or(0, |own| own.anchors_number()),

@@ -29,14 +29,16 @@ use pilothouse_domain::principal::Role;
 use pilothouse_ops::alerts::{AlertMetrics, AlertSender, AlertSource, POST_TIMEOUT, Reporter};
 use pilothouse_ops::change::{self, Change, Changed, Changes};
 use pilothouse_ops::events::Events;
-use pilothouse_ops::service_manager::with_first_problem;
-use pilothouse_ops::{HttpService, Liveness, ServiceStatus, log_queue};
+use pilothouse_ops::health::service_manager::with_first_problem;
+use pilothouse_ops::logging::log_queue;
+use pilothouse_ops::{HttpService, Liveness, ServiceStatus};
 use pilothouse_raft::{Node, Seams, StartError};
 use pilothouse_rpc::list_codec::{self, Codec};
 use pilothouse_storage::{Directory, OnFatal};
-use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
-use pilothouse_tls::enrol::EnrolmentAuthority;
-use pilothouse_tls::{Security, webhook_tls};
+use pilothouse_tls::Security;
+use pilothouse_tls::connections::certificate_monitor::{self, CertificateMetrics};
+use pilothouse_tls::connections::webhook_tls;
+use pilothouse_tls::enrolment::enrol::EnrolmentAuthority;
 
 /// Parts of a controller that tests and simulations replace.
 #[derive(Debug, Clone, Default)]
@@ -106,7 +108,7 @@ impl RunningController {
 
         // Start the reloading of certificates, the sending of alerts, and then the services with their tasks.
         let mut registry = Registry::default();
-        pilothouse_ops::process::register(&mut registry);
+        pilothouse_ops::host::process::register(&mut registry);
         let events = Events::new(&mut registry);
         let tasks = Tasks::default();
         let certificates = CertificateMetrics::new(&mut registry);

@@ -25,7 +25,7 @@ use pilothouse_ops::events::since_1970;
 use pilothouse_proto::store;
 use pilothouse_raft::Dial;
 use pilothouse_raft::recovery::{self, answering, make_directory, salvaged_state, state_in, state_of};
-use pilothouse_raft::snapshot;
+use pilothouse_raft::state::snapshot;
 use pilothouse_storage::SnapshotFile;
 use pilothouse_storage::recovery::Stopped;
 use pilothouse_storage::{Marker, OpenError};

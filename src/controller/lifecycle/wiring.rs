@@ -64,7 +64,7 @@ use pilothouse_raft::Node;
 use pilothouse_rpc::list_codec::Codec;
 use pilothouse_storage::SideFile;
 use pilothouse_tls::Security;
-use pilothouse_tls::enrol::EnrolmentAuthority;
+use pilothouse_tls::enrolment::enrol::EnrolmentAuthority;
 
 /// The components that the services use.
 pub(crate) struct Foundation {

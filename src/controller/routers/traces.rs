@@ -18,7 +18,7 @@ use pilothouse_domain::retry::{Backoff, delay};
 use pilothouse_ops::LogThrottle;
 use pilothouse_ops::events::since_1970;
 use pilothouse_ops::http::client::post_json;
-use pilothouse_tls::webhook_tls;
+use pilothouse_tls::connections::webhook_tls;
 
 /// Most spans that wait for the collector. Further ones are dropped.
 const SPANS_WAITING_MAX: usize = 4_096;

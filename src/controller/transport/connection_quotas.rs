@@ -29,7 +29,7 @@ pub(crate) struct ConnectionQuotas {
 
 /// Most sessions of this process, if each has its own connection.
 pub(crate) fn session_capacity() -> u64 {
-    ConnectionQuotas::within(pilothouse_ops::descriptors::limit())
+    ConnectionQuotas::within(pilothouse_ops::host::descriptors::limit())
         .routers
         .min(SESSIONS_MAX) as u64
 }

@@ -13,7 +13,7 @@ use crate::config::{Advertise, ControllerConfig};
 use crate::error::ControllerError;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_ops::events::Event;
-use pilothouse_ops::files::listen_on_socket;
+use pilothouse_ops::host::files::listen_on_socket;
 
 /// Connections that may wait to be accepted: all routers of a controller may connect in the same second. The system
 /// caps the number at `net.core.somaxconn`.

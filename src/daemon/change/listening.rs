@@ -30,8 +30,8 @@ use pilothouse_console::output::failure::Failure;
 use pilothouse_console::process::logging;
 use pilothouse_console::settings::configured::{Daemon, layered, validated};
 use pilothouse_ops::change::{Change, Changed, Changes, Outcome};
-use pilothouse_ops::service_manager::ServiceManager;
-use pilothouse_ops::{log_filter, log_queue};
+use pilothouse_ops::health::service_manager::ServiceManager;
+use pilothouse_ops::logging::{log_filter, log_queue};
 
 /// The hidden flag of a successor.
 const TAKE_OVER: &str = "--take-over";

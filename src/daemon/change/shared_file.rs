@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use pilothouse_console::config_layers::{Layers, MergedConfig, RawConfig, load};
 use pilothouse_console::output::failure::Failure;
-use pilothouse_ops::files::text;
+use pilothouse_ops::host::files::text;
 
 /// Refuses an included file without any bytes, as after a failed copy, and a file of white space if a port would close.
 /// Also refuses a list of forwarders in the router's own file that hides a running forwarder of the included file.

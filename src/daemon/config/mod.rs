@@ -71,7 +71,7 @@ fn with_timeouts(mut config: MergedConfig<ControllerFile>) -> Vec<Setting> {
 pub fn detect_role(file: Option<&Path>) -> Result<DaemonKind, Failure> {
     let text = file.and_then(|path| {
         std::fs::File::open(path)
-            .and_then(pilothouse_ops::files::text::read)
+            .and_then(pilothouse_ops::host::files::text::read)
             .ok()
     });
     // An enrolled router's file may have the key `http` twice, which would not parse.

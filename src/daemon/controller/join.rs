@@ -16,8 +16,8 @@ use pilothouse_domain::principal::{Principal, Role};
 use pilothouse_domain::text::shell_word;
 use pilothouse_tls::ControllerTlsFile;
 use pilothouse_tls::authority::write_certificates;
-use pilothouse_tls::config::file_names;
-use pilothouse_tls::identity::{self, Enrolment};
+use pilothouse_tls::connections::config::file_names;
+use pilothouse_tls::enrolment::identity::{self, Enrolment};
 
 /// File name of the certificate request, next to its key.
 const REQUEST: &str = "request.pem";

@@ -37,7 +37,7 @@ use pilothouse_console::process::{logging, panics};
 use pilothouse_console::settings::configured::{configured, moved_home};
 use pilothouse_console::settings::moved_home::MovedHome;
 use pilothouse_controller::config::{Bootstrap, ControllerConfig, ControllerFile, Listen};
-use pilothouse_controller::listeners::Listeners;
+use pilothouse_controller::transport::listeners::Listeners;
 use pilothouse_controller::{Attempts, ControllerError, ControllerParts, RunningController};
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, LOW_BELOW_BYTES};
 use pilothouse_domain::release::TooOld;
@@ -88,7 +88,7 @@ pub(crate) fn run(asked: &ControllerRun, console: Console) -> Result<ExitStatus,
         window::refuse_old_members(&config).await?;
         if let Some(dir) = storage_place::own_backups(flags.file().as_deref(), &config) {
             // A failure shows as the condition `backup_failed`.
-            _ = pilothouse_ops::files::create_durably(&dir);
+            _ = pilothouse_ops::host::files::create_durably(&dir);
         }
         if let Some(warning) = homes::misplacement(homes::CONTROLLER, flags.file()) {
             tracing::warn!("{warning}");
@@ -264,7 +264,7 @@ async fn try_checks(config: &ControllerConfig, findings: &mut Findings) {
 
 /// Tries to write a file where backups go.
 fn backup_directory(dir: &Path, data_dir: &Path) -> Result<String, String> {
-    let tried = pilothouse_ops::files::NewFile::begin(&dir.join("pilothouse-check"), 0o600);
+    let tried = pilothouse_ops::host::files::NewFile::begin(&dir.join("pilothouse-check"), 0o600);
     let inside = dir.starts_with(data_dir);
     let path = dir.display();
     match tried.and_then(|new| new.file().sync_all()) {

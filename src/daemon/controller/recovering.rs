@@ -17,7 +17,7 @@ use pilothouse_console::output::failure::Failure;
 use pilothouse_console::restoring::snapshots;
 use pilothouse_console::settings::configured::{configured, layered, moved_home};
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
-use pilothouse_controller::recovering::{
+use pilothouse_controller::lifecycle::recovering::{
     Accepted, Plan, RecoveryError, RecoveryOutcome, plan_recovery, plan_restore, survey,
 };
 use pilothouse_domain::feature::FeatureLevel;

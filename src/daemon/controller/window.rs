@@ -19,7 +19,7 @@ use pilothouse_raft::recovery::state_of;
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_storage::directory::last_release;
 use pilothouse_storage::recovery::{Stopped, assignment_of};
-use pilothouse_tls::invitation::InvitationFile;
+use pilothouse_tls::enrolment::invitation::InvitationFile;
 
 /// Fails if [`old_member`] finds one.
 pub(super) async fn refuse_old_members(config: &ControllerConfig) -> Result<(), Failure> {

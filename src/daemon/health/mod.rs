@@ -23,7 +23,8 @@ use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_ops::http::{ByteStream, client};
 use pilothouse_router::config::{HttpListen, RouterFile};
 use pilothouse_router::connect_to_socket;
-use pilothouse_tls::{TlsConfig, webhook_tls};
+use pilothouse_tls::TlsConfig;
+use pilothouse_tls::connections::webhook_tls;
 
 const READINESS: &str = "/readyz";
 const LIVENESS: &str = "/livez";

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use pilothouse_console::files::set_aside::unused_folder;
 use pilothouse_console::output::failure::Failure;
-use pilothouse_ops::files::{create_durably, sync_parent};
+use pilothouse_ops::host::files::{create_durably, sync_parent};
 
 const LABEL: &str = "before-reset";
 

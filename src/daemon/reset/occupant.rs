@@ -19,13 +19,13 @@ use pilothouse_controller::config::ControllerFile;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::principal::{Principal, Role};
-use pilothouse_ops::files::{self, open_regular};
+use pilothouse_ops::host::files::{self, open_regular};
 use pilothouse_router::config::RouterFile;
 use pilothouse_router::list_store;
 use pilothouse_storage::OpenError;
 use pilothouse_storage::recovery::{Stopped, assignment_of, has_data};
-use pilothouse_tls::config::file_names::KEY;
-use pilothouse_tls::identity::certificate_owner;
+use pilothouse_tls::connections::config::file_names::KEY;
+use pilothouse_tls::enrolment::identity::certificate_owner;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -240,7 +240,7 @@ fn is_written_by_hand(kind: Kind, config: &Path, home: &Path) -> io::Result<bool
         Err(why) if why.kind() == ErrorKind::NotFound => return Ok(false),
         opened => opened?,
     };
-    let text = pilothouse_ops::files::text::read(file)?;
+    let text = pilothouse_ops::host::files::text::read(file)?;
     let has_its_mark = match kind {
         Kind::Controller => text.contains(FROM_AN_INVITATION) || home.join(HISTORY).exists(),
         Kind::Router => text.contains(FROM_AN_ENROLLMENT),

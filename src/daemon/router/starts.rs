@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::enroll::FROM_AN_ENROLLMENT;
 use crate::arguments::RouterFlags;
 use pilothouse_console::host::homes::{self, ROUTER};
-use pilothouse_ops::files::{open_regular, text};
+use pilothouse_ops::host::files::{open_regular, text};
 use pilothouse_router::list_store::{DataAge, DataOrigin, Home, count_start, count_takeover, data_age, has_list};
 
 /// A configuration that was written by hand may lie anywhere, so that router has no home.

@@ -40,7 +40,7 @@ use pilothouse_console::output::progress::Progress;
 use pilothouse_console::output::text::json;
 use pilothouse_console::reach::{ANSWER_MAX, connect, within};
 use pilothouse_domain::endpoint::Endpoint;
-use pilothouse_ops::descriptors;
+use pilothouse_ops::host::descriptors;
 use pilothouse_rpc::client::AdminClient;
 use routers::Routers;
 

@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 
 use pilothouse_console::authority_dir::AuthorityDir;
 use pilothouse_console::output::failure::Failure;
-use pilothouse_controller::rate_limits::REGISTRATIONS_PER_ROUTER;
+use pilothouse_controller::transport::rate_limits::REGISTRATIONS_PER_ROUTER;
 use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::principal::{Principal, Role, RoleKind};

@@ -17,7 +17,7 @@ use pilothouse_console::output::failure::Failure;
 use pilothouse_domain::principal::{Principal, Role, RoleKind, TrustDomain};
 use pilothouse_ops::config::Problems;
 use pilothouse_tls::authority::{LeafSpec, ValidityPeriod};
-use pilothouse_tls::config::file_names::CERTIFICATE;
+use pilothouse_tls::connections::config::file_names::CERTIFICATE;
 use pilothouse_tls::{ControllerTlsFile, Security, TlsFile};
 
 const TRUST_DOMAIN: &str = "demo.pilothouse";

@@ -154,7 +154,7 @@ impl Layout {
             Unit::Controller(number) => {
                 let ca = self
                     .tls_of(unit)
-                    .join(pilothouse_tls::config::file_names::CA_CONTROLLERS);
+                    .join(pilothouse_tls::connections::config::file_names::CA_CONTROLLERS);
                 let check = if self.secure {
                     format!(
                         "url = \"https://{{address}}/readyz\", ca = {}",

@@ -151,7 +151,7 @@ async fn authorization(path: PathBuf) -> Result<HeaderValue, PostError> {
         )));
     }
     let bytes = tokio::fs::read(&path).await.map_err(|why| failed(why.to_string()))?;
-    let text = crate::files::text::decode(&bytes).map_err(|why| failed(why.to_string()))?;
+    let text = crate::host::files::text::decode(&bytes).map_err(|why| failed(why.to_string()))?;
     let mut value =
         HeaderValue::from_str(text.trim()).map_err(|_| failed("it is not a valid header value".to_owned()))?;
     value.set_sensitive(true);

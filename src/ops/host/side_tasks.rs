@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::events::{Event, Events};
-use crate::table::{Counter, Labelled};
+use crate::measuring::table::{Counter, Labelled};
 use pilothouse_domain::retry::{self, Backoff};
 
 /// Delay between a panic and the restart, so that a panic that repeats at once does not cause a busy loop. A task that
@@ -107,7 +107,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::table::Metric as _;
+    use crate::measuring::table::Metric as _;
 
     fn side_tasks(registry: &mut Registry) -> SideTasks {
         let restarts = Labelled::with_labels(&["task"]);

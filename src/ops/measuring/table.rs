@@ -111,9 +111,9 @@ where
 /// A struct whose clones share their values, from rows of the form `field: Type[labels] = "name", "help";`.
 #[macro_export]
 macro_rules! metrics {
-    (@field $kind:ident) => { $crate::table::$kind };
+    (@field $kind:ident) => { $crate::measuring::table::$kind };
     (@field $kind:ident $($label:ident)+) => {
-        $crate::table::Labelled<$crate::table::$kind, { [$(stringify!($label)),+].len() }>
+        $crate::measuring::table::Labelled<$crate::measuring::table::$kind, { [$(stringify!($label)),+].len() }>
     };
     ($(#[$doc:meta])* $vis:vis struct $table:ident {
         $($field:ident: $kind:ident $([$($label:ident),+])? = $name:literal, $help:literal;)+
@@ -126,19 +126,19 @@ macro_rules! metrics {
 
         impl Default for $table {
             fn default() -> Self {
-                Self { $($field: $crate::table::Metric::with_labels(&[$($(stringify!($label)),+)?]),)+ }
+                Self { $($field: $crate::measuring::table::Metric::with_labels(&[$($(stringify!($label)),+)?]),)+ }
             }
         }
 
         impl $table {
             /// The declarations of these metrics, for the manual.
-            $vis const DECLARED: &[$crate::table::Declared] = &[$($crate::declared!($kind $([$($label),+])? $name, $help)),+];
+            $vis const DECLARED: &[$crate::measuring::table::Declared] = &[$($crate::declared!($kind $([$($label),+])? $name, $help)),+];
 
             /// Creates the metrics, and registers them.
             #[must_use]
-            $vis fn new(registry: &mut $crate::table::Registry) -> Self {
+            $vis fn new(registry: &mut $crate::measuring::table::Registry) -> Self {
                 let new = Self::default();
-                $($crate::table::Metric::register(&new.$field, registry, &$crate::declared!($kind $name, $help));)+
+                $($crate::measuring::table::Metric::register(&new.$field, registry, &$crate::declared!($kind $name, $help));)+
                 new
             }
         }
@@ -148,9 +148,9 @@ macro_rules! metrics {
 #[macro_export]
 macro_rules! declared {
     ($kind:ident $([$($label:ident),+])? $name:literal, $help:literal) => {
-        $crate::table::Declared {
+        $crate::measuring::table::Declared {
             name: $name,
-            kind: $crate::table::Type::$kind,
+            kind: $crate::measuring::table::Type::$kind,
             labels: &[$($(stringify!($label)),+)?],
             help: $help,
         }

@@ -1,4 +1,4 @@
-//! The server side of the peer protocol. A message reaches openraft only after [`crate::identity`] has accepted
+//! The server side of the peer protocol. A message reaches openraft only after [`crate::peers::identity`] has accepted
 //! its sender.
 //!
 //! `proto/peer.proto` defines the calls. A vote counts as committed if it is that of an elected leader.

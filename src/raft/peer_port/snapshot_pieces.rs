@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::node::inner::RaftHandle;
 use crate::types::Vote;
 use pilothouse_proto::peer::{SnapshotPieceRequest, SnapshotPieceResponse};
-use pilothouse_storage::snapshot_file::CHUNK_BYTES_MAX;
+use pilothouse_storage::snapshots::snapshot_file::CHUNK_BYTES_MAX;
 use pilothouse_storage::{SnapshotFiles, SnapshotReceiver};
 
 /// A partial snapshot is removed this long after its last piece.

@@ -7,7 +7,7 @@ use std::path::Path;
 use super::{Copy, Error, state_in, state_without_routers};
 use crate::state::snapshot;
 use pilothouse_domain::state::ClusterState;
-use pilothouse_ops::files::NewFile;
+use pilothouse_ops::host::files::NewFile;
 use pilothouse_storage::SnapshotFile;
 
 /// Snapshots are readable by their owner only: they contain every router, and hashes of tokens.

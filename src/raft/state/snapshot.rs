@@ -18,7 +18,7 @@ use crate::types::TypeConfig;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::state::{ClusterState, LogPosition};
 use pilothouse_proto::store;
-use pilothouse_storage::snapshot_file::{CHUNK_BYTES_MAX, SnapshotWriter};
+use pilothouse_storage::snapshots::snapshot_file::{CHUNK_BYTES_MAX, SnapshotWriter};
 use pilothouse_storage::{SnapshotError, SnapshotFile, SnapshotFiles};
 
 /// openraft's description of a snapshot: last entry and membership.
@@ -262,7 +262,7 @@ mod tests {
     use pilothouse_domain::ids::{ControllerId, Incarnation};
     use pilothouse_domain::negotiation::ProtocolRange;
     use pilothouse_storage::FreeSpace;
-    use pilothouse_storage::free_space::SNAPSHOT_LEAVES_BYTES;
+    use pilothouse_storage::files::free_space::SNAPSHOT_LEAVES_BYTES;
 
     fn announcement(n: u64) -> (ControllerId, Announcement) {
         let controller = ControllerId::new(n).unwrap();

@@ -8,8 +8,8 @@ use tokio::sync::watch;
 use crate::config::RouterConfig;
 use crate::reporting::status::AgentStatus;
 use pilothouse_ops::alerts::{AlertMetrics, AlertSender, POST_TIMEOUT, Reporter};
-use pilothouse_ops::side_tasks::SideTasks;
-use pilothouse_tls::webhook_tls;
+use pilothouse_ops::host::side_tasks::SideTasks;
+use pilothouse_tls::connections::webhook_tls;
 
 /// Starts a task for each configured webhook. They are independent of the agent's other parts.
 pub(crate) fn send(

@@ -41,10 +41,10 @@ use pilothouse_balancer_forwarder::parked::Parked;
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::ids::Zone;
 use pilothouse_ops::events::Events;
-use pilothouse_ops::service_manager::with_first_problem;
-use pilothouse_ops::side_tasks::SideTasks;
+use pilothouse_ops::health::service_manager::with_first_problem;
+use pilothouse_ops::host::side_tasks::SideTasks;
 use pilothouse_ops::{Liveness, ServiceStatus};
-use pilothouse_tls::certificate_monitor::{self, CertificateMetrics};
+use pilothouse_tls::connections::certificate_monitor::{self, CertificateMetrics};
 
 /// Longest time that [`Agent::stop`] waits for sessions, keeper and a save in progress.
 const STOP_MAX: Duration = Duration::from_secs(5);
@@ -147,7 +147,7 @@ impl Agent {
     ) -> Result<Self, AgentError> {
         let opened = open(&config, &parts).await?;
         let mut registry = Registry::default();
-        pilothouse_ops::process::register(&mut registry);
+        pilothouse_ops::host::process::register(&mut registry);
         let events = Events::new(&mut registry);
         let metrics = Metrics::new(&mut registry);
         let mut status = AgentStatus::blank(config.id.clone());

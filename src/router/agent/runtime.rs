@@ -19,7 +19,7 @@ use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_net::Resolver;
 use pilothouse_ops::KeyedLogThrottle;
 use pilothouse_ops::events::Event;
-use pilothouse_ops::side_tasks::{SideTasks, panic_message};
+use pilothouse_ops::host::side_tasks::{SideTasks, panic_message};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -15,7 +15,7 @@ use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::principal::Role;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
-use pilothouse_tls::store::SETTLE_WITHIN;
+use pilothouse_tls::files::store::SETTLE_WITHIN;
 use pilothouse_tls::{Security, TlsConfig};
 
 /// Delay between two attempts to read the files. Short at first, because the files may just be being replaced.

@@ -32,7 +32,7 @@ use pilothouse_proto::enrolment::{EnrollRequest, TrustRequest};
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_rpc::status::{hint_of, is_not_ready, message_and_hint, reason_of};
 use pilothouse_tls::authority::check_issued;
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::files::store::unix_now;
 use pilothouse_tls::{BootstrapClient, Security};
 
 /// Timeout for a connection. After it, the next controller is asked.

@@ -173,7 +173,7 @@ impl Predecessor {
                 .saturating_add(SPARE_DESCRIPTORS);
             // Duplicating a descriptor to a high number grows the kernel's table of descriptors; the copy is closed at
             // once. Each growth takes milliseconds, so it must happen before the connections stand still.
-            let highest = u64::from(wanted).min(pilothouse_ops::descriptors::limit() - 1);
+            let highest = u64::from(wanted).min(pilothouse_ops::host::descriptors::limit() - 1);
             let _ = rustix::io::fcntl_dupfd_cloexec(&channel.0, i32::try_from(highest).unwrap_or_default());
             Ok(())
         };

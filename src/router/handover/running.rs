@@ -24,7 +24,7 @@ use crate::reporting::status::OutputStatus;
 use pilothouse_balancer_forwarder::parked::Parked;
 use pilothouse_ops::change::{self, Change, Changed, Changes, Outcome};
 use pilothouse_ops::events::Event;
-use pilothouse_ops::files::open_regular;
+use pilothouse_ops::host::files::open_regular;
 use pilothouse_ops::{Check, ReadySignal, ServiceStatus};
 
 /// Attempts to get the data directory back from another process, which takes up to a second each.

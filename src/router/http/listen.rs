@@ -11,8 +11,8 @@ use super::spare_socket;
 use crate::config::HttpListen;
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
-use pilothouse_ops::files::listen_on_socket;
-use pilothouse_ops::side_tasks::SideTasks;
+use pilothouse_ops::host::files::listen_on_socket;
+use pilothouse_ops::host::side_tasks::SideTasks;
 
 /// Allows the user and the group of the router to use the socket.
 const SOCKET_MODE: u32 = 0o660;

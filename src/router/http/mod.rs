@@ -15,7 +15,7 @@ pub use self::spare_socket::connect_to_socket;
 use crate::agent::Agent;
 use crate::config::HttpListen;
 use pilothouse_ops::HttpService;
-use pilothouse_ops::side_tasks::SideTasks;
+use pilothouse_ops::host::side_tasks::SideTasks;
 
 impl Agent {
     /// Metrics, checks and routes for an HTTP server.

@@ -9,7 +9,7 @@ use nix::fcntl::OFlag;
 
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::since_1970;
-use pilothouse_ops::files::{inherit_owner, open_regular};
+use pilothouse_ops::host::files::{inherit_owner, open_regular};
 
 /// Permissions of the files in the data directory, independent of the umask.
 const FILE_MODE: u32 = 0o600;

@@ -60,7 +60,7 @@ use record::SavedRecord;
 use pilothouse_domain::acceptance::{Cosigned, Floor, HeldList};
 use pilothouse_domain::controller_list::ControllerList;
 use pilothouse_domain::endorsement::Rank;
-use pilothouse_ops::files;
+use pilothouse_ops::host::files;
 
 /// Name of the lock file in the data directory. It names the process that holds it.
 pub const LOCK: &str = "lock";

@@ -44,8 +44,8 @@ pub(crate) use pilothouse_balancer_forwarder::Forwarders;
 use pilothouse_balancer_forwarder::verdicts::Selection;
 use pilothouse_domain::ids::Zone;
 use pilothouse_domain::retry::{self, Backoff};
-use pilothouse_ops::command;
-use pilothouse_ops::side_tasks::SideTasks;
+use pilothouse_ops::host::command;
+use pilothouse_ops::host::side_tasks::SideTasks;
 
 /// Longest run time of `output.on_change`, and of each command of a template.
 pub const COMMAND_MAX: Duration = Duration::from_secs(30);

@@ -10,7 +10,7 @@ use pilothouse_balancer_forwarder::verdicts::{Routing, Verdicts};
 use pilothouse_balancer_rules::steering::SUCCESSOR_TIMEOUT;
 use pilothouse_domain::services::ServiceName;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
-use pilothouse_ops::side_tasks::SideTasks;
+use pilothouse_ops::host::side_tasks::SideTasks;
 
 #[derive(Clone)]
 struct PrimaryWatch {

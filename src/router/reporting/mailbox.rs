@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use pilothouse_proto::router::Upkeep;
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::files::store::unix_now;
 
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {

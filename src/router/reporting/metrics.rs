@@ -3,7 +3,7 @@
 use strum::VariantArray as _;
 
 use crate::reporting::status::{AgentStatus, SessionState, Source};
-use pilothouse_ops::table::{Counter, Labelled};
+use pilothouse_ops::measuring::table::{Counter, Labelled};
 
 pilothouse_ops::metrics! {
     /// A router's metrics. Clones share their values.

@@ -37,7 +37,7 @@ use crate::log::{Log, MetaKey};
 use crate::snapshots::snapshot_files::SnapshotFiles;
 use pilothouse_domain::ids::{BootId, ClusterId, ControllerId, Incarnation};
 use pilothouse_domain::starts::Lineage;
-use pilothouse_ops::files;
+use pilothouse_ops::host::files;
 
 #[derive(Debug, Clone)]
 pub struct DirectoryOptions {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::names::{LOG_DIRECTORY, MARKER_FILE, SNAPSHOT_DIRECTORY};
 use super::starts::STARTS_FILE;
 use pilothouse_ops::events::since_1970;
-use pilothouse_ops::files::sync_parent;
+use pilothouse_ops::host::files::sync_parent;
 
 /// The folder that holds the complete new data until it has moved into place.
 pub(crate) const COMPLETE: &str = ".pilothouse-recovered";

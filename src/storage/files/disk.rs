@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::Path;
 
-use pilothouse_ops::files::rename_durably;
-pub use pilothouse_ops::files::sync_parent;
+use pilothouse_ops::host::files::rename_durably;
+pub use pilothouse_ops::host::files::sync_parent;
 
 /// Replaces `path` with `content` atomically: after a crash or an error it has either the old content or the new one.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {

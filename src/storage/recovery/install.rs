@@ -23,7 +23,7 @@ use crate::directory::names::{LOCK_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY};
 use crate::directory::recovery_moves::{COMPLETE, OLD, finish};
 use crate::error::OpenError;
 use crate::error::{explain_denied_access, failed};
-use pilothouse_ops::files::{make_private, sync_parent};
+use pilothouse_ops::host::files::{make_private, sync_parent};
 
 const UNFINISHED: &str = ".pilothouse-recovering";
 

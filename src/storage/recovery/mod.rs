@@ -172,7 +172,7 @@ impl Stopped {
         let copy = tempfile::Builder::new()
             .prefix(".pilothouse-copy-")
             .tempdir_in(parent)?;
-        pilothouse_ops::files::make_private(copy.path())?;
+        pilothouse_ops::host::files::make_private(copy.path())?;
         for name in [MARKER_FILE, STARTS_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY] {
             let from = current_path(&self.path, name);
             if from.exists() {
@@ -197,6 +197,10 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     } else if from.extension().is_some_and(|extension| extension == "snapshot") {
         std::os::unix::fs::symlink(std::path::absolute(from)?, to)
     } else {
-        io::copy(&mut pilothouse_ops::files::open_regular(from)?, &mut File::create(to)?).map(drop)
+        io::copy(
+            &mut pilothouse_ops::host::files::open_regular(from)?,
+            &mut File::create(to)?,
+        )
+        .map(drop)
     }
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use super::PrivateKey;
-use pilothouse_ops::files::{NewFile, text};
+use pilothouse_ops::host::files::{NewFile, text};
 
 /// Largest key or certificate file that is read, in bytes: room for some hundred certificates.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -163,7 +163,7 @@ pub fn certificate_owner(dir: &Path) -> Result<Option<Option<Principal>>, Identi
 /// Creates a private directory. An existing one keeps its mode unless it is empty, because other programs may use its
 /// files.
 fn make_private(dir: &Path) -> io::Result<()> {
-    pilothouse_ops::files::create_durably(dir)?;
+    pilothouse_ops::host::files::create_durably(dir)?;
     if fs::read_dir(dir)?.next().is_none() {
         fs::set_permissions(dir, fs::Permissions::from_mode(DIR_MODE))?;
     }

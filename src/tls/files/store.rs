@@ -19,7 +19,7 @@ use crate::files::credentials::{CredentialFiles, Credentials, CredentialsError, 
 use crate::trust::handshake::with_trust;
 use crate::trust::verify::ServerTrust;
 use pilothouse_ops::events::since_1970;
-use pilothouse_ops::files::open_regular;
+use pilothouse_ops::host::files::open_regular;
 
 /// A reload, a renewal and an installation hold this lock from reading the files until the result is in use. Otherwise
 /// a reload could replace what was installed meanwhile.

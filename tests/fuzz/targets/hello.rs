@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::oracle::{MIB, Outcome, Refused, within};
 use super::transport::receive;
-use pilothouse_controller::router_service::ROUTER_MESSAGE_BYTES_MAX;
+use pilothouse_controller::routers::service::ROUTER_MESSAGE_BYTES_MAX;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::negotiation::{ProtocolRange, ProtocolSupport, ProtocolVersion, negotiate};
 use pilothouse_proto::router::router_message::Kind;

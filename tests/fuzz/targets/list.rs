@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::oracle::{MIB, Outcome, Refused, within};
 use super::transport::receive;
-use pilothouse_controller::router_service::ROUTER_MESSAGE_BYTES_MAX;
+use pilothouse_controller::routers::service::ROUTER_MESSAGE_BYTES_MAX;
 use pilothouse_domain::acceptance::{HINTS_MAX, Held, HeldList, OfferDecision, Offerer, Refusal, decide};
 use pilothouse_domain::controller_list::{CONTROLLERS_MAX, ControllerList};
 use pilothouse_domain::negotiation::ProtocolVersion;

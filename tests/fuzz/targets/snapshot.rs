@@ -6,7 +6,7 @@ use super::oracle::{MIB, Outcome, Refused, variant, within};
 use pilothouse_domain::controller_list::ListState;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_raft::codec::{SnapshotDecoder, encode_snapshot};
-use pilothouse_raft::snapshot;
+use pilothouse_raft::state::snapshot;
 use pilothouse_storage::SnapshotFile;
 
 /// A state grows with its snapshot, so the limit does too. An id of one byte takes eight, in a vector that doubles.

@@ -266,7 +266,7 @@ fn detects_a_damaged_vote_instead_of_using_an_older_one() {
     save_vote(folder.path(), 6);
     let database = folder.path().join("log/db");
     let mut bytes = fs::read(&database).unwrap();
-    let needle = pilothouse_storage::record::encode_meta(MetaKey::Vote, &vote(6));
+    let needle = pilothouse_storage::log::record::encode_meta(MetaKey::Vote, &vote(6));
     let places: Vec<_> = (0..bytes.len())
         .filter(|place| bytes[*place..].starts_with(&needle))
         .collect();

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 
-use pilothouse_controller::listeners::AdminSocket;
+use pilothouse_controller::transport::listeners::AdminSocket;
 use pilothouse_controller::{ControllerError, ControllerParts};
 use pilothouse_net::connect_to;
 use pilothouse_proto::admin::{ChangeRequest, Readdress, change_request::Change};

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pilothouse_controller::recovering::survey;
+use pilothouse_controller::lifecycle::recovering::survey;
 
 use support::fleet::Fleet;
 use support::process::binary;

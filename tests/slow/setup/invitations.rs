@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pilothouse_tls::invitation::InvitationFile;
+use pilothouse_tls::enrolment::invitation::InvitationFile;
 
 use super::Site;
 use support::process::Process;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use pilothouse_ops::table::Declared;
+use pilothouse_ops::measuring::table::Declared;
 
 use support::cli::pilothouse;
 
@@ -85,8 +85,8 @@ pub(super) fn metrics() -> [(&'static str, Vec<Declared>); 3] {
     let shared = [
         pilothouse_ops::events::EventMetrics::DECLARED,
         pilothouse_ops::alerts::AlertMetrics::DECLARED,
-        pilothouse_tls::certificate_monitor::CertificateMetrics::DECLARED,
-        &pilothouse_ops::process::declared_metrics(),
+        pilothouse_tls::connections::certificate_monitor::CertificateMetrics::DECLARED,
+        &pilothouse_ops::host::process::declared_metrics(),
     ];
     [
         ("Controllers", pilothouse_controller::declared_metrics()),

@@ -7,8 +7,8 @@ use std::time::Duration;
 use pilothouse_controller::config::{
     ControllerConfig, ControllerFile, InitialMemberFile, ListenFile, RaftFile, UpgradeFile,
 };
-use pilothouse_controller::findings::Patience;
-use pilothouse_controller::listeners::{AdminSocket, Listeners};
+use pilothouse_controller::health::findings::Patience;
+use pilothouse_controller::transport::listeners::{AdminSocket, Listeners};
 use pilothouse_controller::{ControllerParts, RunningController};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;

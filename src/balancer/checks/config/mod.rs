@@ -22,7 +22,7 @@ use pilothouse_domain::services::definitions::is_tcp;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::config::Problems;
-use pilothouse_tls::check_tls::CheckTls;
+use pilothouse_tls::connections::check_tls::CheckTls;
 
 pub(crate) const CHECKS_MAX: usize = 64;
 /// The default of `interval_s` and `timeout_s`.

@@ -17,9 +17,9 @@ use pilothouse_domain::endpoint::{Endpoint, Scheme};
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_net::{ServerName, connect_to, probe};
 use pilothouse_ops::blocking;
-use pilothouse_ops::descriptors;
+use pilothouse_ops::host::descriptors;
 use pilothouse_ops::http::client;
-use pilothouse_tls::check_tls::CheckConnector;
+use pilothouse_tls::connections::check_tls::CheckConnector;
 
 /// Time after which the certificates of a check are read again.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);

@@ -11,7 +11,7 @@ use super::response::Response;
 use pilothouse_balancer_rules::checks::CheckOutcome;
 use pilothouse_domain::services::{Address, ServiceName};
 use pilothouse_domain::text::excerpt;
-use pilothouse_ops::command::{CommandError, run_contained};
+use pilothouse_ops::host::command::{CommandError, run_contained};
 
 /// Most commands that are starting at once, so that they starve neither Raft nor each other.
 const STARTING_MAX: usize = 4;

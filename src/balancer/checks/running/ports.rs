@@ -19,7 +19,7 @@ use super::dial;
 use pilothouse_domain::retry::spread;
 use pilothouse_domain::services::Address;
 use pilothouse_domain::timing::millis;
-use pilothouse_ops::descriptors;
+use pilothouse_ops::host::descriptors;
 use pilothouse_proto::relay::PortProbe;
 
 /// Shortest time between two probes of a port, however many controllers ask for them.

@@ -15,7 +15,7 @@ use pilothouse_controller::config::{CheckFile, STORED_CHECK_BYTES_MAX, Unstorabl
 use pilothouse_domain::text::shell_word;
 use pilothouse_proto::admin::StoredCheck;
 use pilothouse_raft::codec::definitions::{decode_check, encode_check};
-use pilothouse_tls::check_tls::CheckTls;
+use pilothouse_tls::connections::check_tls::CheckTls;
 
 const EXAMPLE: &str = "write --check tcp, --check 'http://{address}/readyz', or --check '{url=\"https://{address}/readyz\", ca=\"ca.crt\"}'";
 

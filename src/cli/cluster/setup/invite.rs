@@ -47,8 +47,8 @@ use pilothouse_domain::timing::millis;
 use pilothouse_proto::admin::{CreateTokenRequest, InspectRequest, Invite, MemberStatus};
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_tls::authority::{LeafSpec, ValidityPeriod, leaf_issued_by};
-use pilothouse_tls::invitation::{InvitationFile, Keys};
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::enrolment::invitation::{InvitationFile, Keys};
+use pilothouse_tls::files::store::unix_now;
 
 const ON_ONE_MACHINE: &str = "on one machine, run `pilothouse cluster init 127.0.0.1 127.0.0.2 127.0.0.3`";
 

@@ -35,7 +35,7 @@ use pilothouse_proto::admin::{InspectRequest, RouterFilter, UpgradeRequest};
 use pilothouse_rpc::client::{AdminClient, ClientError};
 use pilothouse_rpc::problems;
 use pilothouse_rpc::problems::routers::Fleet;
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::files::store::unix_now;
 
 /// Default time limit of `--wait`.
 const PASSES_WITHIN: Duration = Duration::from_secs(300);

@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 
 use pilothouse_console::authority_dir::make_private;
 use pilothouse_console::output::failure::Failure;
-use pilothouse_tls::config::file_names::CERTIFICATE;
+use pilothouse_tls::connections::config::file_names::CERTIFICATE;
 
 const CERTIFICATE_MODE: u32 = 0o644;
 

@@ -16,8 +16,8 @@ use pilothouse_domain::principal::{Principal, Role, RoleKind};
 use pilothouse_tls::authority::{
     LeafSpec, Request, ValidityPeriod, leaf_issued_by, make_request_with_key, read_certificates, read_key,
 };
-use pilothouse_tls::config::file_names::{CERTIFICATE, KEY};
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::connections::config::file_names::{CERTIFICATE, KEY};
+use pilothouse_tls::files::store::unix_now;
 
 /// The owner of a certificate.
 pub(super) struct CertificateOwner {

@@ -21,7 +21,7 @@ use pilothouse_rpc::status::NOT_INSTALLED;
 use pilothouse_tls::authority::{
     CLOCK_SKEW, CertificateInfo, LeafSpec, Request, ValidityPeriod, describe, leaf_issued_by,
 };
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::files::store::unix_now;
 use pilothouse_tls::{CredentialStore, Security};
 
 /// A controller, or the operator's own host.

@@ -38,7 +38,7 @@ use pilothouse_proto::admin::{
 use pilothouse_rpc::fleet::EXAMPLES;
 use pilothouse_tls::authority::{Request, plural, split_bundle};
 use pilothouse_tls::rotation::{Statement, newest_s};
-use pilothouse_tls::verify::INTERMEDIATES_MAX;
+use pilothouse_tls::trust::verify::INTERMEDIATES_MAX;
 
 /// Default wait for connected routers. A large fleet spreads its requests over minutes.
 const ROUTERS_FOLLOW_WITHIN: Duration = Duration::from_secs(300);

@@ -29,7 +29,7 @@ use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::text::time_span;
 use pilothouse_domain::timing::millis;
 use pilothouse_ops::events::since_1970;
-use pilothouse_ops::files::text;
+use pilothouse_ops::host::files::text;
 use pilothouse_proto::admin::{CreateTokenRequest, CreateTokenResponse, ListTokensRequest, RevokeTokenRequest};
 use pilothouse_rpc::join_token::{CONTROLLERS_IN_TOKEN_MAX, JOIN_TOKEN_CHARS_MAX, JoinToken, PREFIX};
 

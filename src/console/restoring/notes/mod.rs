@@ -18,7 +18,7 @@ use crate::output::console::Console;
 use crate::output::text::json_line;
 use crate::reach::{request, with_usual_file};
 use pilothouse_domain::controller_list::Epoch;
-use pilothouse_ops::files::{create_durably, inherit_owner, open_regular, sync_parent, text};
+use pilothouse_ops::host::files::{create_durably, inherit_owner, open_regular, sync_parent, text};
 use pilothouse_proto::admin::StatusResponse;
 
 const FILE: &str = "restore-notes.jsonl";

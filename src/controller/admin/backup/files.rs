@@ -10,7 +10,7 @@ use time::{Date, OffsetDateTime};
 
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::ids::{ClusterId, ControllerName};
-use pilothouse_ops::files::NewFile;
+use pilothouse_ops::host::files::NewFile;
 use pilothouse_raft::recovery::UNFINISHED;
 
 /// Up to this many of the newest backups are kept whatever their times, so that a mistake does not at once replace the

@@ -92,7 +92,7 @@ impl Snapshots {
     }
 
     /// The state, and which services have a primary. The log does not have that for a service from a file.
-    async fn copy(&self) -> Result<Copy, pilothouse_raft::snapshot::Error> {
+    async fn copy(&self) -> Result<Copy, pilothouse_raft::state::snapshot::Error> {
         let node = self.leader.node();
         node.copy_of_state(self.checker.kinds_for_backup(node)).await
     }

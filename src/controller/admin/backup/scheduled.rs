@@ -21,10 +21,11 @@ use pilothouse_domain::ids::{AdminId, ControllerName, RouterId};
 use pilothouse_domain::retry::{self, Backoff};
 use pilothouse_domain::services::definitions::Definitions;
 use pilothouse_domain::state::{AppliedMembership, ClusterState};
+use pilothouse_ops::blocking;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
-use pilothouse_ops::{blocking, command};
+use pilothouse_ops::host::command;
 use pilothouse_raft::recovery::{Copy, state_without_routers};
-use pilothouse_storage::disk::free_bytes;
+use pilothouse_storage::files::disk::free_bytes;
 
 /// Longest run of `backup.after_save`. It is ended sooner if the next snapshot is due.
 const AFTER_SAVE_MAX: Duration = Duration::from_secs(3_600);

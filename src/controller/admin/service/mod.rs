@@ -48,7 +48,7 @@ use crate::routers::enrolment::Enroller;
 use crate::transport::guard::caller;
 use crate::transport::tasks::Tasks;
 use pilothouse_domain::ids::{AdminId, ControllerId, RouterId};
-use pilothouse_ops::log_filter;
+use pilothouse_ops::logging::log_filter;
 use pilothouse_proto::admin;
 use pilothouse_proto::admin::admin_server::Admin;
 use pilothouse_proto::encoded::Encoded;

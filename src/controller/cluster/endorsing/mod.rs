@@ -32,7 +32,7 @@ use pilothouse_ops::events::{Event, Events};
 use pilothouse_raft::Node;
 use pilothouse_storage::SideFile;
 use pilothouse_tls::CredentialStore;
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::files::store::unix_now;
 
 /// How long a list may lack signatures before an operator is alerted: the other controllers sign within milliseconds.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -13,7 +13,7 @@ use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::timing::Timing;
 use pilothouse_ops::events::Event;
 use pilothouse_raft::Node;
-use pilothouse_raft::links::RoundTrip;
+use pilothouse_raft::peers::links::RoundTrip;
 
 /// How long a link must be slow before it is reported. A start or a burst of work keeps a small host busy for less
 /// time.

@@ -4,7 +4,7 @@ use crate::cluster::maintenance::membership;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_ops::events::Event;
 use pilothouse_raft::Node;
-use pilothouse_raft::links::Stranger;
+use pilothouse_raft::peers::links::Stranger;
 
 /// Finds logs that contradict each other. A member runs on a copy of its directory, instead of the original or
 /// beside it, or the leader's log contradicts what this controller has committed.

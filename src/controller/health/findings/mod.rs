@@ -37,8 +37,8 @@ use crate::cluster::context::ControllerContext;
 use crate::metrics::Metrics;
 use crate::transport::listeners::backlog_shortage;
 use pilothouse_domain::disk_space::{ACCEPTED_FROM_BYTES, Shortage};
-use pilothouse_ops::descriptors;
 use pilothouse_ops::events::{Event, EventRecord, Events, Kind, Subject};
+use pilothouse_ops::host::descriptors;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 

@@ -45,7 +45,7 @@ use pilothouse_proto::enrolment::{
 use pilothouse_raft::Node;
 use pilothouse_rpc::errors::{EnrolmentError, NotServing};
 use pilothouse_rpc::join_token::{SECRET_BYTES, Secret};
-use pilothouse_tls::enrol::EnrolmentAuthority;
+use pilothouse_tls::enrolment::enrol::EnrolmentAuthority;
 
 /// Largest certificate request in bytes. The request for a large RSA key has about 2 KiB.
 pub const CERTIFICATE_REQUEST_BYTES_MAX: usize = 8 * 1024;

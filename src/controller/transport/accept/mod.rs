@@ -39,7 +39,8 @@ pub use self::gates::{Gate, Listen, LocalSocket, SecuredTcp};
 use self::open::{Entry, Open, Stage};
 use pilothouse_domain::access::{Bearer, Caller};
 use pilothouse_domain::rate_limit::Rate;
-use pilothouse_ops::{KeyedLogThrottle, descriptors};
+use pilothouse_ops::KeyedLogThrottle;
+use pilothouse_ops::host::descriptors;
 use pilothouse_tls::failure_kind;
 
 /// A connection that has sent nothing by then is closed, so that a port scanner cannot hold a place.

@@ -39,7 +39,7 @@ use pilothouse_raft::{InitialMember, Node};
 use pilothouse_storage::recovery::starts_blank;
 use pilothouse_tls::Security;
 use pilothouse_tls::authority::{describe, read_certificates};
-use pilothouse_tls::config::file_names::CA_CONTROLLERS;
+use pilothouse_tls::connections::config::file_names::CA_CONTROLLERS;
 
 /// How often a running controller compares its history with what it knows. A new list causes a comparison at once.
 const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);

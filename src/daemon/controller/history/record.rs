@@ -13,7 +13,7 @@ use serde::Deserialize;
 
 use pilothouse_console::config_layers::quoted;
 use pilothouse_console::host::homes::HISTORY;
-use pilothouse_ops::files::{NewFile, inherit_owner, open_regular, text};
+use pilothouse_ops::host::files::{NewFile, inherit_owner, open_regular, text};
 
 /// The file has about 300 bytes.
 const HISTORY_BYTES_MAX: u64 = 4 * 1024;

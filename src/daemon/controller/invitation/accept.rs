@@ -27,9 +27,9 @@ use pilothouse_router::{Connector as _, TcpConnector};
 use pilothouse_rpc::errors::{NOT_REACHED, OUTDATED_INVITATION};
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_rpc::status::{is_not_ready, reason_of};
-use pilothouse_tls::invitation::{InvitationFile, host_sha256};
+use pilothouse_tls::enrolment::invitation::{InvitationFile, host_sha256};
+use pilothouse_tls::files::store::unix_now;
 use pilothouse_tls::rotation::Statement;
-use pilothouse_tls::store::unix_now;
 use pilothouse_tls::{BootstrapClient, ListenerKind, Security};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);

@@ -10,8 +10,8 @@ use pilothouse_console::authority_dir::make_private;
 use pilothouse_console::output::failure::Failure;
 use pilothouse_controller::config::ControllerConfig;
 use pilothouse_tls::authority::{PrivateKey, write_certificates, write_pair};
-use pilothouse_tls::config::file_names as names;
-use pilothouse_tls::invitation::{InvitationFile, Keys};
+use pilothouse_tls::connections::config::file_names as names;
+use pilothouse_tls::enrolment::invitation::{InvitationFile, Keys};
 
 /// Writes the invitation's certificates and `keys` into the directory `tls`. Fails if `keys` is `None`, which means
 /// that they could not be decrypted or decoded.

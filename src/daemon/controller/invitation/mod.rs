@@ -42,11 +42,11 @@ use pilothouse_controller::config::{ControllerConfig, ControllerFile};
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::principal::{Principal, Role};
 use pilothouse_domain::text::shell_word;
-use pilothouse_ops::files::NewFile;
+use pilothouse_ops::host::files::NewFile;
 use pilothouse_tls::authority::{describe, read_certificates};
-use pilothouse_tls::config::file_names as names;
-use pilothouse_tls::invitation::InvitationFile;
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::connections::config::file_names as names;
+use pilothouse_tls::enrolment::invitation::InvitationFile;
+use pilothouse_tls::files::store::unix_now;
 
 /// Sets up the home from the invitation at `path`. If the home already has a configuration, this only checks that the
 /// invitation is not for another controller.

@@ -35,7 +35,7 @@ use pilothouse_console::restoring::snapshots::{age, source};
 use pilothouse_console::restoring::{answers, losses};
 use pilothouse_console::settings::configured::layered;
 use pilothouse_controller::config::{ControllerConfig, ControllerFile};
-use pilothouse_controller::recovering::plan_restore_of;
+use pilothouse_controller::lifecycle::recovering::plan_restore_of;
 use pilothouse_domain::controller_list::Epoch;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::ids::ControllerId;
@@ -46,8 +46,8 @@ use pilothouse_domain::text::shell_word;
 use pilothouse_raft::recovery::state_in;
 use pilothouse_storage::SnapshotFile;
 use pilothouse_storage::recovery::assignment_of;
-use pilothouse_tls::invitation::{Ban, InvitationFile, Restore};
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::enrolment::invitation::{Ban, InvitationFile, Restore};
+use pilothouse_tls::files::store::unix_now;
 
 const AFTER_A_REFUSAL: &str = "to keep the cluster that ran, leave or start its controllers, and on your machine move the \
     newest client.toml.before-restore-TIME back to client.toml\n\

@@ -14,8 +14,8 @@ use pilothouse_domain::principal::{Principal, Role};
 use pilothouse_router::enrolling::{Enrolled, enroll_in_cluster, principal};
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_tls::authority::read_certificates;
-use pilothouse_tls::config::file_names::CA_CONTROLLERS;
-use pilothouse_tls::identity::Replacement;
+use pilothouse_tls::connections::config::file_names::CA_CONTROLLERS;
+use pilothouse_tls::enrolment::identity::Replacement;
 
 /// Longest delay of a start by an expired certificate.
 const BRIEFLY: Duration = Duration::from_secs(5);

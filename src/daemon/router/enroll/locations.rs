@@ -9,12 +9,12 @@ use pilothouse_console::host::homes::{self, ROUTER};
 use pilothouse_console::output::failure::Failure;
 use pilothouse_console::settings::configured::configured;
 use pilothouse_domain::principal::Principal;
-use pilothouse_ops::files;
+use pilothouse_ops::host::files;
 use pilothouse_router::config::{RouterConfig, RouterFile};
 use pilothouse_router::list_store::LOCK;
 use pilothouse_tls::TlsConfig;
-use pilothouse_tls::config::file_names::{CERTIFICATE, KEY};
-use pilothouse_tls::identity::certificate_owner;
+use pilothouse_tls::connections::config::file_names::{CERTIFICATE, KEY};
+use pilothouse_tls::enrolment::identity::certificate_owner;
 
 const NAME_THE_ROUTER: &str =
     "name the router as it was started, with --home DIR or --config FILE; the token is not used";

@@ -45,7 +45,7 @@ use pilothouse_router::status::HeldStatus;
 use pilothouse_rpc::join_token::{JOIN_TOKEN_CHARS_MAX, JoinToken};
 use pilothouse_tls::TlsFile;
 use pilothouse_tls::authority::{PrivateKey, describe, make_request_with_key, read_certificates};
-use pilothouse_tls::identity::{self, Enrolment};
+use pilothouse_tls::enrolment::identity::{self, Enrolment};
 
 /// The configuration begins with these words, by which `router reset` tells it from one that was written by hand.
 pub(crate) const FROM_AN_ENROLLMENT: &str = "# Written by `pilothouse router enroll`.";
@@ -340,7 +340,7 @@ fn token(text: Option<SecretText>, file: Option<PathBuf>) -> Result<JoinToken, F
 
 /// Reads enough to show that a token is too long, also in UTF-16 and with line breaks.
 fn read(from: impl Read) -> std::io::Result<String> {
-    let text = pilothouse_ops::files::text::read(from.take(4 * JOIN_TOKEN_CHARS_MAX as u64))?;
+    let text = pilothouse_ops::host::files::text::read(from.take(4 * JOIN_TOKEN_CHARS_MAX as u64))?;
     Ok(pilothouse_console::input::word(&text))
 }
 

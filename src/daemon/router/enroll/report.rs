@@ -14,7 +14,7 @@ use pilothouse_domain::principal::Principal;
 use pilothouse_domain::text::counted;
 use pilothouse_router::status::HeldStatus;
 use pilothouse_rpc::join_token::JoinToken;
-use pilothouse_tls::identity;
+use pilothouse_tls::enrolment::identity;
 
 /// The result, as `-o json` prints it. Field names are stable.
 #[derive(Debug, Serialize)]

@@ -21,7 +21,7 @@ use pilothouse_ops::config::SOCKET_PATH_BYTES_MAX;
 use pilothouse_ops::events::Event;
 use pilothouse_router::config::RouterFile;
 use pilothouse_rpc::join_token::JoinToken;
-use pilothouse_tls::identity::certificate_owner;
+use pilothouse_tls::enrolment::identity::certificate_owner;
 
 /// The keys that the enrollment writes itself, or that have a flag for their whole table.
 const OWN_KEYS: [&str; 6] = ["id", "data_dir", "seeds", "renew_certificate", "tls", "labels"];

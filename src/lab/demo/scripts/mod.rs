@@ -20,7 +20,7 @@ use pilothouse_console::output::exit::ExitStatus;
 use pilothouse_console::output::failure::Failure;
 use pilothouse_console::process::runtime::wait_for;
 use pilothouse_domain::text::shell_word;
-use pilothouse_tls::config::file_names::{CA_CONTROLLERS, CERTIFICATE, KEY};
+use pilothouse_tls::connections::config::file_names::{CA_CONTROLLERS, CERTIFICATE, KEY};
 
 /// The id under which `./register` registers a router.
 const MANUAL_ROUTER: &str = "by-hand";

@@ -22,7 +22,7 @@ use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::fixtures;
 use pilothouse_domain::ids::ClusterId;
 use pilothouse_domain::state::LogPosition;
-use pilothouse_storage::free_space::SNAPSHOT_LEAVES_BYTES;
+use pilothouse_storage::files::free_space::SNAPSHOT_LEAVES_BYTES;
 use pilothouse_storage::{Directory, DirectoryOptions, FreeSpace, IoMode, OnFatal, SnapshotFiles};
 
 /// Deadline for operations that should take a moment.

@@ -11,7 +11,7 @@ use crate::reporting::telemetry::chain as with_causes;
 use pilothouse_domain::endpoint::Endpoint;
 use pilothouse_domain::renewal::passes_trial;
 use pilothouse_ops::blocking;
-use pilothouse_tls::renewal::{RenewalError, StagedCertificate};
+use pilothouse_tls::enrolment::renewal::{RenewalError, StagedCertificate};
 use pilothouse_tls::{CredentialStore, Security};
 
 /// Number of controllers that test the new certificate at the same time, so that the timeouts of unreachable ones do

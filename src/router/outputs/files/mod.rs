@@ -14,7 +14,7 @@ use nix::unistd::geteuid;
 use rustix::fs::{AtFlags, CWD, Mode, StatxAttributes, StatxFlags, statx};
 
 use pilothouse_ops::blocking;
-use pilothouse_ops::files::{NewFile, open_regular};
+use pilothouse_ops::host::files::{NewFile, open_regular};
 
 /// Mode of a new file, less the umask: the data plane may run as another user.
 const MODE: u32 = 0o644;

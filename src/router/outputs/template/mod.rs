@@ -24,8 +24,8 @@ use crate::config::{Template, TemplateSource};
 use pilothouse_domain::acceptance::HeldList;
 use pilothouse_domain::text::excerpt;
 use pilothouse_ops::blocking;
-use pilothouse_ops::command::run_captured;
 use pilothouse_ops::events::{Event, Events, Kind, Subject};
+use pilothouse_ops::host::command::run_captured;
 
 /// Characters at the end of a command's output that an event has room for.
 const SHOWN_CHARS_MAX: usize = 200;

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::outputs::files::{Written, read, replace, replace_like};
-use pilothouse_ops::files::replaceable;
+use pilothouse_ops::host::files::replaceable;
 
 /// In the hidden file, this precedes the previous content. If there was no destination before, that file is empty.
 const EXISTED: &[u8] = b"# previous content:\n";

@@ -12,7 +12,7 @@ use super::variables::{self, Notes, RESOLVED};
 use crate::config::TemplateSource;
 use crate::outputs::ListView;
 use pilothouse_domain::text::excerpt;
-use pilothouse_ops::files::{open_regular, text};
+use pilothouse_ops::host::files::{open_regular, text};
 
 const SOURCE_BYTES_MAX: u64 = 256 * 1024;
 const RENDERED_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use pilothouse_ops::files;
+use pilothouse_ops::host::files;
 
 /// This is longer than the wait for other locks, because the last job of a worker thread may sync the file.
 pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -14,7 +14,7 @@ use crate::authority::PrivateKey;
 use crate::certificate::InvalidLeaf;
 use crate::pem;
 use pilothouse_domain::principal::{Principal, RoleKind};
-use pilothouse_ops::files::{open_regular, text};
+use pilothouse_ops::host::files::{open_regular, text};
 
 /// Largest certificate or key file that is read, in bytes.
 pub const FILE_BYTES_MAX: u64 = 256 * 1024;

@@ -1,6 +1,6 @@
 //! Registrations through any controller, with and without faults.
 
-use pilothouse_controller::rate_limits::REGISTRATIONS_PER_ROUTER;
+use pilothouse_controller::transport::rate_limits::REGISTRATIONS_PER_ROUTER;
 use pilothouse_proto::admin::ListRoutersRequest;
 use pilothouse_proto::router::register_response::Effect;
 use pilothouse_rpc::status::{reason_of, retry_after_of};

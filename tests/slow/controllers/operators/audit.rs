@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use nix::sys::signal::Signal;
-use pilothouse_controller::listeners::AdminSocket;
+use pilothouse_controller::transport::listeners::AdminSocket;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_proto::admin::CreateTokenRequest;
 use pilothouse_proto::admin::change_request::Change;

@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use pilothouse_controller::ControllerParts;
-use pilothouse_controller::upgrade::watching::SoakIntervals;
+use pilothouse_controller::admin::upgrade::watching::SoakIntervals;
 use pilothouse_domain::feature::FeatureLevel;
 use pilothouse_domain::state::ClusterState;
 use pilothouse_ops::events::Event;
 use pilothouse_proto::admin::{FinalizeUpgradeRequest, UpgradeRequest, UpgradeResponse};
-use pilothouse_raft::{Seams, snapshot};
+use pilothouse_raft::Seams;
+use pilothouse_raft::state::snapshot;
 use pilothouse_rpc::client::ClientError;
 use pilothouse_storage::Directory;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pilothouse_controller::ControllerParts;
-use pilothouse_controller::rate_limits::FAILED_ENROLMENTS_PER_TOKEN;
+use pilothouse_controller::transport::rate_limits::FAILED_ENROLMENTS_PER_TOKEN;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_ops::events::Event;
 use pilothouse_proto::admin::CreateTokenRequest;
@@ -14,7 +14,7 @@ use pilothouse_raft::Seams;
 use pilothouse_rpc::client::ClientError;
 use pilothouse_rpc::join_token::JoinToken;
 use pilothouse_rpc::status::{hint_of, reason_of, retry_after_of};
-use pilothouse_tls::enrol::{ClusterTrust, EnrolmentAuthority, RouterIssuer};
+use pilothouse_tls::enrolment::enrol::{ClusterTrust, EnrolmentAuthority, RouterIssuer};
 use sha2::{Digest, Sha256};
 use tonic::{Code, Status};
 

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use pilothouse_controller::recovering::{RecoveryError, plan_recovery, plan_restore, survey};
+use pilothouse_controller::lifecycle::recovering::{RecoveryError, plan_recovery, plan_restore, survey};
 use pilothouse_domain::endorsement::Rank;
 use pilothouse_ops::events::Kind;
 use pilothouse_proto::admin::change_request::Change;

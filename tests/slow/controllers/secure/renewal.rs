@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pilothouse_controller::rate_limits::RENEWALS_PER_ROUTER;
+use pilothouse_controller::transport::rate_limits::RENEWALS_PER_ROUTER;
 use pilothouse_domain::ids::RouterId;
 use pilothouse_domain::principal::RoleKind;
 use pilothouse_ops::events::{Kind, Severity};

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use pilothouse_controller::accept::ANONYMOUS_CONNECTIONS_MAX;
+use pilothouse_controller::transport::accept::ANONYMOUS_CONNECTIONS_MAX;
 use pilothouse_domain::ids::{AdminId, RouterId};
 use pilothouse_proto::admin::change_request::Change;
 use pilothouse_proto::admin::{AddMember, ChangeProgress, ChangeRequest};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use pilothouse_controller::call_limits::ANONYMOUS_CALLS;
+use pilothouse_controller::transport::call_limits::ANONYMOUS_CALLS;
 use pilothouse_domain::access::{self, Caller};
 use pilothouse_domain::ids::ControllerId;
 use pilothouse_domain::principal::Role;

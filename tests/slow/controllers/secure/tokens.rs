@@ -1,6 +1,6 @@
 //! Tokens for several routers, from their creation to their revocation.
 
-use pilothouse_controller::rate_limits::FAILED_ENROLMENTS_PER_TOKEN;
+use pilothouse_controller::transport::rate_limits::FAILED_ENROLMENTS_PER_TOKEN;
 use pilothouse_proto::enrolment::EnrollRequest;
 use pilothouse_proto::enrolment::enrolment_client::EnrolmentClient;
 use pilothouse_proto::router::router_control_client::RouterControlClient;

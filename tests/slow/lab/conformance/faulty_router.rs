@@ -17,7 +17,7 @@ use pilothouse_proto::router::{
 use pilothouse_router::{Connector, TcpConnector};
 use pilothouse_rpc::list_codec::{self, endorsement_from_wire};
 use pilothouse_tls::Security;
-use pilothouse_tls::store::unix_now;
+use pilothouse_tls::files::store::unix_now;
 use prost::Message as _;
 use tokio::time::{Instant, interval};
 use tonic::transport::Channel;

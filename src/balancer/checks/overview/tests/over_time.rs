@@ -7,7 +7,7 @@ use super::watched;
 use crate::overview::Overview;
 use crate::overview::watch::ServiceWatch;
 use pilothouse_ops::events::Events;
-use pilothouse_ops::table::Registry;
+use pilothouse_ops::measuring::table::Registry;
 
 /// Shows each state for its number of seconds. Returns the codes of the starts and ends of conditions.
 async fn events_of(states: &[(&Overview, u32)]) -> Vec<&'static str> {

@@ -11,7 +11,7 @@ use pilothouse_domain::principal::Role;
 use pilothouse_domain::recovery::{CarriedBan, NotRecoverable, epoch_for_restore, with_bans};
 use pilothouse_domain::state::ClusterState;
 use pilothouse_ops::events::since_1970;
-use pilothouse_tls::invitation::Ban;
+use pilothouse_tls::enrolment::invitation::Ban;
 
 /// Further bans are only counted in the output.
 const SHOWN_BANS_MAX: usize = 50;

@@ -40,7 +40,7 @@ use pilothouse_proto::admin::InspectRequest;
 use pilothouse_raft::recovery::state_in;
 use pilothouse_rpc::client::{AdminClient, ClientError};
 use pilothouse_tls::Security;
-use pilothouse_tls::invitation::Restore;
+use pilothouse_tls::enrolment::invitation::Restore;
 
 const INVITATION_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// More addresses could make the invitation longer than a host reads.
